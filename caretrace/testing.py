@@ -21,7 +21,7 @@ from caretrace.api import Client, FilePath
 from caretrace.client.errors import CareTraceError, UnreachableError, usage_error
 from caretrace.client.locator import Locator
 from caretrace.client.session import Session
-from caretrace.client.sessions import Sessions
+from caretrace.client.sessions import SessionFactory
 from caretrace.client.wallet import Wallet
 from caretrace.operations.node import STATUS
 
@@ -76,7 +76,7 @@ class _NetworkClient(Client):
 
 
 @dataclass(frozen=True)
-class _CaughtUpSessions(Sessions):
+class _CaughtUpSessions(SessionFactory):
     """Waits for the newest block before each operation. If a node is a moment behind, tests fail by chance."""
 
     homes: list[Path]

@@ -13,7 +13,7 @@ import msgspec
 
 from caretrace.answers.access_log import EhrLook, LogCoverage, LogLook, LookPage, RepeatLook, SourceDays
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, as_answer, as_page
+from caretrace.client.http import Json, convert_response, split_page
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.trail import Query
@@ -22,12 +22,20 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import EXPORT_ACTION, name_export
-from cli.command import Answer
-from cli.layout import purpose_words, short, table, to_the_second
-from cli.local_time import Zone, hospital_zone, local_time, time_cell, with_local_times, zone_title
-from cli.lookup import actor, actor_of, whom_to_ask
-from cli.summary import Summary, counted
-from cli.trail_forms import GROUNDS, ShownLine, as_csv, as_spreadsheet, line_in, outcome, settle
+from cli.command import CommandResult
+from cli.layout import format_purpose, format_table, format_timestamp, short_id
+from cli.local_time import Zone, format_time_cell, hospital_zone, local_time, with_local_times, zone_title
+from cli.lookup import format_actor, format_entry_actor, format_hospital_contacts
+from cli.summary import Summary, format_count
+from cli.trail_formats import (
+    GROUNDS,
+    AnnotatedTrailEntry,
+    as_csv,
+    as_spreadsheet,
+    format_outcome,
+    parse_trail_entry,
+    select_output_format,
+)
 from node.hospital.access_log.entries import (
     LEDGER,
     LIST,
@@ -37,16 +45,16 @@ from node.hospital.access_log.entries import (
     OTHER_FILE,
     OWN_SOURCE,
     REPEAT,
-    CheckedLog,
+    DailyAccessGroup,
     Line,
     LogMismatchError,
     LogPage,
-    Row,
-    check_log,
-    entry_of,
-    fold,
+    VerifiedLog,
+    group_by_person_and_day,
     is_access,
-    pass_message,
+    log_pass_preimage,
+    to_access_item,
+    verify_log_pages,
 )
 
 # --- Checking a log ---------------------------------------------------------------------------------------------------
@@ -56,11 +64,11 @@ _REPEAT_FIELDS = ("time", "actor", "member", "record", "access", "purpose", "sea
 _REPEAT_COLUMNS = ("ACTOR", "MEMBER", "RECORD", "PURPOSE", "TIMES", "SEALED")
 
 
-class Repeats(NamedTuple):
+class RepeatedReads(NamedTuple):
     """A patient's part of one member's log: the pages with their proofs, and the result of their check."""
 
     pages: list[LogPage]
-    checked: CheckedLog
+    checked: VerifiedLog
     openings: list[tuple[Line, int | None]]
     """Each repeated read, with the serial of its checkpoint."""
 
@@ -77,7 +85,7 @@ class Repeats(NamedTuple):
         return {"member": first.member, "entries": self.entries, "closed": closed, "lost_seals": first.lost}
 
 
-def show_repeats(session: Session, did: str, query: Query, form: str) -> Answer:
+def show_repeated_reads(session: Session, did: str, query: Query, form: str) -> CommandResult:
     """List the reads that reused a permit, for records at this node's member.
 
     Raises:
@@ -85,27 +93,27 @@ def show_repeats(session: Session, did: str, query: Query, form: str) -> Answer:
     """
     if form == "fhir":
         raise usage_error("--repeats has no FHIR form", "--format table, json, csv or excel")
-    settle(form)
-    found = fetch_repeats(session, did, query)
+    select_output_format(form)
+    found = fetch_repeated_reads(session, did, query)
     fields, entries, zone = found.fields, found.entries, hospital_zone(session)
     if form == "csv":
-        return Answer(fields, as_csv(with_local_times(entries, zone), _REPEAT_FIELDS))
+        return CommandResult(fields, as_csv(with_local_times(entries, zone), _REPEAT_FIELDS))
     if form == "excel":
-        return Answer(fields, data=as_spreadsheet(with_local_times(entries, zone), _REPEAT_FIELDS))
+        return CommandResult(fields, data=as_spreadsheet(with_local_times(entries, zone), _REPEAT_FIELDS))
     titles = (*(f"{each} ({zone_title(zone)})" for each in ("FIRST", "LAST")), *_REPEAT_COLUMNS)
-    listed = table(titles, _repeat_rows(session, found), f"{found.pages[0].member} lists no repeated openings")
-    return Answer(fields, "\n".join([listed, "", *_repeat_findings(found)]) + whom_to_ask(entries)).headed(
-        f"Found {counted(len(entries), 'repeated opening')}."
-    )
+    listed = format_table(titles, _repeat_rows(session, found), f"{found.pages[0].member} lists no repeated openings")
+    return CommandResult(
+        fields, "\n".join([listed, "", *_repeat_findings(found)]) + format_hospital_contacts(entries)
+    ).with_heading(f"Found {format_count(len(entries), 'repeated opening')}.")
 
 
-def fetch_repeats(session: Session, did: str, query: Query) -> Repeats:
+def fetch_repeated_reads(session: Session, did: str, query: Query) -> RepeatedReads:
     """Fetch a period's repeated reads from the node's access log, and verify them against its checkpoints.
 
     Raises:
         CareTraceError: the node cannot show its log, or the entries do not match its checkpoints.
     """
-    pages = log_pages(session, REPEATED_OPENINGS.path(did=did))
+    pages = fetch_log_pages(session, REPEATED_OPENINGS.path(did=did))
     first = pages[0]
     checked = _checked_log(session, first.member, pages)
     lines = [(line, part.seal.number) for part in reversed(checked.sealed) for line in part.lines]
@@ -114,10 +122,10 @@ def fetch_repeats(session: Session, did: str, query: Query) -> Repeats:
         for line, seal in (*lines, *((line, None) for line in first.waiting))
         if line.source == OWN_SOURCE and _is_within(rfc3339(line.time_ms), query)
     ]
-    return Repeats(pages, checked, openings)
+    return RepeatedReads(pages, checked, openings)
 
 
-def log_pages(session: Session, path: str, **query: object) -> list[LogPage]:
+def fetch_log_pages(session: Session, path: str, **query: object) -> list[LogPage]:
     """Fetch all pages of a patient's part of a log.
 
     Raises:
@@ -131,7 +139,7 @@ def log_pages(session: Session, path: str, **query: object) -> list[LogPage]:
     return pages
 
 
-def _checked_log(session: Session, member: str, pages: Sequence[LogPage]) -> CheckedLog:
+def _checked_log(session: Session, member: str, pages: Sequence[LogPage]) -> VerifiedLog:
     """Check that the pages match a member's checkpoints.
 
     Raises:
@@ -140,7 +148,7 @@ def _checked_log(session: Session, member: str, pages: Sequence[LogPage]) -> Che
     if pages[0].member != member:
         raise _mismatch(member, "the proof is of another member")
     try:
-        return check_log(pages, session.verify)
+        return verify_log_pages(pages, session.verify)
     except LogMismatchError as error:
         raise _mismatch(member, str(error)) from None
 
@@ -167,7 +175,7 @@ def _is_within(time: str, query: Query) -> bool:
     return str(query.get("from") or time) <= time <= str(query.get("to") or time)
 
 
-def _repeat_rows(session: Session, found: Repeats) -> Iterator[list[object]]:
+def _repeat_rows(session: Session, found: RepeatedReads) -> Iterator[list[object]]:
     """Yield one row for each permit."""
     permits: dict[tuple[str, str, str], list[tuple[int, int | None]]] = {}
     for line, seal in found.openings:
@@ -175,12 +183,15 @@ def _repeat_rows(session: Session, found: Repeats) -> Iterator[list[object]]:
     people = {who: about for page in found.pages for who, about in page.people.items()}
     for (reader, what, purpose), same in permits.items():
         about, sealed = people.get(reader, {}), sum(seal is not None for _, seal in same)
-        times = [time_cell(rfc3339(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])]
-        who = [actor_of(session.wallet, {**about, "actor": reader}), about.get("hospital") or about.get("member")]
-        yield [*times, *who, short(what.partition(" ")[0]), purpose, len(same), sealed]
+        times = [format_time_cell(rfc3339(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])]
+        who = [
+            format_entry_actor(session.wallet, {**about, "actor": reader}),
+            about.get("hospital") or about.get("member"),
+        ]
+        yield [*times, *who, short_id(what.partition(" ")[0]), purpose, len(same), sealed]
 
 
-def _repeat_findings(found: Repeats) -> Iterator[str]:
+def _repeat_findings(found: RepeatedReads) -> Iterator[str]:
     """Say what was checked, and what was not."""
     (page, *_), checked, openings = found
     member, waiting = page.member, sum(seal is None for _, seal in openings)
@@ -191,7 +202,7 @@ def _repeat_findings(found: Repeats) -> Iterator[str]:
     if checked.closed_ms is None:
         yield "Not checked: whether the newest openings are missing."
     else:
-        closed = to_the_second(rfc3339(checked.closed_ms))
+        closed = format_timestamp(rfc3339(checked.closed_ms))
         yield f"The seal of {closed} UTC names no opening that {member} has left out here."
     for first, last in page.lost:
         yield f"{member} no longer has its seals {first} to {last}. Any openings in them are missing here."
@@ -251,28 +262,28 @@ class _Log(LogCoverage, kw_only=True):
     checked: _Comparison | None = None
 
 
-_Look = ShownLine | EhrLook | RepeatLook
+_AccessEvent = AnnotatedTrailEntry | EhrLook | RepeatLook
 
 
-def look_in(entry: Json) -> _Look:
+def parse_access_event(entry: Json) -> _AccessEvent:
     """Parse one access event of the list. The list itself keeps all fields, also those of newer nodes."""
     origin = entry.get("origin")
     if origin == LEDGER:
-        return line_in(entry)
-    return as_answer(entry, RepeatLook) if origin == REPEAT else as_answer(entry, EhrLook)
+        return parse_trail_entry(entry)
+    return convert_response(entry, RepeatLook) if origin == REPEAT else convert_response(entry, EhrLook)
 
 
-def id_of(look: _Look) -> str:
+def access_event_id(look: _AccessEvent) -> str:
     """Return the id of the transaction or log entry that proves an access."""
-    return look.transaction if isinstance(look, ShownLine) else look.line
+    return look.transaction if isinstance(look, AnnotatedTrailEntry) else look.line
 
 
-def _log_looks(entries: Sequence[Json]) -> list[tuple[LogLook, Json]]:
-    return [(look, each) for each in entries if isinstance(look := look_in(each), LogLook)]
+def _log_events(entries: Sequence[Json]) -> list[tuple[LogLook, Json]]:
+    return [(look, each) for each in entries if isinstance(look := parse_access_event(each), LogLook)]
 
 
 @dataclass(kw_only=True)
-class OneList:
+class PatientAccessReport:
     """A patient's access events, and which logs they cover. ``proofs`` has the checked pages by member and log."""
 
     entries: list[Json] = field(default_factory=list)
@@ -286,12 +297,12 @@ class OneList:
     @property
     def sentence(self) -> str:
         """How many accesses it lists."""
-        return f"Found {counted(sum(len(row.entries) for row in self.rows), 'access', 'accesses')}."
+        return f"Found {format_count(sum(len(row.entries) for row in self.rows), 'access', 'accesses')}."
 
     @property
-    def rows(self) -> list[Row]:
+    def rows(self) -> list[DailyAccessGroup]:
         """One row for each person and day in ``zone``."""
-        return fold(self.entries, lambda time: local_time(time, self.zone)[:10])
+        return group_by_person_and_day(self.entries, lambda time: local_time(time, self.zone)[:10])
 
     @property
     def fields(self) -> Json:
@@ -301,7 +312,7 @@ class OneList:
         return {"looks": rows, "logs": msgspec.to_builtins(self.logs)} | {name: True for name in lacks if lacks[name]}
 
 
-def fetch_list(session: Session, path: str, query: Query) -> OneList:
+def fetch_access_report(session: Session, path: str, query: Query) -> PatientAccessReport:
     """Fetch all pages of an access report.
 
     Raises:
@@ -309,7 +320,7 @@ def fetch_list(session: Session, path: str, query: Query) -> OneList:
     """
     entries, logs, before = list[Json](), dict[object, _Log](), None
     while True:
-        page, looks = as_page(
+        page, looks = split_page(
             session.node.get(path, Json, **query, limit=PAGE_ENTRIES, before=before), LookPage, "looks"
         )
         covered = msgspec.convert(page.logs, list[_Log], from_attributes=True)
@@ -317,7 +328,7 @@ def fetch_list(session: Session, path: str, query: Query) -> OneList:
         # A hospital that has missed one page has not answered.
         logs |= {(each.member, each.patient): each for each in covered if not before or not each.names}
         if page.next is None:
-            return OneList(
+            return PatientAccessReport(
                 entries=entries,
                 logs=[*logs.values()],
                 patients=page.patients,
@@ -333,11 +344,11 @@ def fetch_list(session: Session, path: str, query: Query) -> OneList:
 def _sign_pass(session: Session, key: Key, patient: str) -> str:
     """Sign a pass, which shows for an hour that the patient or a delegate asks at this node."""
     until_s = int(time.time()) + _PASS_S
-    message = pass_message(bytes.fromhex(session.status.chain_id), session.status.member, patient, until_s)
+    message = log_pass_preimage(bytes.fromhex(session.status.chain_id), session.status.member, patient, until_s)
     return f"{patient}.{encode_did(key.did)}.{until_s}.{sign(session.open(key)['signing'], message).hex()}"
 
 
-def own_query(session: Session, key: Key, patient: str) -> dict[str, str]:
+def patient_auth_query(session: Session, key: Key, patient: str) -> dict[str, str]:
     """Return the query that says who lists a patient's records. Their own key, or a delegate's, is not logged."""
     # Over the network, the request's own signature says who asks.
     return {} if session.caller else {"pass": _sign_pass(session, key, patient)}
@@ -357,7 +368,9 @@ class AccessHistory:
         self._may_prompt = may_prompt
         self._whose: Query = {"patient": did}
 
-    def fetch(self, query: Query, trail: Sequence[Json] | None = None, *, with_linked: bool = True) -> OneList:
+    def fetch(
+        self, query: Query, trail: Sequence[Json] | None = None, *, with_linked: bool = True
+    ) -> PatientAccessReport:
         """Fetch all pages. If the caller has the patient's ``trail`` already, the node sends only the rest.
 
         Raises:
@@ -365,9 +378,9 @@ class AccessHistory:
         """
         self._sign()
         trails = "all" if trail is None else "linked" if with_linked else "none"
-        found = fetch_list(self._session, LOOKS.path(), query | self._whose | {"trails": trails})
+        found = fetch_access_report(self._session, LOOKS.path(), query | self._whose | {"trails": trails})
         named = (name_export(line, self._did) for line in trail or ())
-        own = (line for line in named if line_in(line).patient in found.patients and is_access(line))
+        own = (line for line in named if parse_trail_entry(line).patient in found.patients and is_access(line))
         found.entries += [line | {"origin": LEDGER} for line in own]
         return found
 
@@ -384,11 +397,11 @@ class AccessHistory:
         for did in first.patients:
             key = keys.get(did) or (self._signer or keys.get(session.caller or "") if did == self._did else None)
             is_needed = did != self._did or any((each.patient, each.state) == (did, "not-asked") for each in first.logs)
-            if key and is_needed and (self._may_prompt or session.opens_silently(key)):
+            if key and is_needed and (self._may_prompt or session.unlock_without_prompt(key)):
                 passes.append(_sign_pass(session, key, did))
         self._whose["pass"] = passes
 
-    def check(self, found: OneList, query: Query) -> None:
+    def check(self, found: PatientAccessReport, query: Query) -> None:
         """Verify each log against its checkpoints, and replace the entries that the node listed by verified ones.
 
         Raises:
@@ -411,22 +424,22 @@ class AccessHistory:
                     lost_seals=results[0].lost_seals,
                 )
 
-    def _check_log(self, found: OneList, about: _Log, log: str, query: Query) -> _Comparison:
+    def _check_log(self, found: PatientAccessReport, about: _Log, log: str, query: Query) -> _Comparison:
         member = about.member
-        pages = log_pages(self._session, SEALED_LOOKS.path(), **self._whose, member=member, log=log)
+        pages = fetch_log_pages(self._session, SEALED_LOOKS.path(), **self._whose, member=member, log=log)
         checked = _checked_log(self._session, member, pages)
-        listed = [(look, each) for look, each in _log_looks(found.entries) if (look.log, look.member) == (log, member)]
+        listed = [(look, each) for look, each in _log_events(found.entries) if (look.log, look.member) == (log, member)]
         names = {name.digest: name.text for page in pages for name in page.names}
         said = {look.line: each for look, each in listed}
         roles = {look.actor: look.actor_role or "" for look, _ in listed}
         whose = {"member": member, "hospital": about.hospital, "ask": about.ask, "patient": about.patient, "log": log}
         parts = [(None, pages[0].waiting), *((part.seal.number, part.lines) for part in checked.sealed)]
         lines = [(line, seal) for seal, some in parts for line in some if _is_within(rfc3339(line.time_ms), query)]
-        entries = [entry_of(line, seal, names.get(line.who), roles.get(line.who, "")) for line, seal in lines]
+        entries = [to_access_item(line, seal, names.get(line.who), roles.get(line.who, "")) for line, seal in lines]
         entries = [said.get(each["line"], {}) | whose | each for each in entries]
         # Attack: a member adds an entry later, and lists it with the serial of an old checkpoint.
         first_kept = pages[0].kept_from.number if pages[0].kept_from else 0
-        if invented := [seal for seal, _ in _sealed(listed) - _sealed(_log_looks(entries)) if seal >= first_kept]:
+        if invented := [seal for seal, _ in _sealed(listed) - _sealed(_log_events(entries)) if seal >= first_kept]:
             raise _mismatch(member, f"it lists an entry that checkpoint {min(invented)} does not contain")
         found.entries = [each for each in found.entries if (each.get("log"), each["member"]) != (log, member)] + entries
         found.proofs[member, log] = pages
@@ -446,21 +459,23 @@ def _sealed(looks: Sequence[tuple[LogLook, Json]]) -> Counter[tuple[int, str]]:
     return Counter((look.seal, look.line) for look, _ in looks if look.seal is not None)
 
 
-def answer_list(session: Session, found: OneList, form: str, *, is_unfolded: bool) -> Answer:
+def access_report_result(
+    session: Session, found: PatientAccessReport, form: str, *, is_unfolded: bool
+) -> CommandResult:
     """Return the access report alone as a command's result. CSV has a row for each entry."""
-    settle(form)
+    select_output_format(form)
     entries = [entry for row in found.rows for entry in row.entries]
     entries = [each | {"mistaken": each["mistaken"]["reason"]} if "mistaken" in each else each for each in entries]
     if form == "table":
-        text = show_list(session, found, is_unfolded=is_unfolded) + whom_to_ask(entries)
-        return Answer(found.fields, text).summarised(lambda: Summary(found.sentence, body=text, mark=None))
+        text = format_access_report(session, found, is_unfolded=is_unfolded) + format_hospital_contacts(entries)
+        return CommandResult(found.fields, text).with_summary(lambda: Summary(found.sentence, body=text, mark=None))
     note, entries = "\n".join(_coverage(session, found)), with_local_times(entries, found.zone)
     if form == "excel":
-        return Answer(found.fields, note=note, data=as_spreadsheet(entries, _LIST_FIELDS))
-    return Answer(found.fields, as_csv(entries, _LIST_FIELDS), note)
+        return CommandResult(found.fields, note=note, data=as_spreadsheet(entries, _LIST_FIELDS))
+    return CommandResult(found.fields, as_csv(entries, _LIST_FIELDS), note)
 
 
-def show_list(session: Session, found: OneList, *, is_unfolded: bool = False) -> str:
+def format_access_report(session: Session, found: PatientAccessReport, *, is_unfolded: bool = False) -> str:
     """Write the list for people: one row for each person and day, and then what it covers."""
     rows, parts = found.rows, ["Who looked, the newest first"]
     for folded, title in _FOLDED.items():
@@ -469,27 +484,29 @@ def show_list(session: Session, found: OneList, *, is_unfolded: bool = False) ->
             parts.append(f"{title}: {sum(len(row.entries) for row in some)}. --unfold shows them.")
         elif some or not folded:
             cells = [each for row in some for each in _cells(session, row, found.zone, is_unfolded=is_unfolded)]
-            parts.append(f"{title}\n{table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
+            parts.append(f"{title}\n{format_table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
     return "\n\n".join([*parts, "\n".join(_coverage(session, found))])
 
 
-def _cells(session: Session, row: Row, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
-    looks = [(look_in(each), each) for each in row.entries]
-    head, fields = min(looks, key=lambda each: not isinstance(each[0], ShownLine))
-    deeds = Counter(_deed(look, each) for look, each in looks if "same_as" not in each)
+def _cells(session: Session, row: DailyAccessGroup, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
+    looks = [(parse_access_event(each), each) for each in row.entries]
+    head, fields = min(looks, key=lambda each: not isinstance(each[0], AnnotatedTrailEntry))
+    deeds = Counter(_describe_action(look, each) for look, each in looks if "same_as" not in each)
     said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
     employer = head.actor_member if isinstance(head, RepeatLook) else None
     yield [row.day, _who(session, head, fields), employer or head.hospital or head.member, said]
     for look, each in looks if is_unfolded else ():
         what = look.what if isinstance(look, EhrLook) else look.category
-        about = [_deed(look, each), what, purpose_words(look.purpose or ""), _proof_of(look)]
+        about = [_describe_action(look, each), what, format_purpose(look.purpose or ""), _proof_of(look)]
         yield [f"  {local_time(look.time, zone)[11:]}", " ", " ", ", ".join(filter(None, about))]
 
 
-def _who(session: Session, look: _Look, entry: Json) -> str:
+def _who(session: Session, look: _AccessEvent, entry: Json) -> str:
     if not isinstance(look, EhrLook):
-        return actor_of(session.wallet, entry)
-    return actor(session.wallet, "", look.actor_name or f"name withheld (code {look.actor[:6]})", look.actor_role)
+        return format_entry_actor(session.wallet, entry)
+    return format_actor(
+        session.wallet, "", look.actor_name or f"name withheld (code {look.actor[:6]})", look.actor_role
+    )
 
 
 _NOTICES = {
@@ -498,16 +515,16 @@ _NOTICES = {
 }
 
 
-def _deed(look: _Look, entry: Json) -> str:
+def _describe_action(look: _AccessEvent, entry: Json) -> str:
     """Say what somebody did, to follow their name."""
     if mark := entry.get("mistaken"):
         return f"listed by MISTAKE, as the hospital has said on {mark['day']}: {mark['reason']}"
     if isinstance(look, RepeatLook):
         return "opened a record again"
-    return _deed_in_ehr(look) if isinstance(look, EhrLook) else _deed_on_ledger(look)
+    return _describe_ehr_action(look) if isinstance(look, EhrLook) else _describe_ledger_action(look)
 
 
-def _deed_in_ehr(look: EhrLook) -> str:
+def _describe_ehr_action(look: EhrLook) -> str:
     if look.action == MARK:
         return f"marked a line as mistaken: {look.what}"
     if look.source.endswith(OFFICES_SOURCE):
@@ -516,25 +533,25 @@ def _deed_in_ehr(look: EhrLook) -> str:
     return f"{deed if look.outcome == 'ok' else 'failed to access your file'} in the hospital's own system"
 
 
-def _deed_on_ledger(entry: ShownLine) -> str:
+def _describe_ledger_action(entry: AnnotatedTrailEntry) -> str:
     action, is_done = entry.action, entry.outcome == "ok"
     if action == "emergency":
         return "opened your records in an emergency" if is_done else "was refused an emergency"
     if not is_done:
-        return f"was {outcome(entry)}"
+        return f"was {format_outcome(entry)}"
     if action == "read":
         why = " in an emergency" if entry.emergency else GROUNDS.get(str(entry.ground), "")
         return f"read a record{why}" if entry.served else f"was permitted to read a record{why}, and did not"
     return _OF_LEDGER[action]
 
 
-def _proof_of(look: _Look) -> str:
-    if isinstance(look, ShownLine):
-        return f"transaction {short(look.transaction)}"
+def _proof_of(look: _AccessEvent) -> str:
+    if isinstance(look, AnnotatedTrailEntry):
+        return f"transaction {short_id(look.transaction)}"
     return f"line {look.line}{' (not sealed)' if look.seal is None else ''}"
 
 
-def _coverage(session: Session, found: OneList) -> Iterator[str]:
+def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
     """Say which trails and logs the list covers, and what was checked of the logs."""
     if found.patients:
         yield f"Covered: accesses through CareTrace for {', '.join(map(session.wallet.shown, found.patients))}."
@@ -548,10 +565,10 @@ def _coverage(session: Session, found: OneList) -> Iterator[str]:
         hospital = each.hospital or each.member
         whose = f" for {session.wallet.shown(each.patient or '')}" if len(found.patients) > 1 else ""
         if each.state == "listed":
-            period = f"from {_look_time(each.since)} to {_look_time(each.until)} UTC"
+            period = f"from {_format_minute(each.since)} to {_format_minute(each.until)} UTC"
             has_gaps = ", except for the days below" * any(source.missing_days for source in each.sources)
             yield f"Covered: the own system of {hospital}{whose}{has_gaps}. Its log has lines {period}."
-            yield from (f"  {delivered_days(source)}" for source in each.sources)
+            yield from (f"  {format_delivered_days(source)}" for source in each.sources)
         else:
             yield f"Not covered: the own system of {hospital}{whose}, because {_NOT_COVERED.get(each.state)}."
         if each.state == "listed" and each.names != "name":
@@ -562,7 +579,7 @@ def _coverage(session: Session, found: OneList) -> Iterator[str]:
     yield "Only this hospital, your own, and those that have added records of yours are asked."
 
 
-def delivered_days(source: SourceDays) -> str:
+def format_delivered_days(source: SourceDays) -> str:
     """Say for which days a log source has delivered events."""
     gaps = ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in source.missing)
     missing = f" No line has arrived for {source.missing_days} of these days, most recently {gaps}." * bool(gaps)
@@ -583,9 +600,9 @@ def _list_findings(session: Session, checked: _Comparison | None) -> Iterator[st
         yield "Its lines were not checked. caretrace audit patient --prove compares them with the seals on the ledger."
         return
     yield f"Lines that match its seals: {checked.sealed}. Not sealed yet, so not checked: {checked.waiting}."
-    since = f" from {_look_time(checked.kept_from)}" if checked.kept_from else ""
+    since = f" from {_format_minute(checked.kept_from)}" if checked.kept_from else ""
     if checked.closed:
-        yield f"Its seals{since} up to {_look_time(checked.closed)} UTC name no line that is missing here."
+        yield f"Its seals{since} up to {_format_minute(checked.closed)} UTC name no line that is missing here."
     else:
         yield "Not checked: whether the newest lines are missing. The last seal of each day shows that."
     for first, last in checked.lost_seals:
@@ -593,5 +610,5 @@ def _list_findings(session: Session, checked: _Comparison | None) -> Iterator[st
     yield "No seal covers roles, or shows what the hospital has not logged."
 
 
-def _look_time(text: str | None) -> str:
+def _format_minute(text: str | None) -> str:
     return (text or "")[:16].replace("T", " ")

@@ -21,22 +21,22 @@ from typing import Any, Self
 import click
 from typing_extensions import override
 
-from caretrace.client.errors import CareTraceError, Exit, lower_errors
+from caretrace.client.errors import CareTraceError, Exit, coded_error_types
 from caretrace.client.feedback import Feedback
 from cli.layout import (
     VERBOSE,
-    briefly,
-    fitted,
-    for_standard_error,
+    format_for_stderr,
     is_brief,
     is_terminal,
     printable,
-    short,
+    short_id,
+    shorten_ids_and_times,
     terminal_width,
     with_short_ids,
+    wrap_to_width,
 )
 from cli.progress import Progress
-from cli.summary import Mark, Summary
+from cli.summary import StatusMark, Summary
 
 # --- Errors -----------------------------------------------------------------------------------------------------------
 
@@ -62,7 +62,7 @@ class CommandError(Exception):
         message, transaction = error.message, error.transaction
         # A node resolves a short id only after the commit, so the id of a pending transaction stays whole.
         if self._is_brief and error.exit_code not in _MAY_BE_PENDING:
-            message, transaction = with_short_ids(message), transaction and short(transaction)
+            message, transaction = with_short_ids(message), transaction and short_id(transaction)
         more = {"at": error.field, "try": error.hint, "transaction": transaction}
         lines = [
             f"caretrace: {error.code}: {message}",
@@ -70,7 +70,7 @@ class CommandError(Exception):
         ]
         # If this cannot be written, there is nowhere else to report it.
         with suppress(OSError):
-            priority, text = _priority(), for_standard_error("\n".join(lines), "  ")
+            priority, text = _priority(), format_for_stderr("\n".join(lines), "  ")
             click.echo("\n".join(f"{priority}{line}" for line in text.split("\n")), err=True)
         if self.as_json:
             click.echo(json.dumps(self.fields()))
@@ -93,17 +93,17 @@ def _priority() -> str:
     return "<3>" if is_journal(stream, _STANDARD_ERROR) else ""
 
 
-def whose(path: Path) -> str:
+def describe_path_owner(path: Path) -> str:
     """Say who owns a path, or its nearest existing folder."""
     for place in (path, *path.parents):
         try:
-            return f"{place} belongs to {user(place.stat().st_uid)}"
+            return f"{place} belongs to {user_name_of_uid(place.stat().st_uid)}"
         except OSError:
             continue
     return f"{path} cannot be read"
 
 
-def user(uid: int) -> str:
+def user_name_of_uid(uid: int) -> str:
     """Return the name of a user, or the number if there is no name."""
     try:
         return pwd.getpwuid(uid).pw_name
@@ -119,7 +119,7 @@ _OWN_STYLE = re.compile(r"(\x1b\[(?:[01]|3[123])m|\t)")
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CommandResult:
     """The result of a command: ``fields`` with ``--json``, else ``text``; both go to standard output.
 
     ``note`` goes to standard error. ``data`` replaces the text if the result is a file. In a terminal, the
@@ -133,23 +133,25 @@ class Answer:
     data: bytes = b""
     summary: tuple[str, Callable[[], Summary]] | None = field(default=None, compare=False)
 
-    def summarised(self, summary: Callable[[], Summary]) -> Self:
+    def with_summary(self, summary: Callable[[], Summary]) -> Self:
         """Return the result with a summary of its present text. The function is only called in a terminal."""
         return replace(self, summary=(self.text, summary))
 
-    def said(self, sentence: str, *details: str, body: str = "", mark: Mark | None = Mark.GOOD) -> Self:
+    def with_sentence(
+        self, sentence: str, *details: str, body: str = "", mark: StatusMark | None = StatusMark.GOOD
+    ) -> Self:
         """Return the result with a summary that costs no request."""
-        return self.summarised(lambda: Summary(sentence, details, body, mark))
+        return self.with_summary(lambda: Summary(sentence, details, body, mark))
 
-    def headed(self, sentence: str, mark: Mark | None = None) -> Self:
+    def with_heading(self, sentence: str, mark: StatusMark | None = None) -> Self:
         """Return the result with a sentence above its whole text."""
-        return self.summarised(lambda: Summary(sentence, body=text_of(self), mark=mark))
+        return self.with_summary(lambda: Summary(sentence, body=render_result(self), mark=mark))
 
-    def listing(self, rows: Sized, sentence: str, mark: Mark | None = None) -> Self:
+    def listing(self, rows: Sized, sentence: str, mark: StatusMark | None = None) -> Self:
         """Return a list with a sentence above it. Without rows, its own text becomes the sentence."""
         if len(rows):
-            return self.headed(sentence, mark)
-        return self.said(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
+            return self.with_heading(sentence, mark)
+        return self.with_sentence(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
 
     def with_fields(self, **more: object) -> Self:
         """Return the result with more fields for ``--json``."""
@@ -160,7 +162,7 @@ class Answer:
         return replace(self, text=self.text + text)
 
 
-def text_of(answer: Answer) -> str:
+def render_result(answer: CommandResult) -> str:
     """Return a result's text for standard output: in a terminal, with its summary."""
     if not (answer.summary and answer.text and is_terminal() and answer.summary[0] in answer.text):
         return answer.text
@@ -170,10 +172,10 @@ def text_of(answer: Answer) -> str:
     except CareTraceError:
         # The command has done its work, and only a name could not be looked up. The full text has all the facts.
         return answer.text
-    if answer.exit_code is not Exit.OK and summary.mark is Mark.GOOD:
-        summary = replace(summary, mark=Mark.WARNING)
+    if answer.exit_code is not Exit.OK and summary.mark is StatusMark.GOOD:
+        summary = replace(summary, mark=StatusMark.WARNING)
     text = summary.text() if is_brief() else "\n\n".join(filter(None, (summary.headline(), full)))
-    return fitted(answer.text.replace(full, text, 1), terminal_width())
+    return wrap_to_width(answer.text.replace(full, text, 1), terminal_width())
 
 
 def wants_json() -> bool:
@@ -181,7 +183,7 @@ def wants_json() -> bool:
     return bool(click.get_current_context().meta["as_json"])
 
 
-def safe_text(text: str) -> str:
+def escape_control_codes(text: str) -> str:
     """Return a text with no control codes except our own styles.
 
     Attack: a name or a node's response contains codes that move the cursor and hide text.
@@ -189,7 +191,7 @@ def safe_text(text: str) -> str:
     return "".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in _OWN_STYLE.split(text))
 
 
-def show(answer: Answer, schema: str, *, as_json: bool) -> None:
+def print_result(answer: CommandResult, schema: str, *, as_json: bool) -> None:
     """Print a command's result."""
     if as_json:
         click.echo(json.dumps({"schema": schema} | answer.fields))
@@ -198,18 +200,18 @@ def show(answer: Answer, schema: str, *, as_json: bool) -> None:
         sys.stdout.buffer.write(answer.data)
         sys.stdout.buffer.flush()
     if answer.text:
-        click.echo(safe_text(text_of(answer)))
+        click.echo(escape_control_codes(render_result(answer)))
     if answer.note:
         is_below = bool(answer.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
-        click.echo(_set_apart(answer.note) if is_below else for_standard_error(answer.note), err=True)
+        click.echo(_set_apart(answer.note) if is_below else format_for_stderr(answer.note), err=True)
 
 
 def _set_apart(note: str) -> str:
     """Write notes below a result in a terminal: after an empty line, and several as a list."""
-    lines = [line for line in briefly(note).split("\n") if line]
+    lines = [line for line in shorten_ids_and_times(note).split("\n") if line]
     if sum(not line.startswith(" ") for line in lines) < 2:
-        return for_standard_error("\n".join(["", *lines]))
-    return for_standard_error("\n".join(["", *(each if each.startswith(" ") else f"- {each}" for each in lines)]), "  ")
+        return format_for_stderr("\n".join(["", *lines]))
+    return format_for_stderr("\n".join(["", *(each if each.startswith(" ") else f"- {each}" for each in lines)]), "  ")
 
 
 # --- Commands and groups ----------------------------------------------------------------------------------------------
@@ -237,7 +239,7 @@ _HINTS = {
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 
 
-class _Words(click.Choice[str]):
+class _AnyCaseChoice(click.Choice[str]):
     """Words to choose from, in any letter case; the help shows them as they are."""
 
     @override
@@ -249,7 +251,7 @@ class _Words(click.Choice[str]):
         return super().convert(meant, param, ctx)
 
 
-class Verb(click.Command):
+class CliCommand(click.Command):
     """A command: it returns a ``CommandResult``, and its help has an example."""
 
     def __init__(self, *args: Any, example: str, schema: str = "", **kwargs: Any) -> None:
@@ -261,7 +263,7 @@ class Verb(click.Command):
         )
         for param in self.params:
             if isinstance(param.type, click.Choice):
-                param.type = _Words(param.type.choices)
+                param.type = _AnyCaseChoice(param.type.choices)
             if isinstance(param, click.Option) and param.multiple:
                 text, gap, default = (param.help or "").partition("  [")
                 param.help = f"{text} May be repeated.{gap}{default}"
@@ -284,8 +286,8 @@ class Verb(click.Command):
         schema = _schema_of(ctx)
         try:
             answer = super().invoke(ctx)
-            assert isinstance(answer, Answer), "a command returns its result"
-            show(answer, schema, as_json=wants_json())
+            assert isinstance(answer, CommandResult), "a command returns its result"
+            print_result(answer, schema, as_json=wants_json())
         except CareTraceError as error:
             error.hint = _separated(ctx, error.message) or error.hint
             raise CommandError(error, schema, as_json=as_json) from None
@@ -298,10 +300,10 @@ class Verb(click.Command):
         return answer.exit_code
 
 
-class Noun(click.Group):
+class CommandGroup(click.Group):
     """A group of commands. It loads a command of another file only when that command is used."""
 
-    command_class = Verb
+    command_class = CliCommand
 
     def __init__(
         self,
@@ -361,7 +363,7 @@ class Noun(click.Group):
 def _schema_of(ctx: click.Context) -> str:
     """Return the schema of a command's JSON output: ``caretrace.consent.grant/1``, ``caretrace.status/1``."""
     command: click.Command = ctx.command
-    if isinstance(command, Verb) and command.schema:
+    if isinstance(command, CliCommand) and command.schema:
         return command.schema
     names: list[str] = []
     step: click.Context | None = ctx
@@ -394,7 +396,7 @@ def _refusals() -> tuple[type[Exception], ...]:
     from node.hospital.backup.sets import BackupError
     from node.hospital.vault.errors import VaultError
 
-    return *lower_errors(), BackupError, ConfigError, FhirError, Gs1Error, InviteError, VaultError
+    return *coded_error_types(), BackupError, ConfigError, FhirError, Gs1Error, InviteError, VaultError
 
 
 def _refusal(error: Any) -> CareTraceError:
@@ -409,7 +411,10 @@ def _failure(error: OSError) -> CareTraceError:
         return CareTraceError("file.not_found", f"there is no {what}")
     hint = "free some space on that disk, then run the command again" if error.errno in _DISK_FULL else None
     if isinstance(error, PermissionError) and path:
-        hint = f"{whose(path)}, and you are {user(os.geteuid())}: run the command as its owner, or as root"
+        hint = (
+            f"{describe_path_owner(path)}, and you are {user_name_of_uid(os.geteuid())}: "
+            f"run the command as its owner, or as root"
+        )
     return CareTraceError(
         "system.error", f"{error.strerror or type(error).__name__}{f': {path}' if path else ''}", hint=hint
     )
@@ -418,13 +423,13 @@ def _failure(error: OSError) -> CareTraceError:
 # --- Notes and progress -----------------------------------------------------------------------------------------------
 
 
-class Terminal(Feedback):
+class TerminalFeedback(Feedback):
     """Shows the client's notes and progress on standard error."""
 
     @override
     def note(self, text: str) -> None:
         """Print a note."""
-        click.echo(for_standard_error(f"note: {text}", "  "), err=True)
+        click.echo(format_for_stderr(f"note: {text}", "  "), err=True)
 
     @override
     def progress(self, done: str, unit: str) -> Progress:

@@ -8,16 +8,16 @@ import msgspec
 from msgspec import structs
 
 from caretrace.answers.consent import Consent, Provision, ReadCheck
-from caretrace.client.http import Hex, part_of
-from caretrace.client.lookup import ask
+from caretrace.client.http import Hex, response_field
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
 from caretrace.operations.consent import CONSENT, OneConsent
 from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, Effect, is_rule_mark, labels_meant
 from caretrace.protocol.ids import IdKind, kind_of_id
-from cli.layout import facts, short
-from cli.lookup import grantees, people_in, with_names
-from cli.summary import counted, listed, when
+from cli.layout import format_fields, short_id
+from cli.lookup import grantees, practitioners_in, wallet_with_display_names
+from cli.summary import format_count, format_list, format_local_time
 
 CONSENT_COLUMNS = ["CONSENT", "STATUS", "EFFECT", "TO", "PURPOSE", "CATEGORY", "LIMITS", "UNTIL", "USES"]
 _CODES = ("purposes", "categories", "actions")
@@ -42,7 +42,7 @@ def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
     """Return a consent or an exclusion as a row. Of the clauses among its limits, the last one that matches decides."""
     is_grant = consent.kind == "consent"
     root, clauses = _root_and_clauses(consent)
-    limits = [*_root_words(root, is_grant=is_grant), *_clause_words(wallet, root, clauses, is_grant=is_grant)]
+    limits = [*_format_root_limits(root, is_grant=is_grant), *_format_clauses(wallet, root, clauses, is_grant=is_grant)]
     limits += _other_limits(wallet, consent)
     return [
         consent.consent,
@@ -57,53 +57,60 @@ def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
     ]
 
 
-def sentence_about(session: Session, consent: str) -> str:
+def fetch_consent_sentence(session: Session, consent: str) -> str:
     """Fetch a consent or an exclusion by its whole id, and say what it does."""
-    found, _ = ask(session, CONSENT, OneConsent(consent))
-    return consent_sentence(with_names(session, [found.patient, *people_in(found.provision)]), found)
+    found, _ = call_operation(session, CONSENT, OneConsent(consent))
+    return consent_sentence(
+        wallet_with_display_names(session, [found.patient, *practitioners_in(found.provision)]), found
+    )
 
 
 def consent_sentence(wallet: Wallet, consent: Consent) -> str:
     """Say what a consent or an exclusion does. It has all that the row has, except the id and the status."""
     is_grant = consent.kind == "consent"
     root, clauses = _root_and_clauses(consent)
-    limits = [*_record_words(root), *_clause_words(wallet, root, clauses, is_grant=is_grant)]
-    limits += [f"{counted(consent.uses, 'read')} each"] if consent.uses else []
+    limits = [*_format_record_limits(root), *_format_clauses(wallet, root, clauses, is_grant=is_grant)]
+    limits += [f"{format_count(consent.uses, 'read')} each"] if consent.uses else []
     limits += _other_limits(wallet, consent)
-    rule = _rule_words(wallet, consent, root)
+    rule = _format_rule(wallet, consent, root)
     if (root.effect == "permit") is not is_grant:
         # Only its clauses have an effect, so the root alone would say the opposite.
         rule = f"Within limits, {rule}"
-    elif _record_words(root) or consent.withheld:
-        rule = _rule_words(wallet, consent, root, "some of ")
+    elif _format_record_limits(root) or consent.withheld:
+        rule = _format_rule(wallet, consent, root, "some of ")
     return f"{rule}. Limits: {'; '.join(limits)}." if limits else f"{rule}."
 
 
-def _rule_words(wallet: Wallet, consent: Consent, root: Provision, some: str = "") -> str:
-    people, is_grant = [_grantee_words(wallet, each) for each in grantees(root)], consent.kind == "consent"
+def _format_rule(wallet: Wallet, consent: Consent, root: Provision, some: str = "") -> str:
+    people, is_grant = [_format_grantee(wallet, each) for each in grantees(root)], consent.kind == "consent"
     if people:
-        who = f"{listed(people)} {'may' if is_grant else 'may not'}"
+        who = f"{format_list(people)} {'may' if is_grant else 'may not'}"
     else:
         who = "everybody may" if is_grant else "nobody may"
     last = "and" if is_grant else "or"
-    verbs = listed([_VERBS.get(each, each) for each in root.actions or ACTIONS], last)
-    kinds = category_words(root.categories, last)
-    purposes = listed([PURPOSES.get(each, each) for each in root.purposes], last)
+    verbs = format_list([_VERBS.get(each, each) for each in root.actions or ACTIONS], last)
+    kinds = format_categories(root.categories, last)
+    purposes = format_list([PURPOSES.get(each, each) for each in root.purposes], last)
     words = [who, verbs, f"{some}{wallet.shown(consent.patient)}'s {kinds}", purposes and f"for {purposes}"]
     words += [
-        f"{word} {when(time)}" for word, time in (("from", root.period.start), ("until", root.period.end)) if time
+        f"{word} {format_local_time(time)}"
+        for word, time in (("from", root.period.start), ("until", root.period.end))
+        if time
     ]
     return " ".join(filter(None, words))
 
 
-def category_words(categories: Sequence[str], last: str = "and") -> str:
+def format_categories(categories: Sequence[str], last: str = "and") -> str:
     """Write ``laboratory results and medicines``, or ``records`` if there is no category."""
-    return listed([CATEGORIES[each].display if each in CATEGORIES else each for each in categories], last) or "records"
+    return (
+        format_list([CATEGORIES[each].display if each in CATEGORIES else each for each in categories], last)
+        or "records"
+    )
 
 
-def _grantee_words(wallet: Wallet, grantee: str) -> str:
+def _format_grantee(wallet: Wallet, grantee: str) -> str:
     if (kind := kind_of_id(grantee)) in (IdKind.TEAM, IdKind.STUDY) and kind.is_id(grantee):
-        return f"the {kind.noun} {short(grantee)}"
+        return f"the {kind.noun} {short_id(grantee)}"
     member, _, role = grantee.partition("/")
     return f"each {role} at {member}" if role else wallet.shown(grantee)
 
@@ -141,7 +148,7 @@ def _stated(provision: Provision) -> dict[str, object]:
     return {name: value for name, value in structs.asdict(provision).items() if name != "provisions" and _says(value)}
 
 
-def _clause_words(wallet: Wallet, root: Provision, clauses: Sequence[_Clause], *, is_grant: bool) -> Iterator[str]:
+def _format_clauses(wallet: Wallet, root: Provision, clauses: Sequence[_Clause], *, is_grant: bool) -> Iterator[str]:
     """Describe the clauses that can change the root's decision, and those that change it back."""
     before = ""
     for is_denial, path in clauses:
@@ -152,12 +159,12 @@ def _clause_words(wallet: Wallet, root: Provision, clauses: Sequence[_Clause], *
             yield f"{before} {', '.join(said) or 'anything'}"
 
 
-def _root_words(root: Provision, *, is_grant: bool) -> list[str]:
+def _format_root_limits(root: Provision, *, is_grant: bool) -> list[str]:
     """Describe the root's limits that have no column. Unless it says so, a grant is to read, an exclusion for all."""
     actions = root.actions or list(ACTIONS)
     is_usual = set(actions) == ({"read"} if is_grant else set(ACTIONS))
     said = [] if is_usual else [f"to {' and '.join(actions)}"]
-    return [*said, *_record_words(root), *([f"from {root.period.start}"] if root.period.start else [])]
+    return [*said, *_format_record_limits(root), *([f"from {root.period.start}"] if root.period.start else [])]
 
 
 def _conditions(wallet: Wallet, provision: Provision) -> list[str]:
@@ -170,13 +177,17 @@ def _conditions(wallet: Wallet, provision: Provision) -> list[str]:
     ]
     period = provision.period
     times = [f"{word} {time}" for word, time in (("from", period.start), ("until", period.end)) if time]
-    return [*(word + " or ".join(values) for word, values in lists if values), *_record_words(provision), *times]
+    return [
+        *(word + " or ".join(values) for word, values in lists if values),
+        *_format_record_limits(provision),
+        *times,
+    ]
 
 
-def _record_words(provision: Provision) -> list[str]:
+def _format_record_limits(provision: Provision) -> list[str]:
     days = provision.days
     said = [f"labelled {_label_names(provision)}"] if provision.tags else []
-    said += [counted(len(provision.records), "record")] if provision.records else []
+    said += [format_count(len(provision.records), "record")] if provision.records else []
     return said + ([f"records of {days.start or '...'} to {days.end or '...'}"] if _says(days) else [])
 
 
@@ -213,7 +224,7 @@ def _label_names(provision: Provision) -> str:
         if label not in included:
             named.append(label)
         included.update(labels_meant(label, effect))
-    if any(is_rule_mark(bytes.fromhex(tag)) for tag in part_of({"tags": provision.tags}, "tags", list[Hex])):
+    if any(is_rule_mark(bytes.fromhex(tag)) for tag in response_field({"tags": provision.tags}, "tags", list[Hex])):
         # The other tags are fillers, and the same labels under the keys of other hospitals.
         return ", ".join(named) or "(unknown to this node)"
     if strange := len(provision.tags) - len(provision.labels):
@@ -221,43 +232,47 @@ def _label_names(provision: Provision) -> str:
     return ", ".join(named)
 
 
-def provision_tree(wallet: Wallet, provision: Provision, name: str, depth: int = 0) -> str:
+def format_provision_tree(wallet: Wallet, provision: Provision, name: str, depth: int = 0) -> str:
     """Show a provision with all provisions in it."""
     lines = [f"{'  ' * depth}{name}: {provision.effect}"]
-    lines += [f"{'  ' * depth}  {facts([each])}" for each in _criteria(wallet, provision)]
+    lines += [f"{'  ' * depth}  {format_fields([each])}" for each in _criteria(wallet, provision)]
     lines += [
-        provision_tree(wallet, each, f"{'and' if each.effect == provision.effect else 'but'} {number}", depth + 1)
+        format_provision_tree(
+            wallet, each, f"{'and' if each.effect == provision.effect else 'but'} {number}", depth + 1
+        )
         for number, each in enumerate(provision.provisions, start=1)
     ]
     return "\n".join(lines)
 
 
-def provision_outline(wallet: Wallet, kind: str, provision: Provision, path: tuple[int, ...] = ()) -> str:
+def format_provision_outline(wallet: Wallet, kind: str, provision: Provision, path: tuple[int, ...] = ()) -> str:
     """Show the provisions of a consent or an exclusion in words, under the numbers that a check names."""
     verb, effect = ("permit", "permit") if kind == "consent" else ("forbid", "deny")
     subject = f"Within that, provision {'.'.join(map(str, path))}" if path else f"The {kind}"
     period, days = provision.period, provision.days
     conditions = {
-        "who": [_grantee_words(wallet, each) for each in grantees(provision)],
+        "who": [_format_grantee(wallet, each) for each in grantees(provision)],
         "to": provision.actions,
         "for": [PURPOSES.get(each, each) for each in provision.purposes],
         "categories": provision.categories,
         "records labelled": provision.tags and _label_names(provision),
-        "records": [*map(short, provision.records)],
+        "records": [*map(short_id, provision.records)],
         "records from": days.start,
         "records up to": days.end,
-        "from": period.start and when(period.start),
-        "until": period.end and when(period.end),
+        "from": period.start and format_local_time(period.start),
+        "until": period.end and format_local_time(period.end),
     }
     margin = "  " * len(path)
-    stated = facts((f"{margin}  {name}", value or None) for name, value in conditions.items())
+    stated = format_fields((f"{margin}  {name}", value or None) for name, value in conditions.items())
     heading = f"{margin}{subject} {f'{verb}s' if provision.effect == effect else f'does not {verb}'}"
     lines = [f"{heading}:\n{stated}" if stated else f"{heading} access."]
-    lines += [provision_outline(wallet, kind, each, (*path, at)) for at, each in enumerate(provision.provisions, 1)]
+    lines += [
+        format_provision_outline(wallet, kind, each, (*path, at)) for at, each in enumerate(provision.provisions, 1)
+    ]
     return "\n".join(lines)
 
 
-def check_reasons(session: Session, decided: ReadCheck) -> dict[str, object]:
+def explain_access_decision(session: Session, decided: ReadCheck) -> dict[str, object]:
     """Say which rule decides a check, and what it says. Any other explanation is shown as the node sent it."""
     found = _DECIDED_BY.fullmatch(decided.because or "")
     if not found:
@@ -265,7 +280,7 @@ def check_reasons(session: Session, decided: ReadCheck) -> dict[str, object]:
     rule, provision, effect = found.groups()
     name = f"the {'exclusion' if IdKind.EXCLUSION.is_id(rule) else 'consent'} {rule}"
     subject = f"{provision} of {name}" if provision else name
-    return {"why": f"{subject} {effect}", "it says": sentence_about(session, rule)}
+    return {"why": f"{subject} {effect}", "it says": fetch_consent_sentence(session, rule)}
 
 
 def _criteria(wallet: Wallet, provision: Provision) -> Iterable[tuple[str, object]]:

@@ -12,7 +12,7 @@ LOCKS = (Path(__file__).parents[1] / "requirements" / "runtime.txt", Path(sys.pr
 _PIN = re.compile(r"^([\w.-]+)(?:\[.*?\])?==(\S+)", re.MULTILINE)
 
 
-class Difference(NamedTuple):
+class VersionDifference(NamedTuple):
     """A dependency whose installed version is not the tested one."""
 
     name: str
@@ -20,7 +20,7 @@ class Difference(NamedTuple):
     tested: str
 
 
-def untested() -> list[Difference] | None:
+def find_untested_dependencies() -> list[VersionDifference] | None:
     """Return the dependencies that differ; None if this installation does not have the tested versions' list."""
     lock = next(filter(Path.is_file, LOCKS), None)
     if lock is None:
@@ -29,11 +29,11 @@ def untested() -> list[Difference] | None:
     for name, tested in _PIN.findall(lock.read_text()):
         # The list also has packages that only other platforms, or only the tested versions, require.
         with suppress(PackageNotFoundError):
-            found.append(Difference(name, version(name), tested))
+            found.append(VersionDifference(name, version(name), tested))
     return [each for each in found if each.installed != each.tested]
 
 
-def describe(differences: list[Difference] | None) -> str:
+def describe_version_differences(differences: list[VersionDifference] | None) -> str:
     """Describe the result of ``find_untested_dependencies``."""
     if differences is None:
         return "not compared: this installation has no list of the tested versions"

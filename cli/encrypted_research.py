@@ -13,8 +13,8 @@ import msgspec
 
 from caretrace.answers.study import StudyTicket
 from caretrace.client.errors import CareTraceError, Exit, hint_for
-from caretrace.client.http import Json, from_hex, part_of
-from caretrace.client.lookup import ask, fetch_state_receipt, find_id, said_long_ago
+from caretrace.client.http import Json, from_hex, response_field
+from caretrace.client.lookup import call_operation, fetch_state_receipt, find_id, stale_proof_warning
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
@@ -28,7 +28,12 @@ from caretrace.protocol.study import SEALED_SINCE, ResearchRule, SealedChoice, T
 
 # These modules load `cryptography`, so the functions import them late.
 if TYPE_CHECKING:
-    from node.hospital.research.encrypted_rules import Choices, FiledStudy, FileView, ResearchFile
+    from node.hospital.research.encrypted_rules import (
+        DecryptedChoices,
+        ResearchProfile,
+        ResearchProfileView,
+        StudyParticipation,
+    )
 
 
 E = TypeVar("E")
@@ -64,13 +69,13 @@ class _Proven(NamedTuple):
     open_studies: set[bytes]
 
 
-def is_sealing(session: Session) -> bool:
+def supports_encrypted_rules(session: Session) -> bool:
     """Tell whether the network's protocol version has encrypted research rules ("sealed" in JSON)."""
     return session.status.protocol.version >= SEALED_SINCE
 
 
 @contextmanager
-def opening() -> Iterator[None]:
+def reporting_decryption_errors() -> Iterator[None]:
     """Turn a failed decryption, or malformed content, into the error of a command."""
     from caretrace.keys.encryption import SealError
 
@@ -82,105 +87,109 @@ def opening() -> Iterator[None]:
         ) from None
 
 
-def _fetch_file(session: Session, patient: bytes, study: str | None = None) -> "ResearchFile":
+def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -> "ResearchProfile":
     """Fetch a patient's encrypted choices with the open studies, and perhaps one more study."""
-    from node.hospital.research.encrypted_rules import RESEARCH_FILE
+    from node.hospital.research.encrypted_rules import RESEARCH_PROFILE
 
-    with opening():
-        file = RESEARCH_FILE.decode(session.node.get_bytes(SEALED_CHOICES.path(did=encode_did(patient)), study=study))
+    with reporting_decryption_errors():
+        file = RESEARCH_PROFILE.decode(
+            session.node.get_bytes(SEALED_CHOICES.path(did=encode_did(patient)), study=study)
+        )
         if file.patient != patient or (file.rule and not 0 < len(file.rule.choices) == len(file.rule.times_ms)):
             raise DecodeError("bytes.malformed", "these are not this patient's research choices")
     return file
 
 
-def fetch_with_study(session: Session, patient: bytes, text: str) -> tuple["ResearchFile", "FiledStudy"]:
+def fetch_choices_and_study(
+    session: Session, patient: bytes, text: str
+) -> tuple["ResearchProfile", "StudyParticipation"]:
     """Fetch a patient's research choices, and find a study by id prefix. The node does not learn which open one."""
-    file, typed = _fetch_file(session, patient), text.strip().lower()
+    file, typed = _fetch_choices(session, patient), text.strip().lower()
     found = [each for each in file.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
     if len(found) != 1:
         typed = find_id(session, IdKind.STUDY, text)
-        file = _fetch_file(session, patient, typed)
+        file = _fetch_choices(session, patient, typed)
         found = [each for each in file.studies if each.study == IdKind.STUDY.parse(typed)]
     if not found:
         raise CareTraceError("node.bad_answer", f"the node's response lacks {typed}", exit_code=Exit.UNVERIFIED)
     return file, found[0]
 
 
-def research_of(session: Session, patient: bytes) -> Json:
+def fetch_research_status(session: Session, patient: bytes) -> Json:
     """Return a patient's rule and studies. The wallet decrypts the rule if it can, and so checks the hospital."""
-    found, fields = ask(session, RESEARCH, OfPerson(encode_did(patient)))
-    if not found.sealed or (file := _fetch_file(session, patient)).rule is None:
+    found, fields = call_operation(session, RESEARCH, OfPerson(encode_did(patient)))
+    if not found.sealed or (file := _fetch_choices(session, patient)).rule is None:
         return fields
     is_opened = found.sealed.opened
-    view = view_of(session, file, may_ask=not is_opened or sys.stdin.isatty())
+    view = decrypt_research_choices(session, file, may_ask=not is_opened or sys.stdin.isatty())
     shown = fields
     if view.is_opened or not is_opened:
         results, own = {each.study: each.results for each in found.studies}, view.show()
         own.studies = [msgspec.structs.replace(each, results=results.get(each.study)) for each in own.studies]
         shown = msgspec.to_builtins(own)
-    return shown | {"sealed": part_of(shown, "sealed", Json) | {"checked": view.is_opened}}
+    return shown | {"sealed": response_field(shown, "sealed", Json) | {"checked": view.is_opened}}
 
 
-def view_of(session: Session, file: "ResearchFile", *, may_ask: bool) -> "FileView":
+def decrypt_research_choices(session: Session, file: "ResearchProfile", *, may_ask: bool) -> "ResearchProfileView":
     """Decrypt a patient's research rule with the wallet's key of the patient or of a delegate, as far as possible.
 
     Ask for a passphrase only with ``may_ask``, and if no key unlocks without one.
     """
-    from node.hospital.research.encrypted_rules import FileView
+    from node.hospital.research.encrypted_rules import ResearchProfileView
 
     readers = [file.patient, *file.delegates]
     keys = sorted((key for key in session.wallet.keys() if key.did in readers), key=lambda key: readers.index(key.did))  # noqa: SIM118
-    key = next(filter(session.opens_silently, keys), keys[0] if may_ask and keys else None)
-    return FileView(file, None if key is None else _open_choices(session, key, file), rfc3339)
+    key = next(filter(session.unlock_without_prompt, keys), keys[0] if may_ask and keys else None)
+    return ResearchProfileView(file, None if key is None else _decrypt_choices(session, key, file), rfc3339)
 
 
-def _open_choices(session: Session, key: Key, file: "ResearchFile") -> "Choices | None":
+def _decrypt_choices(session: Session, key: Key, file: "ResearchProfile") -> "DecryptedChoices | None":
     """Decrypt a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
     keys, chain_id = [session.open(key)["sealing"]], session.genesis.chain_id
-    choices = file.open(keys, chain_id)
+    choices = file.decrypt_choices(keys, chain_id)
     if file.rule is None or (choices is not None and choices.is_complete):
         return choices
     try:
-        found = ask(session, SECRETS, OneReader(encode_did(file.patient), encode_did(key.did)))[0].secrets
+        found = call_operation(session, SECRETS, OneReader(encode_did(file.patient), encode_did(key.did)))[0].secrets
     except CareTraceError as error:
         if error.code != "research.unreachable":
             raise
         return choices
     secrets = {from_hex(each.commitment): from_hex(each.sealed) for each in found}
-    return file.with_secrets(secrets).open(keys, chain_id)
+    return file.with_secrets(secrets).decrypt_choices(keys, chain_id)
 
 
-def seal_rule(session: Session, key: Key, rule: ResearchRule) -> SealedChoice:
+def encrypt_research_rule(session: Session, key: Key, rule: ResearchRule) -> SealedChoice:
     """Encrypt a research rule, with the patient's own verdict on each open study."""
     from caretrace.protocol.study import permits
 
     # This response is newer than the proof, so it lacks only studies that are closed now.
-    proven, file = _prove(session, key), _fetch_file(session, key.did)
-    earlier = _open_choices(session, key, file)
+    proven, file = _prove(session, key), _fetch_choices(session, key.did)
+    earlier = _decrypt_choices(session, key, file)
     permitted = {each.study for each in file.studies if permits(rule, each.study, each)}
-    return _seal(session, key, proven, rule, permitted - set(earlier.withdrawn if earlier else ()), earlier)
+    return _encrypt(session, key, proven, rule, permitted - set(earlier.withdrawn if earlier else ()), earlier)
 
 
-def seal_withdrawal(session: Session, key: Key, study: bytes, earlier: Iterable[bytes]) -> SealedChoice:
+def encrypt_study_withdrawal(session: Session, key: Key, study: bytes, earlier: Iterable[bytes]) -> SealedChoice:
     """Encrypt the id of a study that a patient leaves, after the ``earlier`` ones. Their hospital is not needed."""
     proven = _prove(session, key)
-    return _seal(session, key, proven, study, proven.open_studies - {study, *earlier})
+    return _encrypt(session, key, proven, study, proven.open_studies - {study, *earlier})
 
 
-def _seal(
+def _encrypt(
     session: Session,
     key: Key,
     proven: _Proven,
     said: ResearchRule | bytes,
     permitted: set[bytes],
-    earlier: "Choices | None" = None,
+    earlier: "DecryptedChoices | None" = None,
 ) -> SealedChoice:
-    from node.hospital.research.encrypted_rules import seal_choice
+    from node.hospital.research.encrypted_rules import encrypt_research_choice
 
     readers = [key.file.public["sealing"], proven.hospital_key]
     verdicts = {study: study in permitted for study in proven.open_studies}
-    with opening():
-        return seal_choice(said, session.genesis.chain_id, key.did, readers, verdicts, earlier)
+    with reporting_decryption_errors():
+        return encrypt_research_choice(said, session.genesis.chain_id, key.did, readers, verdicts, earlier)
 
 
 class _ProvenState:
@@ -226,50 +235,52 @@ def _prove(session: Session, key: Key) -> _Proven:
     if hospital is None:
         raise CareTraceError("identity.unknown", f"{key.name} is not registered", hint=hint_for("identity.unknown"))
     studies = {each.study for each in state.entry(b"open-studies/", list[_OpenStudy]) or ()}
-    if warning := said_long_ago(min(state.times_ms), session.genesis):
+    if warning := stale_proof_warning(min(state.times_ms), session.genesis):
         click.echo(f"note: the node has proved your hospital's key and the open studies. But {warning}", err=True)
     return _Proven(hospital.encryption_key, studies)
 
 
-def fetch_standing(session: Session, study: str, patient: str) -> StudyTicket:
+def fetch_participation(session: Session, study: str, patient: str) -> StudyTicket:
     """Ask whether a patient takes part in a study, as its researcher."""
-    return ask(session, TICKET, OneParticipant(study, patient))[0]
+    return call_operation(session, TICKET, OneParticipant(study, patient))[0]
 
 
-def ticket_in(session: Session, key: Key, standing: StudyTicket, study: str, patient: str) -> Ticket | None:
+def decrypt_participation_ticket(
+    session: Session, key: Key, standing: StudyTicket, study: str, patient: str
+) -> Ticket | None:
     """Decrypt a hospital's response with the researcher's key; None if there is no ticket."""
-    from node.hospital.research.encrypted_rules import open_ticket
+    from node.hospital.research.encrypted_rules import decrypt_ticket
 
     if standing.sealed is None:
         return None
-    with opening():
+    with reporting_decryption_errors():
         sealed = from_hex(standing.sealed)
-        return open_ticket(session.open(key)["sealing"], sealed, IdKind.STUDY.parse(study), parse_did(patient))
+        return decrypt_ticket(session.open(key)["sealing"], sealed, IdKind.STUDY.parse(study), parse_did(patient))
 
 
-def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticket | None:
+def fetch_ticket_for_read(session: Session, key: Key, record: str, study: str) -> Ticket | None:
     """Return the ticket that a read needs. Return None if it needs none, or would be refused even with one.
 
     A ticket in a refused request would reveal a participant who was never read.
     """
-    if not is_sealing(session):
+    if not supports_encrypted_rules(session):
         return None
-    checked, _ = ask(session, CHECK_READ, Check(requester=encode_did(key.did), record=record, study=study))
+    checked, _ = call_operation(session, CHECK_READ, Check(requester=encode_did(key.did), record=record, study=study))
     if not checked.sealed:
         return None
     try:
-        standing = fetch_standing(session, study, checked.sealed.patient)
+        standing = fetch_participation(session, study, checked.sealed.patient)
     except CareTraceError as error:
         # A consent that names the study permits the read without the patient's hospital.
         if error.code == "research.unreachable" and checked.decision == "permit":
             return None
         raise
-    return ticket_in(session, key, standing, study, checked.sealed.patient)
+    return decrypt_participation_ticket(session, key, standing, study, checked.sealed.patient)
 
 
-def decide_check(session: Session, question: Check) -> tuple[Json, str]:
+def run_consent_check(session: Session, question: Check) -> tuple[Json, str]:
     """Ask the node for ``consent check``, and complete its response with the wallet's keys. Also return a note."""
-    checked, answer = ask(session, CHECK_READ, question)
+    checked, answer = call_operation(session, CHECK_READ, question)
     sealed = checked.sealed
     fields = {name: value for name, value in answer.items() if name != "sealed"}
     if not sealed or sealed.is_decided:
@@ -287,16 +298,19 @@ def _takes_part(session: Session, patient: str, question: Check) -> bool | None:
     """Find out with the key of the patient, a delegate or the researcher; None if the wallet has none of them."""
     study = question.study
     if question.asker:
-        file, filed = fetch_with_study(session, parse_did(patient), study)
-        if file.rule is not None and (view := view_of(session, file, may_ask=True)).is_opened:
-            return (part := view.show_part(filed)) is not None and part.takes_part
+        file, filed = fetch_choices_and_study(session, parse_did(patient), study)
+        if file.rule is not None and (view := decrypt_research_choices(session, file, may_ask=True)).is_opened:
+            return (part := view.show_participation(filed)) is not None and part.takes_part
     for key in session.wallet.keys():  # noqa: SIM118
         if encode_did(key.did) == question.requester and session.caller in (None, question.requester):
-            return ticket_in(session, key, fetch_standing(session, study, patient), study, patient) is not None
+            return (
+                decrypt_participation_ticket(session, key, fetch_participation(session, study, patient), study, patient)
+                is not None
+            )
     return None
 
 
-def closed_note(member: str) -> str:
+def undecryptable_rule_message(member: str) -> str:
     """Tell a user why neither the wallet nor this node can decrypt a research rule."""
     return (
         "The rule is encrypted, so studies may be missing. It opens with the key of the patient or a delegate. "

@@ -17,14 +17,14 @@ import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.locator import pid_holding
+from caretrace.client.locator import pid_holding_lock
 from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFile, create_key_file, load_key_file, new_secrets
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
-from cli.command import read_input, user
-from node.config import multiaddr, parse_config
+from cli.command import read_input, user_name_of_uid
+from node.config import format_multiaddr, parse_config
 from node.home import Home
 
 USUAL_PORT = 4101
@@ -46,7 +46,7 @@ _POLL_S = 0.05
 
 def running_pid(home: Home) -> int | None:
     """Return the process that runs in a home: the one that holds the lock on its pid file."""
-    return pid_holding(home.pid_file)
+    return pid_holding_lock(home.pid_file)
 
 
 def home_option(home: Path) -> str:
@@ -54,7 +54,7 @@ def home_option(home: Path) -> str:
     return f"--home {shlex.quote(str(home))}"
 
 
-def start_holding(
+def start_with_pid_file(
     pid_file: Path, command: Sequence[str], output: BinaryIO, folder: Path
 ) -> "subprocess.Popen[bytes] | None":
     """Start a process in its own session, holding the lock on a pid file.
@@ -85,17 +85,17 @@ def spawn_detached(
     return subprocess.Popen(command, stdin=stdin, stdout=output, stderr=output, start_new_session=True, cwd=folder)
 
 
-def end_holder(pid_file: Path, patience_s: float = 10.0) -> None:
+def stop_by_pid_file(pid_file: Path, patience_s: float = 10.0) -> None:
     """Stop the process that holds the lock on a pid file, and wait until it has ended.
 
     Kill it if that takes too long.
     """
     for number in (signal.SIGTERM, signal.SIGKILL):
         deadline = time.monotonic() + patience_s
-        if pid := pid_holding(pid_file):
+        if pid := pid_holding_lock(pid_file):
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
-        while pid_holding(pid_file) and time.monotonic() < deadline:
+        while pid_holding_lock(pid_file) and time.monotonic() < deadline:
             time.sleep(_POLL_S)
 
 
@@ -144,8 +144,8 @@ def require_owner(home: Path) -> None:
     """
     if os.geteuid() != _ROOT or (uid := home.stat().st_uid) == _ROOT:
         return
-    detail = f"{home} belongs to {user(uid)}, whose service could not read what root's node writes"
-    hint = f"start its service, or: runuser -u {user(uid)} -- caretrace start {home_option(home)}"
+    detail = f"{home} belongs to {user_name_of_uid(uid)}, whose service could not read what root's node writes"
+    hint = f"start its service, or: runuser -u {user_name_of_uid(uid)} -- caretrace start {home_option(home)}"
     raise CareTraceError("home.other_user", detail, exit_code=Exit.USAGE, hint=hint)
 
 
@@ -159,7 +159,7 @@ SET_RETENTION = "set retain_years in config.toml to the years that your law requ
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 
 
-class Card(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class MemberCard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The public data that the other founders need of a hospital. Compare it by telephone."""
 
     schema: Literal["caretrace.card/1"]
@@ -185,7 +185,7 @@ class Card(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NewHome:
+class NewHomeSettings:
     """The settings for a new home: the member, the node's addresses, and the protection of its keys.
 
     A passphrase of None makes test keys. ``organisation_key`` is a file outside the home, which a node never reads. It
@@ -209,7 +209,7 @@ class NewHome:
     retain_years: int | None = None
 
 
-def create_home(wanted: NewHome) -> Card:
+def create_home(wanted: NewHomeSettings) -> MemberCard:
     """Create a home and the organisation's key, or nothing at all; existing files are not changed.
 
     Raises:
@@ -229,17 +229,17 @@ def create_home(wanted: NewHome) -> Card:
         undo.callback(_remove_home, home, keep_folder=home.path.exists())
         card = _fill_home(wanted, config, organisation["organisation"])
         if kept is None:
-            write_private(card_beside(wanted.organisation_key), _card_text(card), replace=True)
+            write_private(card_path_beside_key(wanted.organisation_key), _card_text(card), replace=True)
         undo.pop_all()
     return card
 
 
-def card_beside(organisation_key: Path) -> Path:
+def card_path_beside_key(organisation_key: Path) -> Path:
     """Return the copy of a member's card that stays with its organisation key."""
     return organisation_key.with_name(f"{organisation_key.stem}.card.json")
 
 
-def set_retention(wanted: NewHome, years: int) -> None:
+def set_retention(wanted: NewHomeSettings, years: int) -> None:
     """Write the settings of a home that was just created again, with its retention."""
     write_private(wanted.home.config_file, _config_text(replace(wanted, retain_years=years)).encode(), replace=True)
 
@@ -257,34 +257,34 @@ def require_member_name(name: str) -> None:
         raise usage_error(f"{name!r} is not a valid member name: {allowed}", "a name such as north-clinic") from None
 
 
-def listening_at(host: str, port: int) -> tuple[str, ...]:
+def listen_addresses_for(host: str, port: int) -> tuple[str, ...]:
     """Return the listening address for a host that others connect to: all addresses, unless it is this machine only.
 
     The host may be a name, or the address of a gateway that forwards to this machine.
     """
     if is_loopback(host):
-        return (multiaddr(host, port),)
-    return multiaddr(str(IPv4Address(0)), port), multiaddr(str(IPv6Address(0)), port)
+        return (format_multiaddr(host, port),)
+    return format_multiaddr(str(IPv4Address(0)), port), format_multiaddr(str(IPv6Address(0)), port)
 
 
-def move_card(home: Home, addresses: tuple[str, ...]) -> None:
+def update_card_addresses(home: Home, addresses: tuple[str, ...]) -> None:
     """Write a node's new address to its card, if the home has one."""
     if home.card_file.exists():
         card = msgspec.structs.replace(load_card(home.card_file), addresses=addresses)
         write_private(home.card_file, _card_text(card), replace=True)
 
 
-def _make_organisation_key(wanted: NewHome) -> KeyFile:
+def _make_organisation_key(wanted: NewHomeSettings) -> KeyFile:
     secrets = new_secrets("organisation")
     return create_key_file(wanted.organisation_key, "organisation", secrets, wanted.organisation_passphrase)
 
 
-def _fill_home(wanted: NewHome, config: str, organisation: bytes) -> Card:
+def _fill_home(wanted: NewHomeSettings, config: str, organisation: bytes) -> MemberCard:
     home = wanted.home
     home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
     home.key_file.parent.mkdir(mode=0o700)
     node_keys = create_key_file(home.key_file, "node", new_secrets("node"), wanted.passphrase).public
-    card = Card(
+    card = MemberCard(
         schema="caretrace.card/1",
         name=wanted.name,
         organisation_key=organisation.hex(),
@@ -300,7 +300,7 @@ def _fill_home(wanted: NewHome, config: str, organisation: bytes) -> Card:
     return card
 
 
-def _card_text(card: Card) -> bytes:
+def _card_text(card: MemberCard) -> bytes:
     return msgspec.json.format(msgspec.json.encode(card)) + b"\n"
 
 
@@ -328,7 +328,7 @@ def _check_places(home: Path, organisation_key: Path, *, is_kept: bool) -> None:
         raise CareTraceError("keyfile.exists", f"{organisation_key} already exists; keys are never overwritten")
 
 
-def _config_text(wanted: NewHome) -> str:
+def _config_text(wanted: NewHomeSettings) -> str:
     def toml(text: str) -> str:
         return msgspec.json.encode(text).decode()
 
@@ -371,7 +371,7 @@ class _Appointment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     encryption: _Key
 
 
-def load_appointed(home: Home) -> dict[str, bytes] | None:
+def load_appointed_keys(home: Home) -> dict[str, bytes] | None:
     """Read the keys that the organisation appointed last; None if those of the founding are still valid.
 
     Raises:
@@ -387,12 +387,12 @@ def load_appointed(home: Home) -> dict[str, bytes] | None:
     return {name: bytes.fromhex(getattr(appointed, name)) for name in ("node", "service", "encryption")}
 
 
-def appoint(home: Home, fresh: KeyFile) -> None:
+def install_appointed_keys(home: Home, fresh: KeyFile) -> None:
     """Replace the node's keys by those that the ledger has appointed; after a crash, call it again.
 
     The new keys are recorded first, because a node only starts with the recorded keys.
     """
-    keys = note_appointed(home, fresh.public)
+    keys = record_appointed_keys(home, fresh.public)
     with as_owner(home.path):
         if home.card_file.exists():
             card = msgspec.structs.replace(load_card(home.card_file), **{f"{name}_key": keys[name] for name in keys})
@@ -401,7 +401,7 @@ def appoint(home: Home, fresh: KeyFile) -> None:
         sync_folder(home.key_file.parent)
 
 
-def note_appointed(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
+def record_appointed_keys(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
     """Record the keys with which the node may start from now on; returns them in hexadecimal digits."""
     keys = {name: key.hex() for name, key in public.items()}
     noted = _Appointment("caretrace.appointed/1", **keys)
@@ -410,7 +410,7 @@ def note_appointed(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
     return keys
 
 
-def load_card(path: Path) -> Card:
+def load_card(path: Path) -> MemberCard:
     """Read a founder's card.
 
     Raises:
@@ -419,6 +419,6 @@ def load_card(path: Path) -> Card:
     # Editors on Windows put a mark before the text when somebody saves a card from a mail.
     data = read_input(path, _CARD_BYTES_MAX).removeprefix(BOM_UTF8)
     try:
-        return msgspec.json.decode(data, type=Card)
+        return msgspec.json.decode(data, type=MemberCard)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CareTraceError("card.damaged", f"{path} is not a member's card: {error}") from None

@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from node.formats.xlsx import WorkbookError, is_workbook, visible_files, whole_sheets
+from node.formats.xlsx import WorkbookError, is_workbook, sheets_with_hidden_rows, visible_files
 from node.hospital.access_log.ingest import (
-    FormError,
-    HeaderError,
+    TableHeaderError,
+    UnreadableInputError,
 )
 
 _GZIP = b"\x1f\x8b"
 
 
-class Part(NamedTuple):
+class TableInput(NamedTuple):
     """A file, or one ``sheet`` of it. ``read`` returns its bytes, and ``position`` how much of the file is read."""
 
     sheet: str
@@ -36,7 +36,7 @@ def files_in(path: Path) -> list[Path]:
         CareTraceError: a folder has none.
     """
     if not (files := visible_files(path)):
-        raise CareTraceError(FormError.code, f"the folder {path} has no file", exit_code=Exit.USAGE)
+        raise CareTraceError(UnreadableInputError.code, f"the folder {path} has no file", exit_code=Exit.USAGE)
     return files
 
 
@@ -48,27 +48,29 @@ def digest_of(file: Path) -> bytes:
         return file_digest(opened, "sha256").digest()
 
 
-def read_parts(file: Path, read: Callable[[Part], None]) -> list[str]:
+def read_file_or_sheets(file: Path, read: Callable[[TableInput], None]) -> list[str]:
     """Pass a file to ``read``, or each sheet of a workbook. Return notes on unread sheets and on hidden rows.
 
     Raises:
-        FormError: the file cannot be read to its end, or no sheet has the header.
+        UnreadableInputError: the file cannot be read to its end, or no sheet has the header.
     """
-    skipped, hidden, count = list[tuple[str, FormError]](), list[str](), 0
+    skipped, hidden, count = list[tuple[str, UnreadableInputError]](), list[str](), 0
     with file.open("rb") as opened, _form_errors():
         for part in _parts(opened, hidden.append):
             count += 1
             try:
                 read(part)
-            except HeaderError as error:
+            except TableHeaderError as error:
                 skipped.append((part.sheet, error))
     if len(skipped) == count:
-        raise skipped[0][1] if skipped else FormError("it is empty")
+        raise skipped[0][1] if skipped else UnreadableInputError("it is empty")
     unread = [f"the sheet {sheet!r} was not read: {why}" for sheet, why in skipped]
     return [f"{file.name}: {note}" for note in (*unread, *hidden)]
 
 
-def unreadable(file: Path, error: FormError, hint: str = "", facts: dict[str, object] | None = None) -> CareTraceError:
+def unreadable_file_error(
+    file: Path, error: UnreadableInputError, hint: str = "", facts: dict[str, object] | None = None
+) -> CareTraceError:
     """Return the error for a file that cannot be read."""
     return CareTraceError(
         error.code, f"{file.name}: {error}", hint=hint or error.hint, exit_code=Exit.USAGE, facts=facts or {}
@@ -80,15 +82,17 @@ def _form_errors() -> Iterator[None]:
     try:
         yield
     except (WorkbookError, EOFError, gzip.BadGzipFile, zlib.error) as error:
-        raise FormError(str(error)) from None
+        raise UnreadableInputError(str(error)) from None
 
 
-def _parts(file: BufferedReader, note: Callable[[str], None]) -> Iterator[Part]:
+def _parts(file: BufferedReader, note: Callable[[str], None]) -> Iterator[TableInput]:
     position = file.tell if file.seekable() else int
     if is_workbook(file):
-        yield from (Part(title, _reader(lines), position) for title, lines, _ in whole_sheets(file, note))
+        yield from (
+            TableInput(title, _reader(lines), position) for title, lines, _ in sheets_with_hidden_rows(file, note)
+        )
     else:
-        yield Part("", (gzip.GzipFile(fileobj=file) if file.peek(2).startswith(_GZIP) else file).read, position)
+        yield TableInput("", (gzip.GzipFile(fileobj=file) if file.peek(2).startswith(_GZIP) else file).read, position)
 
 
 def _reader(lines: Iterator[str]) -> Callable[[int], bytes]:
@@ -104,7 +108,7 @@ def _reader(lines: Iterator[str]) -> Callable[[int], bytes]:
     return read
 
 
-def forms_note(shortened: Collection[str]) -> str:
+def mrn_variants_warning(shortened: Collection[str]) -> str:
     """Warn of MRNs that the access log also has in another form; empty if there are none."""
     if not shortened:
         return ""
@@ -113,7 +117,7 @@ def forms_note(shortened: Collection[str]) -> str:
     return f"{found}. They count as other patients. If a spreadsheet has saved this file, import the original."
 
 
-def named_columns(columns: Sequence[str], fields: Mapping[str, str]) -> dict[str, str]:
+def parse_column_options(columns: Sequence[str], fields: Mapping[str, str]) -> dict[str, str]:
     """Read the values of ``--column``.
 
     Raises:

@@ -42,7 +42,7 @@ _WORDS = {
 _COLOURS = {word: colour for colour, words in _WORDS.items() for word in words.split()}
 
 
-class Verdict(str):
+class ColouredVerdict(str):
     """A word that judges. A terminal shows it in green, yellow or red."""
 
     __slots__ = ()
@@ -57,7 +57,7 @@ def _replaced(line: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in line)
 
 
-def fitted(text: str, room: int, hanging: str = "") -> str:
+def wrap_to_width(text: str, room: int, hanging: str = "") -> str:
     """Wrap the sentences that are wider than ``room``, unless that is 0. Columns and lines of TOML stay as they are.
 
     ``hanging`` indents the further lines of each.
@@ -77,9 +77,9 @@ def _fitted_line(line: str, room: int, hanging: str = "") -> list[str]:
     return [*lines, *((indent or _GAP) + each for each in command)]
 
 
-def for_standard_error(text: str, hanging: str = "") -> str:
+def format_for_stderr(text: str, hanging: str = "") -> str:
     """Make a text safe, and wrap it if standard error is a terminal."""
-    return fitted(printable(text), terminal_width() if sys.stderr and sys.stderr.isatty() else 0, hanging)
+    return wrap_to_width(printable(text), terminal_width() if sys.stderr and sys.stderr.isatty() else 0, hanging)
 
 
 def is_terminal() -> bool:
@@ -88,7 +88,7 @@ def is_terminal() -> bool:
 
 
 @contextmanager
-def for_a_file() -> Iterator[None]:
+def plain_layout() -> Iterator[None]:
     """Lay text out as for a pipe, although the command runs in a terminal."""
     token = _FOR_A_FILE.set(True)
     try:
@@ -110,12 +110,12 @@ def in_local_time(moment: datetime) -> datetime:
     return moment
 
 
-def purpose_words(code: str) -> str:
+def format_purpose(code: str) -> str:
     """Return the name of a purpose of use if ``is_brief``, and else its code."""
     return PURPOSES.get(code, code) if is_brief() else code
 
 
-def refusal_words(code: str) -> str:
+def format_refusal(code: str) -> str:
     """Return what a refusal means if ``is_brief``, and else its code."""
     if not is_brief():
         return code
@@ -125,17 +125,17 @@ def refusal_words(code: str) -> str:
     return REFUSALS[code].words if code in REFUSALS else code
 
 
-def field_words(name: str) -> str:
+def format_field_name(name: str) -> str:
     """Write the name of a field, such as ``birth_date`` or ``transactionDate``, as words if ``is_brief``."""
     return re.sub(r"_|(?<=[a-z])(?=[A-Z])", " ", name).lower() if is_brief() else name
 
 
-def code_words(code: str) -> str:
+def format_code(code: str) -> str:
     """Write an action or a status, such as ``add-record``, as words if ``is_brief``."""
     return code.replace("-", " ") if is_brief() else code
 
 
-def number_words(number: str) -> str:
+def format_mrn(number: str) -> str:
     """Return a patient's MRN. If ``is_brief``, one without a real system is written as people type it."""
     if not is_brief():
         return number
@@ -145,10 +145,10 @@ def number_words(number: str) -> str:
 def with_short_ids(text: str) -> str:
     """Shorten the ids in a text, unless two of them would then look the same."""
     ids = set(_WHOLE_ID.findall(text))
-    return _WHOLE_ID.sub(lambda found: short(found[0]), text) if len(set(map(short, ids))) == len(ids) else text
+    return _WHOLE_ID.sub(lambda found: short_id(found[0]), text) if len(set(map(short_id, ids))) == len(ids) else text
 
 
-def briefly(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> str:
+def shorten_ids_and_times(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> str:
     """Shorten the ids in a text, and write its times as local ones. The ``expiry`` on a pack is a day, and stays."""
 
     def local(found: re.Match[str]) -> str:
@@ -160,25 +160,31 @@ def briefly(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> st
     if name.lower() == "expiry":
         return text.partition("T23:59:59")[0]
     if name.lower() in ("purpose", "purposes", "for"):
-        text = ", ".join(map(purpose_words, text.split(", ")))
-    return text if isinstance(text, Verdict) else _TIME.sub(local, _WHOLE_ID.sub(lambda found: short(found[0]), text))
+        text = ", ".join(map(format_purpose, text.split(", ")))
+    return (
+        text
+        if isinstance(text, ColouredVerdict)
+        else _TIME.sub(local, _WHOLE_ID.sub(lambda found: short_id(found[0]), text))
+    )
 
 
-def facts(pairs: Iterable[tuple[str, object]]) -> str:
+def format_fields(pairs: Iterable[tuple[str, object]]) -> str:
     """Write names and values in two columns; values that are None are omitted."""
     rows = [(name, _shown(value)) for name, value in pairs if value is not None]
     if is_brief():
-        rows = [(name, briefly(text, name=name)) for name, text in rows]
+        rows = [(name, shorten_ids_and_times(text, name=name)) for name, text in rows]
     width = max((len(name) for name, _ in rows), default=0)
     room = max(terminal_width() - width - len(_GAP), 0) if is_brief() else 0
     return "\n".join(
-        _line([title, Verdict(part) if name in _VERDICT_NAMES else part], [width, 0])
+        _line([title, ColouredVerdict(part) if name in _VERDICT_NAMES else part], [width, 0])
         for name, text in rows
         for title, part in zip_longest([name], _fitted_line(text, room), fillvalue="")
     )
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]], empty: str, minor: Sequence[str] = ()) -> str:
+def format_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], empty: str, minor: Sequence[str] = ()
+) -> str:
     """Write rows under their column names; ``empty`` is the text if there are none.
 
     In a pipe or file, each row is one line. A terminal gets its widest columns wrapped between words. If ``is_brief``,
@@ -221,7 +227,11 @@ def _brief(columns: Sequence[tuple[str, ...]], minor: Sequence[str], room: int) 
 
 
 def _brief_cell(column: str, cell: str) -> str:
-    return short(cell) if column == "TRANSACTION" and len(cell) == 64 else briefly(cell, "%Y-%m-%d %H:%M", column)
+    return (
+        short_id(cell)
+        if column == "TRANSACTION" and len(cell) == 64
+        else shorten_ids_and_times(cell, "%Y-%m-%d %H:%M", column)
+    )
 
 
 def _longest_word(cells: Iterable[str]) -> int:
@@ -275,7 +285,7 @@ def _line(cells: Sequence[str], widths: Sequence[int]) -> str:
 
 
 def _coloured(cell: str) -> str:
-    return click.style(cell, fg=_COLOURS[cell]) if isinstance(cell, Verdict) and cell in _COLOURS else cell
+    return click.style(cell, fg=_COLOURS[cell]) if isinstance(cell, ColouredVerdict) and cell in _COLOURS else cell
 
 
 def _shown(value: object) -> str:
@@ -291,14 +301,14 @@ def _shown(value: object) -> str:
     if isinstance(value, dict):
         return ", ".join(f"{name} {_shown(item)}" for name, item in value.items())
     text = printable(str(value)).replace("\n", " ")
-    return Verdict(text) if isinstance(value, Verdict) else text
+    return ColouredVerdict(text) if isinstance(value, ColouredVerdict) else text
 
 
-def short(identifier: object) -> str:
+def short_id(identifier: object) -> str:
     """Return the first part of an id, which is enough for commands."""
     return str(identifier)[:_ID_SHOWN] if identifier else "-"
 
 
-def to_the_second(time: object) -> str:
+def format_timestamp(time: object) -> str:
     """Write a time of RFC 3339 for a table: ``2026-11-03 10:00:00``."""
     return str(time)[:19].replace("T", " ")

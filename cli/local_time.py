@@ -47,7 +47,7 @@ def local_time(text: str, zone: Zone) -> str:
     return f"{_in_zone(text, zone):%Y-%m-%d %H:%M:%S %Z}"
 
 
-def time_cell(text: object, zone: Zone) -> str:
+def format_time_cell(text: object, zone: Zone) -> str:
     """Write a time for a column whose title names the zone. Anything but a time stays as it is."""
     try:
         return f"{_in_zone(str(text), zone):%Y-%m-%d %H:%M:%S}"
@@ -58,4 +58,6 @@ def time_cell(text: object, zone: Zone) -> str:
 def with_local_times(rows: Iterable[Json], zone: Zone) -> list[Json]:
     """Add ``local_time`` to rows with a ``time`` in UTC, and so on. Where the hospital's time is UTC, add nothing."""
     names = () if zone_title(zone) == "UTC" else _TIME_FIELDS
-    return [row | {f"local_{name}": time_cell(row[name], zone) for name in names if row.get(name)} for row in rows]
+    return [
+        row | {f"local_{name}": format_time_cell(row[name], zone) for name in names if row.get(name)} for row in rows
+    ]

@@ -12,8 +12,8 @@ from caretrace.answers.consent import Consent, Provision
 from caretrace.answers.members import Evidence
 from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import ask, find_id, find_transaction, person_of
+from caretrace.client.http import Json, convert_response
+from caretrace.client.lookup import call_operation, fetch_person, find_id, find_transaction
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did, is_did
@@ -23,8 +23,8 @@ from caretrace.operations.members import PIECE_OF_EVIDENCE, OneEvidence
 from caretrace.operations.operation import OfPatient
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
-from cli.command import Answer
-from cli.layout import briefly, is_brief, table
+from cli.command import CommandResult
+from cli.layout import format_table, is_brief, shorten_ids_and_times
 
 # --- Evidence ---------------------------------------------------------------------------------------------------------
 
@@ -39,12 +39,12 @@ def find_evidence(session: Session, which: str) -> tuple[Evidence, Json]:
         CareTraceError: there is none.
     """
     name = _proved_by(session, which) if _ANY_HEX.fullmatch(which) else find_id(session, IdKind.EVIDENCE, which)
-    return ask(session, PIECE_OF_EVIDENCE, OneEvidence(name))
+    return call_operation(session, PIECE_OF_EVIDENCE, OneEvidence(name))
 
 
 def _proved_by(session: Session, text: str) -> str:
     transaction = find_transaction(session, text)
-    for event in ask(session, TRANSACTION, OneTransaction(transaction))[0].events:
+    for event in call_operation(session, TRANSACTION, OneTransaction(transaction))[0].events:
         if event.kind == "network.equivocation" and event.evidence:
             return event.evidence
     detail = f"transaction {transaction[:16]} contains no evidence against a member"
@@ -54,7 +54,7 @@ def _proved_by(session: Session, text: str) -> str:
 # --- From DIDs to names -----------------------------------------------------------------------------------------------
 
 
-def with_names(session: Session, people: Iterable[str]) -> Wallet:
+def wallet_with_display_names(session: Session, people: Iterable[str]) -> Wallet:
     """Return the session's wallet as it shows people, with the names that hospitals give to others among ``people``.
 
     Only use it to show text: commands do not accept these names.
@@ -68,7 +68,7 @@ def with_names(session: Session, people: Iterable[str]) -> Wallet:
             continue
         try:
             with session.view.lifted():  # The command may see the entries or consents that name these people.
-                name = person_of(session, did).name
+                name = fetch_person(session, did).name
         except CareTraceError as error:
             if error.exit_code not in (Exit.REFUSED, Exit.NOT_FOUND):
                 raise
@@ -78,11 +78,11 @@ def with_names(session: Session, people: Iterable[str]) -> Wallet:
     return wallet
 
 
-def people_in(provision: Provision) -> Iterator[str]:
+def practitioners_in(provision: Provision) -> Iterator[str]:
     """Return the DIDs that a provision and those in it name."""
     yield from provision.practitioners
     for inner in provision.provisions:
-        yield from people_in(inner)
+        yield from practitioners_in(inner)
 
 
 def grantees(provision: Provision) -> list[str]:
@@ -90,7 +90,7 @@ def grantees(provision: Provision) -> list[str]:
     return [*provision.practitioners, *provision.members, *provision.roles, *provision.care_teams, *provision.studies]
 
 
-def actor(wallet: Wallet, did: object, name: object, role: object) -> str:
+def format_actor(wallet: Wallet, did: object, name: object, role: object) -> str:
     """Return the name and role that the hospital gives somebody, else their name in the wallet."""
     if not name:
         return wallet.shown(str(did))
@@ -104,16 +104,16 @@ class _Actor(ActorNames):
     member: str | None = None
 
 
-def actor_of(wallet: Wallet, line: TrailLine | Json) -> str:
+def format_entry_actor(wallet: Wallet, line: TrailLine | Json) -> str:
     """Return who acted in an entry. If the hospital holds the person's key, say that they logged in there."""
-    acting = line if isinstance(line, TrailLine) else as_answer(line, _Actor)
-    who = actor(wallet, acting.actor, acting.actor_name, acting.actor_role)
+    acting = line if isinstance(line, TrailLine) else convert_response(line, _Actor)
+    who = format_actor(wallet, acting.actor, acting.actor_name, acting.actor_role)
     return f"{who}, logged in at the hospital" if acting.logged_in else who
 
 
-def whom_to_ask(lines: Iterable[Json]) -> str:
+def format_hospital_contacts(lines: Iterable[Json]) -> str:
     """Return the contacts of the hospitals in a trail, to show below it."""
-    acting = as_answer(list(lines), list[_Actor])
+    acting = convert_response(list(lines), list[_Actor])
     contacts = {f"{each.hospital or each.member}: {each.ask}": None for each in acting if each.ask}
     return "\n\nWhom to ask:\n" + "\n".join(contacts) if contacts else ""
 
@@ -158,7 +158,7 @@ class _Rule(NamedTuple):
         return {rule.kind: rule.consent, "delegate": rule.delegate, "to": self.to, "end_with": self.end_with}
 
 
-def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) -> Answer:
+def with_remaining_delegations(session: Session, done: CommandResult, key: Key, did: bytes) -> CommandResult:
     """Add to the result of a key change who may still act for the key's owner, if that is a patient.
 
     ``key`` is the owner's key in the wallet, which the commands to end a right name.
@@ -166,13 +166,13 @@ def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) ->
     Raises:
         CareTraceError: the node is not reachable, or its response is invalid.
     """
-    person, signer = person_of(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
+    person, signer = fetch_person(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
         return done.with_fields(still_acting=None)
     chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[_Right]()
     # After a lost key, the new wallet knows nobody.
     people = [*(each.delegate for each in person.delegates or ()), *(chosen.parties if chosen else ())]
-    shown = with_names(session, people).shown
+    shown = wallet_with_display_names(session, people).shown
     for each in person.delegates or ():
         command = _ending(session, _end_delegation(session, key, each.delegate), signer)
         delegates.append(msgspec.to_builtins(each) | {"end_with": command})
@@ -197,12 +197,12 @@ def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consen
     """Return a patient's consents or exclusions. ``signer`` says who ends them, such as ``--as pia``."""
     return [
         _Rule(each, _ending(session, f"consent {_TO_END[kind]} {each.consent}", signer))
-        for each in ask(session, CONSENTS, OfPatient(patient))[0].consents
+        for each in call_operation(session, CONSENTS, OfPatient(patient))[0].consents
         if each.kind == kind and each.status in ("active", "pending")
     ]
 
 
-def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: str) -> Answer:
+def with_overlapping_consents(session: Session, ended: CommandResult, kind: _Kind, signer: str) -> CommandResult:
     """Add to the result of ending a consent or exclusion which others are about the same people.
 
     Attack, by mistake: a grant that was given twice is revoked once, and the patient believes that it has ended.
@@ -210,7 +210,7 @@ def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: s
     if kind not in ended.fields:
         return ended  # The user did not wait for the commit.
     try:
-        shown, _ = ask(session, CONSENT, OneConsent(ended.fields[kind]))
+        shown, _ = call_operation(session, CONSENT, OneConsent(ended.fields[kind]))
         others = _in_force(session, shown.patient, signer, kind)
     except CareTraceError as error:
         # It has ended, so an error here must not look as if it had not.
@@ -238,7 +238,9 @@ def _about_copies(session: Session) -> str:
     return "hospitals destroy the copies that no other consent permits; your trail will show their answers"
 
 
-def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str, signer: str) -> Answer:
+def with_consents_left_by_delegate(
+    session: Session, ended: CommandResult, patient: str, delegate: str, signer: str
+) -> CommandResult:
     """Add a delegate's consents and exclusions to the result of ending the delegation: they stay in force."""
     if "delegate" not in ended.fields and "guardian" not in ended.fields:
         return ended  # The user did not wait for the commit.
@@ -257,17 +259,17 @@ def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str
 def _with_endings(column: str, rights: list[_Right]) -> str:
     """List rights with the commands that end them. In a terminal, each command has a line, for copying."""
     if not is_brief():
-        return table(["WHO", column, "TO END IT"], rights, "nobody")
+        return format_table(["WHO", column, "TO END IT"], rights, "nobody")
     lines = (
         line.replace("\n", " ")
         for who, what, command in rights
         for line in (f"{who} {column.lower()} {what}. To end it:", f"  {command}")
     )
-    return briefly("\n".join(lines))
+    return shorten_ids_and_times("\n".join(lines))
 
 
 def _rows_of_consents(session: Session, consents: list[_Rule], kind: _Kind = "consent") -> list[_Right]:
-    shown = with_names(session, (name for each in consents for name in each.to)).shown
+    shown = wallet_with_display_names(session, (name for each in consents for name in each.to)).shown
     use, verb = ("use ", "granted") if kind == "consent" else ("", "made")
     return [
         _Right(

@@ -12,7 +12,7 @@ import click
 from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.command import CommandError, Noun
+from cli.command import CommandError, CommandGroup
 
 SECTIONS = {
     "Try it": {
@@ -77,7 +77,7 @@ SECTIONS = {
 COMMANDS = {name: place for section in SECTIONS.values() for name, place in section.items()}
 
 
-class Program(Noun):
+class RootCommandGroup(CommandGroup):
     """The group of all commands. It turns their errors into messages and exit codes."""
 
     @override
@@ -157,7 +157,7 @@ def _show_interruption(*, as_json: bool) -> None:
 
 
 @click.command(
-    cls=Program,
+    cls=RootCommandGroup,
     elsewhere=COMMANDS,
     sections=SECTIONS,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},

@@ -18,9 +18,9 @@ from caretrace.client.wallet import Wallet
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import FOUNDING, NEWEST
-from cli.command import Answer, Terminal
-from cli.passphrases import Passphrases
-from cli.session import CommandLocator
+from cli.command import CommandResult, TerminalFeedback
+from cli.passphrases import CliPassphraseSource
+from cli.session import CliNodeLocator
 
 # --- Node and wallet --------------------------------------------------------------------------------------------------
 
@@ -42,18 +42,18 @@ _wallet = click.option("--wallet", "wallet_folder", metavar="DIR", type=FOLDER, 
 _passphrase = click.option("--passphrase-file", metavar="FILE", type=FILE, help="File with the key's passphrase.")
 
 
-class AtNode(NamedTuple):
+class NodeResolvedArgument(NamedTuple):
     """An argument that only the node can read, such as a barcode; the command gets the result of ``read``."""
 
     read: Callable[[Session], Any]
 
 
-def any_case(text: str) -> str:
+def normalise_case(text: str) -> str:
     """Return an id or a hospital's name as the ledger has it. People also type capitals."""
     return text.strip().lower()
 
 
-class OnePerson(click.Option):
+class SinglePatientOption(click.Option):
     """An option with the names ``--patient`` and ``--as``. It refuses two people, of whom click would take the last."""
 
     @override
@@ -76,7 +76,7 @@ class OnePerson(click.Option):
         return super().consume_value(ctx, {**opts, name: values[0]})
 
 
-class Seconds(click.FloatRange):
+class SecondsParam(click.FloatRange):
     """A time to wait, in seconds. NaN is rejected, because it passes every comparison with a range."""
 
     @override
@@ -96,7 +96,7 @@ _timeout = click.option(
     "--timeout",
     "timeout_s",
     metavar="SECONDS",
-    type=Seconds(min=0.1, max=24 * 3600),
+    type=SecondsParam(min=0.1, max=24 * 3600),
     default=TIMEOUT_S,
     show_default=True,
     help="How long to wait for the node, and for a commit.",
@@ -137,45 +137,45 @@ def _name_or_user(_context: click.Context, _option: click.Parameter, name: str |
     return name or user_name()
 
 
-deciding = click.option(
+decided_by_option = click.option(
     "--by", metavar="NAME", callback=_name_or_user, help="Who decides this, for the node's log.  [your login name]"
 )
 
 
-def reading(function: Function) -> Function:
+def reading_command(function: Function) -> Function:
     """Give a command a session with a node; it signs nothing."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _timeout)
 
 
-def signing(function: Function) -> Function:
+def signing_command(function: Function) -> Function:
     """Give a command a session with a node, and the options to unlock keys."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
-def writing(function: Function) -> Function:
+def writing_command(function: Function) -> Function:
     """Give a command a session with a node, for a transaction that it signs and waits for."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _passphrase, _timeout, _no_wait)
 
 
-def restricting(function: Function) -> Function:
+def revoking_command(function: Function) -> Function:
     """Like ``writing_command``, for a command that ends a right. It can sign while the node is not reachable."""
     # Imported late, because commands that only read do not need it.
-    from caretrace.client.writing import ending_a_right
+    from caretrace.client.writing import allowing_offline_signing
 
     @wraps(function)
     def also_offline(session: Session, **values: Any) -> Any:
-        with ending_a_right(session):
+        with allowing_offline_signing(session):
             return function(session, **values)
 
-    return writing(also_offline)
+    return writing_command(also_offline)
 
 
-def sending_itself(function: Function) -> Function:
+def outbox_command(function: Function) -> Function:
     """Like ``signing_command``, for the command that sends the outbox's pending transactions itself."""
     return with_options(_session(function, sends_first=False), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
-def keeping(function: Function) -> Function:
+def wallet_command(function: Function) -> Function:
     """Give a command its wallet; it contacts no node."""
 
     @wraps(function)
@@ -186,19 +186,19 @@ def keeping(function: Function) -> Function:
     return with_options(with_wallet, _wallet, _node, _folder)
 
 
-def passphrase(function: Function) -> Function:
+def passphrase_option(function: Function) -> Function:
     """Give a command the passphrases of its keys."""
 
     @wraps(function)
     def with_passphrases(*positional: Any, passphrase_file: Path | None, **values: Any) -> Any:
-        return function(*positional, passphrases=Passphrases(passphrase_file), **values)
+        return function(*positional, passphrases=CliPassphraseSource(passphrase_file), **values)
 
     return with_options(with_passphrases, _passphrase)
 
 
-def new_passphrase(function: Function) -> Function:
+def new_passphrase_options(function: Function) -> Function:
     """Give a command that creates keys their passphrases, or the choice of test keys."""
-    return with_options(passphrase(function), _no_passphrase)
+    return with_options(passphrase_option(function), _no_passphrase)
 
 
 def _session(function: Function, *, sends_first: bool = True) -> Function:
@@ -213,17 +213,22 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
         no_wait: bool = False,
         **values: Any,
     ) -> Any:
-        locator = CommandLocator(node_name, node_home, folder, wallet_folder)
-        session = Session(locator, Passphrases(passphrase_file), Terminal(), timeout_s, waits=not no_wait)
+        locator = CliNodeLocator(node_name, node_home, folder, wallet_folder)
+        session = Session(
+            locator, CliPassphraseSource(passphrase_file), TerminalFeedback(), timeout_s, waits=not no_wait
+        )
         if sends_first:
-            _send_waiting_calls(session)
-        known = {name: value.read(session) if isinstance(value, AtNode) else value for name, value in values.items()}
+            _flush_outbox(session)
+        known = {
+            name: value.read(session) if isinstance(value, NodeResolvedArgument) else value
+            for name, value in values.items()
+        }
         return function(session, **known)
 
     return with_session
 
 
-def _send_waiting_calls(session: Session) -> None:
+def _flush_outbox(session: Session) -> None:
     try:
         has_calls = any(session.wallet.outbox.glob("*.call"))
     except (CareTraceError, OSError, RuntimeError):
@@ -250,19 +255,19 @@ _WHOLE_LEDGER = "--whole-ledger"
 _whole_ledger = click.option(_WHOLE_LEDGER, is_flag=True, help="Also show what concerns only other hospitals.")
 
 
-def concerned(function: Function) -> Function:
+def scoped_to_member(function: Function) -> Function:
     """Limit a command's result to what concerns the node's member, and say so. ``--whole-ledger`` lifts the limit.
 
     Over the network nothing changes: there the node knows who asks.
     """
 
     @wraps(function)
-    def limited(session: Session, *, whole_ledger: bool, **values: Any) -> Answer:
+    def limited(session: Session, *, whole_ledger: bool, **values: Any) -> CommandResult:
         if not whole_ledger:
             typed = {value for value in values.values() if isinstance(value, str)}
             session.view.viewer = " ".join(["member", *_wallet_people(session, typed)])
         try:
-            answer: Answer = function(session, **values)
+            answer: CommandResult = function(session, **values)
         except CareTraceError as error:
             if session.view.was_sent and (error.exit_code is Exit.NOT_FOUND or error.code == "http.not_yours"):
                 more = f"if it concerns only other hospitals, add {_WHOLE_LEDGER}"

@@ -17,7 +17,7 @@ _BYTE_ORDER_MARKS = codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE
 
 
 @dataclass(frozen=True)
-class Passphrases(PassphraseSource):
+class CliPassphraseSource(PassphraseSource):
     """The source of passphrases for one command; it asks at the terminal only if there is no other source."""
 
     file: Path | None = None

@@ -15,7 +15,7 @@ from caretrace.protocol.consent import GRANTED_RECORDS_MAX, Period
 from cli.times import END, FIRST_DAY, LAST_DAY, MOMENT
 
 
-def wanted(function: Callable[..., Any], actions_default: tuple[str, ...] = ("read",)) -> Callable[..., Any]:
+def consent_options(function: Callable[..., Any], actions_default: tuple[str, ...] = ("read",)) -> Callable[..., Any]:
     """Give a command the options of a consent, as ``stated``; without an action, every action is meant."""
 
     @wraps(function)
@@ -54,7 +54,7 @@ def wanted(function: Callable[..., Any], actions_default: tuple[str, ...] = ("re
     return command
 
 
-def limits(function: Callable[..., Any]) -> Callable[..., Any]:
+def usage_limit_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command the limits that apply to each practitioner under a grant."""
     uses = click.option("--uses", type=click.IntRange(1, 1_000_000), help="Number of reads for each practitioner.")
     records = click.option(

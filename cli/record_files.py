@@ -29,7 +29,7 @@ class MissingRecord(NamedTuple):
     try_again: bool
 
 
-def write_record(
+def add_file_extensions(
     folder: Path, results: Iterable[tuple[str, Result]]
 ) -> Iterator[tuple[str, RecordFile | MissingRecord]]:
     """Add a file extension to each record that was fetched into a folder. Yield its file, or why it is missing."""

@@ -15,16 +15,16 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.merkle.list_tree import IS_COMPILED
-from cli.command import Answer
+from cli.command import CommandResult
 from cli.home import (
     PROVE_APPOINTED,
-    load_appointed,
+    load_appointed_keys,
     load_card,
     load_genesis,
     require_owner,
-    start_holding,
+    start_with_pid_file,
 )
-from cli.passphrases import Passphrases
+from cli.passphrases import CliPassphraseSource
 from node.config import Config
 from node.home import Home, load_config
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     import subprocess
 
 
-class Ending(msgspec.Struct, frozen=True):
+class NodeFailure(msgspec.Struct, frozen=True):
     """The error that ended a node, and a hint if there is one."""
 
     time_ms: int
@@ -41,7 +41,7 @@ class Ending(msgspec.Struct, frozen=True):
     hint: str | None
 
 
-def run_node(home: Home, passphrases: Passphrases, *, heals: bool = True) -> Answer:
+def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True) -> CommandResult:
     """Run a home's node in the foreground until it is stopped; ``heals`` as in ``node.runtime.process.run``.
 
     Raises:
@@ -75,25 +75,27 @@ def run_node(home: Home, passphrases: Passphrases, *, heals: bool = True) -> Ans
         status: int = process.run(home.path, secrets, older_secrets, heals=heals)
     except supervision.StartError as error:
         if error.code != "home.in_use":
-            _note_ending(home, Ending(round(time.time() * 1000), error.code, str(error), error.hint))
+            _record_failure(home, NodeFailure(round(time.time() * 1000), error.code, str(error), error.hint))
         raise CareTraceError(error.code, str(error), hint=error.hint) from None
-    return Answer({"name": config.name, "home": str(home.path)}, exit_code=Exit.OK if status == 0 else Exit.ERROR)
+    return CommandResult(
+        {"name": config.name, "home": str(home.path)}, exit_code=Exit.OK if status == 0 else Exit.ERROR
+    )
 
 
-def last_ending(home: Home) -> Ending | None:
+def last_node_failure(home: Home) -> NodeFailure | None:
     """Return the error that ended a home's node; None if it runs, was stopped, or has never failed."""
     if home.ended_by_read_error:
         data = home.resolve(load_config(home, os.environ).data)
         detail = f"the disk with {data} could not be read, so the kernel ended the node"
         hint = "check the disk (dmesg, smartctl); caretrace start then names the file"
-        return Ending(round(home.fault_file.stat().st_mtime * 1000), "disk.failed", detail, hint)
+        return NodeFailure(round(home.fault_file.stat().st_mtime * 1000), "disk.failed", detail, hint)
     try:
-        return msgspec.json.decode(_ending_file(home).read_bytes(), type=Ending)
+        return msgspec.json.decode(_ending_file(home).read_bytes(), type=NodeFailure)
     except (FileNotFoundError, msgspec.DecodeError):
         return None
 
 
-def _note_ending(home: Home, ending: Ending) -> None:
+def _record_failure(home: Home, ending: NodeFailure) -> None:
     # The disk may be full. The error is still shown, and only doctor cannot repeat it.
     with suppress(OSError):
         write_private(_ending_file(home), msgspec.json.encode(ending), replace=True)
@@ -116,7 +118,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
         raise CareTraceError("member.unknown", detail, hint="others join with an invite: caretrace join INVITE")
     member = member or load_card(home.card_file).member()
     first = {"node": member.node_key, "service": member.service_key, "encryption": member.encryption_key}
-    appointed = load_appointed(home)
+    appointed = load_appointed_keys(home)
     if dict(keys.public) != (appointed or first):
         stated = "that the organisation appointed last" if appointed else "in the genesis file or the member card"
         hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED
@@ -141,4 +143,4 @@ def start_in_background(home: Home, output: BinaryIO) -> "subprocess.Popen[bytes
     """
     home.run_folder.mkdir(mode=0o700, exist_ok=True)
     command = [sys.executable, "-P", "-m", "cli.main", "start", "--home", str(home.path)]
-    return start_holding(home.pid_file, command, output, home.path)
+    return start_with_pid_file(home.pid_file, command, output, home.path)

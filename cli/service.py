@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.locator import path_from, pid_holding
-from cli.home import end_holder, start_holding
+from caretrace.client.locator import path_from_environment, pid_holding_lock
+from cli.home import start_with_pid_file, stop_by_pid_file
 from cli.session import home_of
 from node.home import Home
 
@@ -21,7 +21,7 @@ _STOP_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Service:
+class SystemdService:
     """An installed service: its name, and the text of its unit with all drop-ins."""
 
     name: str
@@ -37,11 +37,11 @@ class Service:
         """The file from which the node's service reads its passphrase."""
         return Path(self.setting("LoadCredential=passphrase:"))
 
-    def give(self, folder: Path) -> None:
+    def chown_folder(self, folder: Path) -> None:
         """Make the service's user the owner of a folder and its content."""
         _run("chown", "-R", f"{self.setting('User=')}:", str(folder))
 
-    def share(self, file: Path) -> None:
+    def grant_read_access(self, file: Path) -> None:
         """Let the service read a file of root's, and nobody else."""
         _run("chown", f"root:{self.setting('Group=')}", str(file))
         file.chmod(0o640)
@@ -58,49 +58,49 @@ class Service:
 
 
 @dataclass(frozen=True, slots=True)
-class Background:
+class BackgroundProcess:
     """A command of this program that outlives the terminal, where no service is installed."""
 
     pid_file: Path
     log: Path
 
     @classmethod
-    def of_node(cls, home: Home) -> "Background":
+    def of_node(cls, home: Home) -> "BackgroundProcess":
         """Return the process of a home's node."""
         return cls(home.pid_file, home.path / "node.log")
 
     def restart(self, words: Sequence[str]) -> None:
         """End the process if it runs, and start it with these arguments."""
         self.pid_file.parent.mkdir(mode=0o700, exist_ok=True)
-        end_holder(self.pid_file, _STOP_S)
+        stop_by_pid_file(self.pid_file, _STOP_S)
         with self.log.open("ab") as log:
-            start_holding(self.pid_file, [sys.executable, "-P", "-m", "cli.main", *words], log, self.log.parent)
-        self._note.write_text(shlex.join([str(pid_holding(self.pid_file)), *words]), "utf-8")
+            start_with_pid_file(self.pid_file, [sys.executable, "-P", "-m", "cli.main", *words], log, self.log.parent)
+        self._note.write_text(shlex.join([str(pid_holding_lock(self.pid_file)), *words]), "utf-8")
 
-    def words(self) -> list[str]:
+    def running_arguments(self) -> list[str]:
         """Return the arguments of the running process; none if it has ended, or was started in another way."""
         noted = shlex.split(self._note.read_text("utf-8")) if self._note.exists() else []
-        return noted[1:] if noted[:1] == [str(pid_holding(self.pid_file))] else []
+        return noted[1:] if noted[:1] == [str(pid_holding_lock(self.pid_file))] else []
 
     @property
     def _note(self) -> Path:
         return self.pid_file.with_suffix(".started")
 
 
-def installed(name: str) -> Service | None:
+def find_installed_service(name: str) -> SystemdService | None:
     """Return a service if systemd has it."""
     if shutil.which("systemctl") is None:
         return None
     found = subprocess.run(["systemctl", "cat", name], capture_output=True, text=True, check=False)
-    return None if found.returncode else Service(name, found.stdout)
+    return None if found.returncode else SystemdService(name, found.stdout)
 
 
-def home_and_service(option: Path | None) -> tuple[Home, Service | None]:
+def home_and_service(option: Path | None) -> tuple[Home, SystemdService | None]:
     """Return the home that a command sets up, and the service that runs it. For root, that one is the default."""
-    home, service = Home(home_of(option).path.absolute()), installed(NODE)
+    home, service = Home(home_of(option).path.absolute()), find_installed_service(NODE)
     if service is None or not (stated := service.setting("Environment=CARETRACE_HOME=")):
         return home, None
-    if os.geteuid() == 0 and not (option or path_from("CARETRACE_HOME")):
+    if os.geteuid() == 0 and not (option or path_from_environment("CARETRACE_HOME")):
         return Home(Path(stated)), service
     return home, service if Path(stated).resolve() == home.path.resolve() else None
 

@@ -5,14 +5,14 @@ from pathlib import Path
 
 from typing_extensions import override
 
-from caretrace.client.locator import Locator, path_from, usual_home
+from caretrace.client.locator import Locator, default_node_home, path_from_environment
 from caretrace.client.session import Session
 from node.home import Home, load_config
 
 
 def home_of(option: Path | None) -> Home:
     """Return the home that an operator's command works on: ``--home``, ``$CARETRACE_HOME``, ``~/.caretrace``."""
-    return Home(option or path_from("CARETRACE_HOME") or usual_home())
+    return Home(option or path_from_environment("CARETRACE_HOME") or default_node_home())
 
 
 def home_of_node(session: Session) -> Home:
@@ -24,7 +24,7 @@ def home_of_node(session: Session) -> Home:
     return Home(session.node_folder)
 
 
-class CommandLocator(Locator):
+class CliNodeLocator(Locator):
     """Checks all settings of a home, because a fault in them explains why its node does not answer."""
 
     @override

@@ -10,12 +10,12 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError
 
-Place = tuple[str, ...]
+SettingPath = tuple[str, ...]
 """A setting with its tables, such as ``("gateway", "url")``."""
 _VALUE_LINES_MAX = 300
 
 
-def with_settings(text: str, values: Mapping[Place, object]) -> str:
+def with_settings(text: str, values: Mapping[SettingPath, object]) -> str:
     """Return a text in which these settings have these values.
 
     Raises:
@@ -37,7 +37,7 @@ def with_settings(text: str, values: Mapping[Place, object]) -> str:
     return text
 
 
-def _edits(text: str, place: Place, line: str) -> Iterator[str]:
+def _edits(text: str, place: SettingPath, line: str) -> Iterator[str]:
     """Yield the text as it is, with the line in place of an old one, and with the line added."""
     yield text
     lines = (text if text.endswith("\n") else f"{text}\n").splitlines(keepends=True)
@@ -53,7 +53,7 @@ def _edits(text: str, place: Place, line: str) -> Iterator[str]:
                 yield "".join([*lines[:start], line.rstrip() + comment[0] if comment else line, *lines[end:]])
 
 
-def _additions(lines: list[str], table: Place, line: str) -> Iterator[str]:
+def _additions(lines: list[str], table: SettingPath, line: str) -> Iterator[str]:
     """Yield the text with a line at the end of its table, and in a new table."""
     headers = {at: found for at, each in enumerate(lines) if (found := _table_of(each))}
     for start in [at for at, found in headers.items() if found == table] if table else [-1]:
@@ -65,7 +65,7 @@ def _additions(lines: list[str], table: Place, line: str) -> Iterator[str]:
         yield "".join([*lines, f"\n[{'.'.join(map(_key, table))}]\n", line])
 
 
-def _table_of(line: str) -> Place:
+def _table_of(line: str) -> SettingPath:
     found = _parsed(line) if line.lstrip().startswith("[") else None
     place: list[str] = []
     while isinstance(found, dict) and found:

@@ -12,13 +12,13 @@ from textwrap import wrap
 
 import click
 
-from cli.layout import fitted, in_local_time, printable, terminal_width
+from cli.layout import in_local_time, printable, terminal_width, wrap_to_width
 
 _INDENT = "  "
 _WIDTH_MIN = 40
 
 
-class Mark(Enum):
+class StatusMark(Enum):
     """A status symbol: its sign, its form in ASCII, and its colour."""
 
     GOOD = "✓", "+", "green"
@@ -33,19 +33,19 @@ class Summary:
     sentence: str = ""
     details: Sequence[str] = ()
     body: str = ""
-    mark: Mark | None = Mark.GOOD
+    mark: StatusMark | None = StatusMark.GOOD
 
     def headline(self) -> str:
         """Return the sentence and the details, wrapped to the terminal."""
-        lines = [marked(self.mark, self.sentence)] if self.sentence else []
+        lines = [format_with_mark(self.mark, self.sentence)] if self.sentence else []
         return "\n".join([*lines, *_joined([printable(each) for each in self.details if each])])
 
     def text(self) -> str:
         """Return the whole summary."""
-        return fitted("\n\n".join(filter(None, (self.headline(), self.body))), terminal_width())
+        return wrap_to_width("\n\n".join(filter(None, (self.headline(), self.body))), terminal_width())
 
 
-def marked(mark: Mark | None, sentence: str) -> str:
+def format_with_mark(mark: StatusMark | None, sentence: str) -> str:
     """Write a sentence after a mark, wrapped to the terminal."""
     width, words = _width(), printable(sentence)
     if mark is None:
@@ -76,23 +76,23 @@ def _is_unicode() -> bool:
 # --- Formatting values ------------------------------------------------------------------------------------------------
 
 
-def counted(count: int, noun: str, plural: str = "") -> str:
+def format_count(count: int, noun: str, plural: str = "") -> str:
     """Write ``1 record`` or ``1,200 records``."""
     return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
 
 
-def listed(words: Sequence[str], last: str = "and") -> str:
+def format_list(words: Sequence[str], last: str = "and") -> str:
     """Write ``a, b and c``."""
     return f"{', '.join(words[:-1])} {last} {words[-1]}" if len(words) > 1 else "".join(words)
 
 
-def when(time: datetime | str) -> str:
+def format_local_time(time: datetime | str) -> str:
     """Write a time in this machine's zone: ``3 Jan 2027, 12:17 CET``."""
     local = in_local_time(datetime.fromisoformat(time) if isinstance(time, str) else time)
     return f"{local.day} {local:%b %Y, %H:%M %Z}"
 
 
-def ago(age_s: float) -> str:
+def format_age(age_s: float) -> str:
     """Write an age roughly: ``3 s ago``. A clock that is behind gives ``just now``."""
     for unit, unit_s in (("days", 86_400), ("h", 3600), ("min", 60)):
         if age_s >= 2 * unit_s:
@@ -100,9 +100,9 @@ def ago(age_s: float) -> str:
     return f"{int(age_s)} s ago" if age_s >= 1 else "just now"
 
 
-def size(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
     """Write ``12 bytes`` or ``3.4 MiB``."""
     for unit, shift in (("GiB", 30), ("MiB", 20), ("KiB", 10)):
         if size_bytes >> shift:
             return f"{size_bytes / (1 << shift):.1f} {unit}"
-    return counted(size_bytes, "byte")
+    return format_count(size_bytes, "byte")

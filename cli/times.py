@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from caretrace.protocol.gs1 import Gs1Error, calendar_date, days_meant
 from cli.local_time import Zone, hospital_zone
-from cli.options import AtNode
+from cli.options import NodeResolvedArgument
 
 _DURATION = re.compile(r"\A(\d{1,6})([smhdwy])\Z", re.ASCII)
 _MONTH = re.compile(r"\A(\d{4})-(\d{2})(?:-00)?\Z", re.ASCII)
@@ -82,7 +82,7 @@ def _seconds(text: str, zone: Zone, *, is_end: bool, direction: int = 1) -> int:
     raise ValueError(f"{text!r} is not a time: 90d, 48h, 30m, 2026-11-03 or 2026-11-03T10:00:00Z")
 
 
-class Moment(click.ParamType[int]):
+class TimeParam(click.ParamType[int]):
     """A point in time, in seconds since 1970. A duration counts from now, and a day is one of UTC."""
 
     name = "TIME"
@@ -107,7 +107,7 @@ class Moment(click.ParamType[int]):
             self.fail(str(error), param, ctx)
 
 
-class SearchBound(click.ParamType[AtNode]):
+class SearchBoundParam(click.ParamType[NodeResolvedArgument]):
     """Where a search begins or ends. ``7d`` is a week ago, and a day is one of the node's hospital.
 
     A command with a session gets it in seconds since 1970.
@@ -120,22 +120,24 @@ class SearchBound(click.ParamType[AtNode]):
         self._read = partial(_seconds, is_end=is_end, direction=-1)
 
     @override
-    def convert(self, value: str | AtNode, param: click.Parameter | None, ctx: click.Context | None) -> AtNode:
+    def convert(
+        self, value: str | NodeResolvedArgument, param: click.Parameter | None, ctx: click.Context | None
+    ) -> NodeResolvedArgument:
         """Check a time. The node is asked for its zone only afterwards.
 
         Raises:
             BadParameter: it is not a time, or before 1970.
         """
-        if isinstance(value, AtNode):
+        if isinstance(value, NodeResolvedArgument):
             return value
         try:
             self._read(text := value.strip(), UTC)
         except ValueError as error:
             self.fail(str(error), param, ctx)
-        return AtNode(lambda session: self._read(text, hospital_zone(session)))
+        return NodeResolvedArgument(lambda session: self._read(text, hospital_zone(session)))
 
 
-class Expiry(Moment):
+class ProductExpiryParam(TimeParam):
     """The last second in which a product can be used; a month, or day 00 as in GS1 barcodes, means the month's end."""
 
     def __init__(self) -> None:
@@ -154,7 +156,7 @@ class Expiry(Moment):
         return super().convert(value, param, ctx)
 
 
-class PrintedExpiry(click.ParamType[str]):
+class PrintedExpiryParam(click.ParamType[str]):
     """The expiry on a pack, as ``YYMMDD`` like in its barcode."""
 
     name = "DATE"
@@ -180,7 +182,7 @@ class PrintedExpiry(click.ParamType[str]):
         return digits
 
 
-class Day(click.ParamType[int]):
+class DayParam(click.ParamType[int]):
     """A day in the ledger's form for records: 20261103."""
 
     name = "DAY"
@@ -202,7 +204,7 @@ class Day(click.ParamType[int]):
         return int(day.replace("-", ""))
 
 
-class ClinicalDate(click.ParamType[tuple[str, str]]):
+class ClinicalDateParam(click.ParamType[tuple[str, str]]):
     """When something in a record happened: the first and the last day of a day, a month or a year."""
 
     name = "DAY"
@@ -231,13 +233,13 @@ class ClinicalDate(click.ParamType[tuple[str, str]]):
         return first.isoformat(), last.isoformat()
 
 
-CLINICAL_DATE = ClinicalDate()
-FIRST_DAY = Day()
-LAST_DAY = Day(is_end=True)
-MOMENT = Moment()
-END = Moment(is_end=True)
-EXPIRY = Expiry()
-PRINTED_EXPIRY = PrintedExpiry()
-AGO = Moment(is_past=True)
-SINCE = SearchBound()
-UP_TO = SearchBound(is_end=True)
+CLINICAL_DATE = ClinicalDateParam()
+FIRST_DAY = DayParam()
+LAST_DAY = DayParam(is_end=True)
+MOMENT = TimeParam()
+END = TimeParam(is_end=True)
+EXPIRY = ProductExpiryParam()
+PRINTED_EXPIRY = PrintedExpiryParam()
+AGO = TimeParam(is_past=True)
+SINCE = SearchBoundParam()
+UP_TO = SearchBoundParam(is_end=True)

@@ -6,14 +6,14 @@ from string import Formatter
 from caretrace.client.http import Json
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.times import moment_of
+from caretrace.client.times import datetime_from_ms
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import single_events
 from caretrace.protocol.ids import kind_of_id
-from cli.consent_text import sentence_about
-from cli.layout import facts, short
-from cli.lookup import with_names
-from cli.summary import Summary, counted, when
+from cli.consent_text import fetch_consent_sentence
+from cli.layout import format_fields, short_id
+from cli.lookup import wallet_with_display_names
+from cli.summary import Summary, format_count, format_local_time
 
 SENTENCES = {
     "access.ask": "Your request is on the ledger. {patient} can answer it for 14 days.",
@@ -96,41 +96,47 @@ _NOT_NEEDED = {"guardian", "others", "answer"}
 _PEOPLE = ("patient", "delegate", "practitioner")
 
 
-def summary_of_call(session: Session, receipt: Receipt, things: Json) -> Summary:
+def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> Summary:
     """Say what a transaction has done. ``things`` are the result's fields; those not in the sentence follow it."""
     method = receipt.method.partition("/")[0]
     template = SENTENCES.get(method, "The transaction is on the ledger.")
     if method in NEGATIVES and not getattr(receipt.proven.transaction.arguments, NEGATIVES[method][0], True):
         template = NEGATIVES[method][1]
     names = [name for _, name, _, _ in Formatter().parse(template) if name]
-    sentence = template.format_map({name: _words(session, receipt, name) for name in names})
+    sentence = template.format_map({name: _format_placeholder(session, receipt, name) for name in names})
     said = {name.removesuffix("_s") for name in names}
     ids = {name: value for name, value in things.items() if isinstance(value, str) and kind_of_id(value)}
     if method.startswith("consent.") and (rule := ids.get("consent") or ids.get("exclusion")):
         is_ended = method in ("consent.revoke", "consent.end_exclusion")
-        words = sentence_about(session, rule)
+        words = fetch_consent_sentence(session, rule)
         sentence, said = f"{sentence} It said: {words}" if is_ended else words, {"until"}
     hospitals = len(session.epochs.of(receipt.proven.header.epoch).validators)
     details = [
-        *(short(value) if len(ids) == 1 else f"{name} {short(value)}" for name, value in ids.items()),
-        f"tx {short(receipt.transaction)}",
-        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {counted(hospitals, 'hospital')}",
+        *(short_id(value) if len(ids) == 1 else f"{name} {short_id(value)}" for name, value in ids.items()),
+        f"tx {short_id(receipt.transaction)}",
+        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {format_count(hospitals, 'hospital')}",
     ]
     rest = {name: value for name, value in things.items() if name not in {*ids, *said, *_NOT_NEEDED} and value != []}
     return Summary(
-        sentence, details, facts((name.replace("_", " "), each) for name, each in session.wallet.named(rest).items())
+        sentence,
+        details,
+        format_fields((name.replace("_", " "), each) for name, each in session.wallet.named(rest).items()),
     )
 
 
-def _words(session: Session, receipt: Receipt, name: str) -> str:
+def _format_placeholder(session: Session, receipt: Receipt, name: str) -> str:
     value = next(_values(receipt, name), None)
     if value is None:
         return f"the {name}"
     if name in _PEOPLE and isinstance(value, bytes):
-        return with_names(session, [encode_did(value)]).shown(encode_did(value))
+        return wallet_with_display_names(session, [encode_did(value)]).shown(encode_did(value))
     if isinstance(value, tuple):
         return ", ".join(map(str, value))
-    return when(moment_of(value * 1000)) if name.endswith("_s") and isinstance(value, int) else str(value)
+    return (
+        format_local_time(datetime_from_ms(value * 1000))
+        if name.endswith("_s") and isinstance(value, int)
+        else str(value)
+    )
 
 
 def _values(receipt: Receipt, name: str) -> Iterator[object]:

@@ -13,21 +13,21 @@ from caretrace.client.http import Json
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.client.writing import Call, await_commit, keeping_calls
+from caretrace.client.writing import PreparedTransaction, await_commit, sending_through_outbox
 from caretrace.protocol.codec import Value
 from caretrace.protocol.transaction import METHODS
-from cli.command import Answer
-from cli.layout import facts, short
-from cli.questions import confirm
-from cli.summary import Mark, Summary
+from cli.command import CommandResult
+from cli.layout import format_fields, short_id
+from cli.prompts import confirm
+from cli.summary import StatusMark, Summary
 
 T = TypeVar("T")
-AnswerFields = Callable[[Receipt], dict[str, Any]]
+ResultFields = Callable[[Receipt], dict[str, Any]]
 
 
-def write(
-    session: Session, key: Key | None, method: str, arguments: Value, made: AnswerFields, *, sponsored: bool = False
-) -> Answer:
+def submit_payload(
+    session: Session, key: Key | None, method: str, arguments: Value, made: ResultFields, *, sponsored: bool = False
+) -> CommandResult:
     """Sign a payload with a person's keys, the node's member, or both in this order. Submit it, and return the result.
 
     ``sponsored`` is as for ``sign``. ``made`` returns the result's fields, such as new ids, from the verified outcome.
@@ -37,21 +37,25 @@ def write(
         ReceiptError: the receipt does not verify.
     """
     assert isinstance(arguments, METHODS[method].arguments), "a method has one kind of arguments"
-    return write_call(session, Call(key, arguments, made, sponsored), dict)
+    return submit_prepared(session, PreparedTransaction(key, arguments, made, sponsored), dict)
 
 
-def write_call(session: Session, call: Call[T], fields: Callable[[T], dict[str, Any]]) -> Answer:
+def submit_prepared(
+    session: Session, call: PreparedTransaction[T], fields: Callable[[T], dict[str, Any]]
+) -> CommandResult:
     """Sign and submit a transaction that the library has prepared, and return the ``fields`` of its result.
 
     Raises:
         CareTraceError, ReceiptError: as for ``submit_payload``.
     """
-    with keeping_calls(session, call.key, [call.arguments], sponsored=call.is_sponsored, waits=session.waits) as sent:
-        made = answer(session, sent[0], time.monotonic(), lambda receipt: fields(call.result(receipt)))
+    with sending_through_outbox(
+        session, call.key, [call.arguments], sponsored=call.is_sponsored, waits=session.waits
+    ) as sent:
+        made = await_commit_result(session, sent[0], time.monotonic(), lambda receipt: fields(call.result(receipt)))
     return replace(made, note="\n".join(call.notes))
 
 
-def answer(session: Session, transaction: str, started: float, made: AnswerFields) -> Answer:
+def await_commit_result(session: Session, transaction: str, started: float, made: ResultFields) -> CommandResult:
     """Wait for a transaction's commit, unless the user does not want to, and return the command's result.
 
     Raises:
@@ -60,9 +64,9 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
     """
     if not session.waits:
         text = f"sent, not waited for: {transaction}"
-        return Answer({"transaction": transaction, "status": "sent"}, text).said(
+        return CommandResult({"transaction": transaction, "status": "sent"}, text).with_sentence(
             "The transaction is sent. It may not be on the ledger yet.",
-            f"see: caretrace ledger tx {short(transaction)}",
+            f"see: caretrace ledger tx {short_id(transaction)}",
             mark=None,
         )
     committed = await_commit(session, transaction, started)
@@ -74,18 +78,20 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
         "status": outcome.code,
         "latency_ms": committed.latency_ms,
     }
-    text = facts([*things.items(), ("height", header.height), ("transaction", transaction)])
+    text = format_fields([*things.items(), ("height", header.height), ("transaction", transaction)])
 
     def summary() -> Summary:
         # Imported late: only a terminal gets it.
-        from cli.transaction_summaries import summary_of_call
+        from cli.transaction_summaries import summarise_transaction
 
-        return summary_of_call(session, committed, things)
+        return summarise_transaction(session, committed, things)
 
-    return Answer(place | things, text).summarised(summary)
+    return CommandResult(place | things, text).with_summary(summary)
 
 
-def reworded(done: Answer, sentence: Callable[[], str], *, keeps_fields: bool = False) -> Answer:
+def with_summary_sentence(
+    done: CommandResult, sentence: Callable[[], str], *, keeps_fields: bool = False
+) -> CommandResult:
     """Replace the general sentence and the fields of a committed transaction by a sentence that says more."""
     if done.summary is None or "height" not in done.fields:
         return done  # It was only sent, or written to a file.
@@ -98,18 +104,20 @@ def reworded(done: Answer, sentence: Callable[[], str], *, keeps_fields: bool = 
     return replace(done, summary=(text, summary))
 
 
-def awaiting_second(fields: Json, need: str, command: str) -> Answer:
+def awaiting_cosigner_result(fields: Json, need: str, command: str) -> CommandResult:
     """Report that a transaction is in a file, and has a ``need`` that a second signer meets with ``command``."""
-    return Answer(fields, f"{need}: {command}").said(f"Not in force yet: {need}.", command, mark=Mark.WARNING)
+    return CommandResult(fields, f"{need}: {command}").with_sentence(
+        f"Not in force yet: {need}.", command, mark=StatusMark.WARNING
+    )
 
 
-def confirm_second(told: Json, question: str) -> None:
+def confirm_cosigning(told: Json, question: str) -> None:
     """Show the second signer what they are about to sign, and ask.
 
     Raises:
         CareTraceError: they say no, or there is no terminal.
     """
-    click.echo(f"{facts(told.items())}\n", err=True)
+    click.echo(f"{format_fields(told.items())}\n", err=True)
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
     if not confirm(question):

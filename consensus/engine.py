@@ -8,16 +8,18 @@ The engine is deterministic and does no I/O. The host passes it one event at a t
 2. ``Truncate``: keep only the named records in the vote log. The host may delay this and join it to the next
    ``Persist``. Older records may stay in front of the named ones without harm. The change must be atomic: after a
    crash, the disk holds either the old log or the new one.
-3. ``Send`` and ``Broadcast``: deliver the message unchanged, or lose it. The sender given to ``Received`` is the
-   identity that the transport has authenticated. ``Fault`` names a peer that broke the protocol; the host drops it.
-4. ``Draft``: once there is work, build a block on the last delivered one and answer with ``Drafted``. ``Check``: fetch
-   all bodies, check the block against its parent's state and answer with ``Checked``. ``Execute``: execute a block that
-   was checked, often before it is prepared, and answer with ``Executed``. A new request replaces the outstanding one of
-   its kind; the engine ignores answers about another block.
-5. ``Deliver``: commit the state, the block and its certificate in one synced batch before the next effect. The host
+3. ``Send`` and ``Broadcast``: deliver the message unchanged, or lose it. The sender given to ``MessageReceived`` is the
+   identity that the transport has authenticated. ``PeerFault`` names a peer that broke the protocol; the host drops it.
+4. ``DraftBlock``: once there is work, build a block on the last delivered one and answer with ``BlockDrafted``.
+``CheckBlock``: fetch
+   all bodies, check the block against its parent's state and answer with ``BlockChecked``. ``ExecuteBlock``: execute a
+   block that was checked, often before it is prepared, and answer with ``BlockExecuted``. A new request replaces the
+   outstanding one of its kind; the engine ignores answers about another block.
+5. ``DeliverBlock``: commit the state, the block and its certificate in one synced batch before the next effect. The
+host
    skips a height that it has already committed by catching up.
 6. ``CatchUp``: peers have certified blocks above ours. The host fetches, verifies, executes and commits them by itself,
-   then passes in ``Advanced``. The engine repeats this effect until it has caught up.
+   then passes in ``CaughtUp``. The engine repeats this effect until it has caught up.
 7. ``Halt``: the replica stops voting and persisting but still delivers blocks, so the host follows as an observer.
 
 An engine serves one epoch. When a committed block ends the epoch, the host ignores the engine's remaining effects and
@@ -34,7 +36,7 @@ from caretrace.protocol.block import Certificate, Header
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class MessageReceived:
     """A message arrived from an authenticated peer. Its content is untrusted."""
 
     peer: str
@@ -56,15 +58,15 @@ class WorkWaiting:
 
 
 @dataclass(frozen=True, slots=True)
-class Neglected:
+class TransactionsCensored:
     """This primary's blocks keep leaving out transactions that are pending here. Sent again for each such block."""
 
     primary: str
 
 
 @dataclass(frozen=True, slots=True)
-class Drafted:
-    """The block that ``Draft`` asked for.
+class BlockDrafted:
+    """The block that ``DraftBlock`` asked for.
 
     The engine sends ``bodies`` along with the proposal and does not read them.
     """
@@ -76,7 +78,7 @@ class Drafted:
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class BlockChecked:
     """The host's verdict on a proposed block. ``refusal`` is None if the block is valid and the host has all bodies."""
 
     digest: bytes
@@ -84,7 +86,7 @@ class Checked:
 
 
 @dataclass(frozen=True, slots=True)
-class Executed:
+class BlockExecuted:
     """The digest of the result of executing a block on its parent's state."""
 
     digest: bytes
@@ -92,7 +94,7 @@ class Executed:
 
 
 @dataclass(frozen=True, slots=True)
-class Advanced:
+class CaughtUp:
     """The host has caught up: it has verified and committed all blocks up to this one."""
 
     header: Header
@@ -107,12 +109,12 @@ class PeerConnected:
 
 
 @dataclass(frozen=True, slots=True)
-class Leaving:
+class ShuttingDown:
     """The host is about to stop. A Raft leader drafts nothing more and lets another member take over."""
 
 
 @dataclass(frozen=True, slots=True)
-class Confirm:
+class ConfirmRead:
     """Ask up to which height a read must wait to see everything committed before now.
 
     ``number`` is a nonce of 16 bytes.
@@ -123,8 +125,9 @@ class Confirm:
 
 # fmt: off
 Event = (
-    Received | TimerFired | WorkWaiting | Neglected | Drafted | Checked | Executed | Advanced | PeerConnected
-    | Leaving | Confirm
+    MessageReceived | TimerFired | WorkWaiting | TransactionsCensored | BlockDrafted | BlockChecked | BlockExecuted
+    | CaughtUp | PeerConnected
+    | ShuttingDown | ConfirmRead
 )
 # fmt: on
 
@@ -134,8 +137,8 @@ class Persist:
     """Append records to the vote log and sync them; with ``bodies_of``, also the bodies of the block with that digest.
 
     Tokens ascend. A crash may cut off the last records, and may lose the bodies only together with all records of this
-    effect. After a restart, the stored bodies must still serve a later ``Check`` of the block, until a block of its
-    height is committed.
+    effect. After a restart, the stored bodies must still serve a later ``CheckBlock`` of the block, until a block of
+    its height is committed.
     """
 
     token: int
@@ -172,7 +175,7 @@ class Broadcast:
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class DraftBlock:
     """Build a block at ``height`` as soon as there is work: this replica is the primary and may propose."""
 
     view: int
@@ -180,8 +183,8 @@ class Draft:
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
-    """Check a proposed block. ``bodies`` is what its proposer passed in with ``Drafted``, or empty.
+class CheckBlock:
+    """Check a proposed block. ``bodies`` is what its proposer passed in with ``BlockDrafted``, or empty.
 
     ``certified`` means that the block comes with a prepared certificate: the host skips the check of its time, and no
     other check. The engine may ask again about a block that was refused before it was certified. ``holders`` are
@@ -196,15 +199,15 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
-class Execute:
-    """Execute a checked block on an overlay of its parent's state. ``Deliver`` commits the newest overlay."""
+class ExecuteBlock:
+    """Execute a checked block on an overlay of its parent's state. ``DeliverBlock`` commits the newest overlay."""
 
     header: Header
     leaves: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Deliver:
+class DeliverBlock:
     """Commit a block that was executed. The certificate proves its order and its result."""
 
     header: Header
@@ -266,7 +269,7 @@ class ViewLeft:
 
 
 @dataclass(frozen=True, slots=True)
-class Confirmed:
+class ReadConfirmed:
     """The read with this nonce may be served once this height is committed here.
 
     Without a majority this effect never comes. Only Raft can confirm reads, because it assumes that no member lies.
@@ -277,7 +280,7 @@ class Confirmed:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class PeerFault:
     """A peer sent something that no correct replica sends.
 
     ``reason`` is for the log and quotes none of the peer's data.
@@ -288,7 +291,7 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class Accuse:
+class ReportEquivocation:
     """A member signed two different votes where only one is allowed. Both are given as encoded messages."""
 
     member: str
@@ -305,14 +308,15 @@ class Halt:
 
 # fmt: off
 Effect = (
-    Persist | Truncate | Send | Broadcast | Draft | Check | Execute | Deliver
-    | SetTimer | CancelTimer | CatchUp | LaterEpoch | ViewEntered | ViewLeft | Confirmed | Fault | Accuse | Halt
+    Persist | Truncate | Send | Broadcast | DraftBlock | CheckBlock | ExecuteBlock | DeliverBlock
+    | SetTimer | CancelTimer | CatchUp | LaterEpoch | ViewEntered | ViewLeft | ReadConfirmed
+    | PeerFault | ReportEquivocation | Halt
 )
 # fmt: on
 
 
 @dataclass(frozen=True, slots=True)
-class OnDisk:
+class PersistedState:
     """What the host found on disk: the last committed block, the digest of its result, and the records of the vote log.
 
     ``log_whole`` is False if the vote log was lost or damaged. Then the replica does not know what it has promised, and
@@ -331,7 +335,7 @@ class OnDisk:
 class Engine(Protocol):
     """An ordering engine of one validator, or of an observer that only follows."""
 
-    def start(self, now_ms: int, on_disk: OnDisk, start_number: bytes) -> tuple[Effect, ...]:
+    def start(self, now_ms: int, on_disk: PersistedState, start_number: bytes) -> tuple[Effect, ...]:
         """Continue from what was found on disk. Called once, before any step.
 
         ``start_number`` is a nonce of 16 bytes. It tells responses to this start from responses to an earlier one.

@@ -8,25 +8,25 @@ from typing import Any, Generic, TypeVar
 from caretrace.protocol.block import Certificate, Header, VoteType
 from caretrace.protocol.codec import DecodeError, Form, Value, encode
 from consensus.engine import (
+    BlockDrafted,
     Broadcast,
     CancelTimer,
     CatchUp,
-    Deliver,
-    Drafted,
+    DeliverBlock,
     Effect,
     Event,
-    Execute,
-    Fault,
+    ExecuteBlock,
     Halt,
     LaterEpoch,
-    OnDisk,
+    PeerFault,
     Persist,
+    PersistedState,
     Send,
     SetTimer,
     ViewEntered,
     ViewLeft,
 )
-from consensus.votes import BODIES_BYTES_MAX, Ballots, HaltRecord, Hello, Leaves, Membership, Proposal, Vote
+from consensus.votes import BODIES_BYTES_MAX, HaltRecord, Hello, Leaves, Membership, Proposal, Vote, VoteCollector
 
 # --- Timers -----------------------------------------------------------------------------------------------------------
 
@@ -142,7 +142,7 @@ LOG_AHEAD = "the vote log is ahead of the ledger: the ledger was restored from a
 
 
 @dataclass(slots=True)
-class Block:
+class ProposedBlock:
     """A block for the height in flight. ``checked`` is set once the host has found it valid and has its bodies."""
 
     header: Header
@@ -179,8 +179,8 @@ class Slot:
         accused: members that were already accused of contradicting themselves, so that each is accused once.
     """
 
-    block: Block | None = None
-    blocks: dict[bytes, Block] = field(default_factory=dict)
+    block: ProposedBlock | None = None
+    blocks: dict[bytes, ProposedBlock] = field(default_factory=dict)
     bodies_logged: set[bytes] = field(default_factory=set)
     decided: Certificate | None = None
     drafting: tuple[int, int] | None = None
@@ -250,7 +250,7 @@ class ReplicaState(Generic[SlotT]):
         self.started = False
         self.halted = False
         self.work_waiting = False
-        self.ballots = Ballots(members, head.height + 1)
+        self.ballots = VoteCollector(members, head.height + 1)
         self.proposals: dict[tuple[int, int], tuple[Proposal, bytes]] = {}
         self.votes: dict[tuple[bool, int, int], Vote] = {}
         self.heights: dict[int, int] = {}
@@ -335,7 +335,7 @@ class ReplicaState(Generic[SlotT]):
 
     def fault(self, position: int, reason: str) -> None:
         """Report a validator that broke the protocol."""
-        self.effects.append(Fault(self.members.names[position], reason))
+        self.effects.append(PeerFault(self.members.names[position], reason))
 
     def halt(self, reason: str) -> None:
         """Stop voting until this process ends."""
@@ -364,11 +364,11 @@ class ReplicaState(Generic[SlotT]):
         self._asked_ms[position] = self.now_ms
         return True
 
-    def note_height(self, position: int, height: int) -> None:
+    def record_height(self, position: int, height: int) -> None:
         """Record the height that a validator reports as committed."""
         self.heights[position] = max(height, self.heights.get(position, 0))
 
-    def note_certified(self, certificate: Certificate, holders: Iterable[int]) -> None:
+    def record_certified(self, certificate: Certificate, holders: Iterable[int]) -> None:
         """Record that a certificate exists, and which members have the block."""
         self.certified_height = max(self.certified_height, certificate.height)
         for position in holders:
@@ -397,7 +397,7 @@ class ReplicaState(Generic[SlotT]):
 # --- The steps of a block ---------------------------------------------------------------------------------------------
 
 
-def header_objection(state: ReplicaState[SlotT], header: Header, leaf_count: int) -> str | None:
+def find_header_error(state: ReplicaState[SlotT], header: Header, leaf_count: int) -> str | None:
     """Return what is wrong with a proposed header, or None. Checks only what needs neither bodies nor state.
 
     The host checks the header's protocol version, which depends on the state.
@@ -414,7 +414,7 @@ def header_objection(state: ReplicaState[SlotT], header: Header, leaf_count: int
     return None
 
 
-def set_block(state: ReplicaState[SlotT], block: Block) -> None:
+def set_block(state: ReplicaState[SlotT], block: ProposedBlock) -> None:
     """Make a block the one that this view votes on."""
     state.slot.blocks[block.digest] = block
     state.slot.block = block
@@ -422,7 +422,7 @@ def set_block(state: ReplicaState[SlotT], block: Block) -> None:
     block.refused = False
 
 
-def on_drafted(state: ReplicaState[SlotT], drafted: Drafted) -> None:
+def on_drafted(state: ReplicaState[SlotT], drafted: BlockDrafted) -> None:
     """As the primary: propose the block that the host has built. It needs no check."""
     header = drafted.header
     if state.slot.drafting != (drafted.view, header.height) or state.slot.block is not None:
@@ -430,13 +430,13 @@ def on_drafted(state: ReplicaState[SlotT], drafted: Drafted) -> None:
     state.slot.drafting = None
     assert drafted.view == state.view, "a draft is outstanding for the current view only"
     assert header.first_view == state.view, "a draft is first proposed in the view that asked for it"
-    objection = header_objection(state, header, len(drafted.leaves))
+    objection = find_header_error(state, header, len(drafted.leaves))
     assert objection is None, objection
     assert len(drafted.bodies) <= BODIES_BYTES_MAX, "the others would reject a larger proposal"
-    set_block(state, Block(header, header.digest(), drafted.leaves, drafted.bodies, checked=True))
+    set_block(state, ProposedBlock(header, header.digest(), drafted.leaves, drafted.bodies, checked=True))
 
 
-def execute(state: ReplicaState[SlotT]) -> None:
+def request_execution(state: ReplicaState[SlotT]) -> None:
     """Ask the host to execute the block as soon as it is checked, while votes are still on their way."""
     slot = state.slot
     block = slot.block if slot.decided is None else slot.blocks.get(slot.decided.digest)
@@ -444,7 +444,7 @@ def execute(state: ReplicaState[SlotT]) -> None:
         return
     if slot.executed is None or slot.executed[0] != block.digest:
         slot.executing = block.digest
-        state.effects.append(Execute(block.header, block.leaves))
+        state.effects.append(ExecuteBlock(block.header, block.leaves))
 
 
 def on_executed(state: ReplicaState[SlotT], digest: bytes, result: bytes) -> None:
@@ -465,8 +465,8 @@ def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None
         slot.decided = state.ballots.committed()
         if slot.decided is None:
             return None
-        state.note_certified(slot.decided, slot.decided.signers)
-        execute(state)
+        state.record_certified(slot.decided, slot.decided.signers)
+        request_execution(state)
     certificate = slot.decided
     block = slot.blocks.get(certificate.digest)
     if block is None or not block.checked:
@@ -478,7 +478,7 @@ def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None
     if slot.executed[1] != certificate.result:
         state.halt(f"executing block {certificate.height} gave another result here than the one a quorum has certified")
         return None
-    state.effects.append(Deliver(block.header, block.leaves, certificate, slot.commit_token))
+    state.effects.append(DeliverBlock(block.header, block.leaves, certificate, slot.commit_token))
     return certificate, None if slot.adopted_ms is None else state.now_ms - slot.adopted_ms
 
 
@@ -488,7 +488,7 @@ def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None
 RecordT = TypeVar("RecordT")
 
 
-def read_vote_log(state: ReplicaState[SlotT], on_disk: OnDisk, form: Form[RecordT]) -> list[RecordT] | None:
+def read_vote_log(state: ReplicaState[SlotT], on_disk: PersistedState, form: Form[RecordT]) -> list[RecordT] | None:
     """Decode the records of the vote log. If they do not show what we have promised, halt and return None."""
     if not on_disk.log_whole:
         state.halt(LOG_LOST)
@@ -506,7 +506,7 @@ def read_vote_log(state: ReplicaState[SlotT], on_disk: OnDisk, form: Form[Record
         return None
 
 
-def ask_before_voting(state: ReplicaState[SlotT], start_number: bytes) -> None:
+def start_rollback_check(state: ReplicaState[SlotT], start_number: bytes) -> None:
     """Ask the others before the first vote. A single validator has nobody to ask and may vote at once."""
     state.start_number = start_number
     if state.members.position is None or state.halted:
@@ -514,10 +514,10 @@ def ask_before_voting(state: ReplicaState[SlotT], start_number: bytes) -> None:
     if state.members.quorum == 1:
         state.started = True
     else:
-        say_hello(state)
+        broadcast_hello(state)
 
 
-def say_hello(state: ReplicaState[SlotT]) -> None:
+def broadcast_hello(state: ReplicaState[SlotT]) -> None:
     """Ask everybody for the newest statements of our key. Repeated until enough have answered."""
     state.broadcast(Hello(state.members.epoch, state.start_number))
     state.timers.set(HELLO, state.now_ms + HELLO_INTERVAL_MS)
@@ -566,7 +566,7 @@ class Replica(ABC, Generic[StateT]):
         """The last committed height that each other validator has reported. For display only."""
         return {self._members.names[position]: height for position, height in self.state.heights.items()}
 
-    def start(self, now_ms: int, on_disk: OnDisk, start_number: bytes) -> tuple[Effect, ...]:
+    def start(self, now_ms: int, on_disk: PersistedState, start_number: bytes) -> tuple[Effect, ...]:
         """Continue from what was found on disk."""
         assert self._state is None, "a replica starts once"
         header, certificate = on_disk.header, on_disk.certificate
@@ -576,7 +576,7 @@ class Replica(ABC, Generic[StateT]):
         state.patience = self.patience
         waits = ViewLeft(state.view, "it had left its view before this start")
         state.effects.append(ViewEntered(state.view, self.primary) if state.entered else waits)
-        ask_before_voting(state, start_number)
+        start_rollback_check(state, start_number)
         return self._settle()
 
     def step(self, now_ms: int, event: Event) -> tuple[Effect, ...]:
@@ -605,13 +605,13 @@ class Replica(ABC, Generic[StateT]):
             return None
         if position is None or position == self._members.position:
             if epoch is not None:  # An ANSWER may come late, from a former validator.
-                self.state.effects.append(Fault(peer, "a message from a peer that is not another validator"))
+                self.state.effects.append(PeerFault(peer, "a message from a peer that is not another validator"))
             return None
         self.state.heard.add(position)
         return position
 
     @abstractmethod
-    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> StateT:
+    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: PersistedState) -> StateT:
         """Return the state that the vote log describes."""
 
     @abstractmethod

@@ -62,7 +62,7 @@ class Vote(Value, frozen=True, tag=2, kw_only=True):
         return vote_preimage(chain_id, self.epoch, self.kind, self.view, self.height, self.digest, self.result)
 
 
-class Ask(IntEnum):
+class StatusResponders(IntEnum):
     """Who should answer a STATUS. An answer asks nobody, so that two replicas do not answer each other without end."""
 
     NOBODY = 0
@@ -245,7 +245,7 @@ class Ballot:
         return self.vote.view, self.vote.digest, self.vote.result
 
 
-class Ballots:
+class VoteCollector:
     """Collects votes for the height in flight and the one above it. A PROPOSAL counts as its primary's PREPARE.
 
     A signature is checked at most once, and only when a quorum needs it. For each signer, kind and height only the vote

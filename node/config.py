@@ -59,7 +59,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     ca: str = ""
 
 
-class ProgramSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ServiceClientSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """An OAuth service client (a "program" in the settings) that adds records or reads audit trails.
 
     ``keys`` is a file with its public keys: a JWK set, or one key as PEM. ``scopes`` are SMART scopes (``system/*.c``).
@@ -110,7 +110,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     parameters: Annotated[dict[str, str | int], msgspec.Meta(max_length=16)] = {}
     token_types: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=16)] = TOKEN_TYPES
     roles: Annotated[dict[str, str], msgspec.Meta(max_length=256)] = {}
-    programs: Annotated[dict[str, ProgramSettings], msgspec.Meta(max_length=64)] = {}
+    programs: Annotated[dict[str, ServiceClientSettings], msgspec.Meta(max_length=64)] = {}
     new_people_per_day: Annotated[int, msgspec.Meta(ge=0, le=100_000)] = 20
     reads_per_hour: Annotated[int, msgspec.Meta(ge=1, le=100_000)] = 300
     names: bool = False
@@ -140,7 +140,7 @@ class MailSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     password_file: str = ""
 
 
-SOURCE_SEARCHES = (
+EHR_SEARCHES = (
     *("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition", "Encounter", "DiagnosticReport"),
     *("Observation", "Immunization", "Procedure", "Device", "DocumentReference", "MedicationAdministration"),
 )
@@ -152,7 +152,7 @@ _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~
 ProtectionPolicy = Literal["closed", "emergency", "open"]
 
 
-class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The EHR at ``fhir``, from which the node copies a patient's chart when somebody may read it. Off without it.
 
     A ``preset`` has what a vendor requires. ``practice`` is the number of the practice at athenahealth.
@@ -173,7 +173,7 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     token_url: _WebAddress = ""
     scope: Annotated[str, msgspec.Meta(max_length=4096)] = ""
     ca: str = ""
-    searches: Annotated[tuple[_Search, ...], msgspec.Meta(min_length=1, max_length=64)] = SOURCE_SEARCHES
+    searches: Annotated[tuple[_Search, ...], msgspec.Meta(min_length=1, max_length=64)] = EHR_SEARCHES
     export_types: Annotated[tuple[_ResourceType, ...], msgspec.Meta(max_length=64)] = ()
     refresh_minutes: Annotated[int, msgspec.Meta(ge=1, le=10_080)] = 60
     fresh_seconds: Annotated[int, msgspec.Meta(ge=1, le=604_800)] = 3
@@ -189,7 +189,7 @@ LogColumn = Literal["time", "patient", "who", "name", "role", "act", "what", "pu
 _SourceName = Annotated[str, msgspec.Meta(pattern=r"\A(?!caretrace\Z)[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")]
 
 
-class LogSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class LogSourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A system of the hospital that reports events to its access log, such as its EHR.
 
     ``system`` is the system of MRNs that state none; ``Patient`` means the ids of FHIR Patients.
@@ -281,7 +281,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     log_names: Literal["name", "role", "withheld"] = "name"
     log_names_reason: Annotated[str, msgspec.Meta(max_length=500)] = ""
     log_years: Annotated[int, msgspec.Meta(ge=3, le=200)] = 6
-    log_sources: Annotated[dict[_SourceName, LogSource], msgspec.Meta(max_length=64)] = {}
+    log_sources: Annotated[dict[_SourceName, LogSourceSettings], msgspec.Meta(max_length=64)] = {}
     backup_folder: str = ""
     backup_to: tuple[Annotated[str, msgspec.Meta(pattern=r"\Aage1[0-9a-z]{58}\Z")], ...] = ()
     backup_minutes: Annotated[int, msgspec.Meta(ge=1, le=1440)] = 5
@@ -291,7 +291,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["text", "json"] = "text"
     mail: MailSettings = MailSettings()
-    source: SourceSettings = SourceSettings()
+    source: EhrSettings = EhrSettings()
     gateway: GatewaySettings = GatewaySettings()
 
     @property
@@ -411,7 +411,7 @@ def _check_proxy(config: Config, source: str) -> None:
 
 def _check_people(config: Config, source: str) -> None:
     is_public = bool(config.http_certificate or config.http_proxies)
-    wrong = [each for each in config.http_proxies if not is_network(each)]
+    wrong = [each for each in config.http_proxies if not is_ip_network(each)]
     public = "http_certificate" if config.http_certificate else "http_proxies"
     for is_wrong, field, problem in (
         (wrong, "http_proxies", f"{''.join(wrong[:1])!r} is not an IP address, or a network such as 10.0.0.0/28"),
@@ -419,7 +419,7 @@ def _check_people(config: Config, source: str) -> None:
         (is_public and not config.http_url.startswith("https://"), public, "it requires an http_url with https://"),
         (config.http_url and config.http_tcp == "off", "http_url", "it requires http_tcp, such as 127.0.0.1:8101"),
         (
-            config.http_url and not is_for_people(config),
+            config.http_url and not serves_users_over_tcp(config),
             "http_url",
             "http_tcp is not on loopback, so set http_certificate, or name your load balancer in http_proxies",
         ),
@@ -430,7 +430,7 @@ def _check_people(config: Config, source: str) -> None:
 
 def _check_gateway(gateway: GatewaySettings, source: str) -> None:
     for field, url in (("gateway.url", gateway.url), ("gateway.issuer", gateway.issuer)):
-        if url and not is_private_address(url):
+        if url and not is_https_or_loopback(url):
             detail = (
                 f"{source}: {field}: tokens are secrets, so it must begin with https:// unless it is on this machine"
             )
@@ -484,7 +484,7 @@ def _check_mail(mail: MailSettings, source: str) -> None:
 def _check_source(config: Config, file: str) -> None:
     source, place = config.source, parse_host_port(config.source.mllp)
     is_public = {
-        name: url and not is_private_address(url)
+        name: url and not is_https_or_loopback(url)
         for name, url in (("fhir", source.fhir), ("token_url", source.token_url))
     }
     problems = {
@@ -518,7 +518,7 @@ def _is_network(text: str) -> bool:
     return True
 
 
-def _check_log_sources(sources: Mapping[str, LogSource], file: str) -> None:
+def _check_log_sources(sources: Mapping[str, LogSourceSettings], file: str) -> None:
     clients = [each.client.casefold() for each in sources.values() if each.client]
     for name, each in sources.items():
         missing = [field for field in ("time", "patient", "who") if each.columns and field not in each.columns]
@@ -556,7 +556,7 @@ def _is_encoding(name: str) -> bool:
     return True
 
 
-def is_private_address(url: str) -> bool:
+def is_https_or_loopback(url: str) -> bool:
     """Tell whether a request to a URL is private on the way: it is encrypted, or does not leave this machine."""
     try:
         parts = urlsplit(url)
@@ -566,13 +566,13 @@ def is_private_address(url: str) -> bool:
     return bool(host) and (parts.scheme == "https" or (parts.scheme == "http" and is_loopback(host)))
 
 
-def is_for_people(config: Config) -> bool:
+def serves_users_over_tcp(config: Config) -> bool:
     """Tell whether people may use the node over TCP. Unencrypted requests may come only from a named proxy."""
     place = parse_host_port(config.http_tcp)
     return place is not None and (is_loopback(place[0]) or bool(config.http_certificate or config.http_proxies))
 
 
-def is_network(text: str) -> bool:
+def is_ip_network(text: str) -> bool:
     """Tell whether a text is an IP address, or a network such as ``10.0.0.0/28``."""
     try:
         ipaddress.ip_network(text.strip(), strict=False)
@@ -581,7 +581,7 @@ def is_network(text: str) -> bool:
     return True
 
 
-def people_urls(config: Config, port: int) -> tuple[str, ...]:
+def user_facing_urls(config: Config, port: int) -> tuple[str, ...]:
     """Return the addresses under which people reach a node that listens on ``port``. Passkeys work at the last one.
 
     An IP address cannot have a passkey, so a node without ``http_url`` is also called localhost. Clients leave out a
@@ -608,7 +608,7 @@ def is_multiaddr(text: str, port_min: int = 1) -> bool:
     return (kind, _ip_version(host)) in (("ip4", 4), ("ip6", 6))
 
 
-def multiaddr(host: str, port: int) -> str:
+def format_multiaddr(host: str, port: int) -> str:
     """Write a host, by address or name, and a TCP port as a multiaddr."""
     kind = {4: "ip4", 6: "ip6"}.get(_ip_version(host), "dns")
     return f"/{kind}/{host}/tcp/{port}"

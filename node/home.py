@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 CONFIG_BYTES_MAX = 64 * 1024
 # The address of a Unix socket has 108 bytes on Linux, including its final zero byte.
 SOCKET_PATH_BYTES_MAX = 107
-OWN_LOG_FILE = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
-"""Matches the files in ``Home.own_log_folder``: that of the patients, and one for each month."""
+ACCESS_LOG_FILE = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
+"""Matches the files in ``Home.access_log_folder``: that of the patients, and one for each month."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Home:
         return self.key_file.with_name("appointed.json")
 
     @property
-    def source_key_file(self) -> Path:
+    def ehr_key_file(self) -> Path:
         """The key with which the node logs in at the hospital's EHR."""
         return self.key_file.with_name("source.pem")
 
@@ -127,7 +127,7 @@ class Home:
         return self.path / "logins"
 
     @property
-    def own_log_folder(self) -> Path:
+    def access_log_folder(self) -> Path:
         """The hospital's access log, whose checkpoints are on the ledger."""
         return self.path / "own_log"
 
@@ -205,7 +205,7 @@ def load_config(home: Home, environment: Mapping[str, str]) -> Config:
     return parse_config(data, environment, str(path))
 
 
-def certificate_of(home: Home, config: Config) -> "ServerCertificate | None":
+def load_http_certificate(home: Home, config: Config) -> "ServerCertificate | None":
     """Read the certificate with which the node serves ``http_tcp``; None if it has none.
 
     Raises:

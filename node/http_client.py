@@ -11,7 +11,7 @@ from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Requ
 from typing_extensions import override
 
 
-class TooLargeError(Exception):
+class ResponseTooLargeError(Exception):
     """A response exceeds its size limit."""
 
 
@@ -43,7 +43,7 @@ def send(
     return answer
 
 
-def pieces_of(answer: HTTPResponse) -> Iterator[bytes]:
+def iter_body(answer: HTTPResponse) -> Iterator[bytes]:
     """Yield the body. Raise ``ConnectionError`` if it is cut short."""
     while piece := answer.read1(1 << 20):
         yield piece
@@ -51,13 +51,13 @@ def pieces_of(answer: HTTPResponse) -> Iterator[bytes]:
         raise ConnectionError("its response is truncated")
 
 
-def body_of(answer: HTTPResponse, bytes_max: int, within_s: float) -> bytes:
-    """Return the whole body. Raise ``TooLargeError``, or ``OSError`` if it is cut short or comes too slowly."""
+def read_body(answer: HTTPResponse, bytes_max: int, within_s: float) -> bytes:
+    """Return the whole body. Raise ``ResponseTooLargeError``, or ``OSError`` if it is cut short or comes too slowly."""
     content, deadline = bytearray(), time.monotonic() + within_s
-    for piece in pieces_of(answer):
+    for piece in iter_body(answer):
         content += piece
         if len(content) > bytes_max:
-            raise TooLargeError(f"more than {bytes_max} bytes")
+            raise ResponseTooLargeError(f"more than {bytes_max} bytes")
         if time.monotonic() > deadline:
             raise TimeoutError(f"its response takes more than {within_s:g} s")
     return bytes(content)

@@ -64,7 +64,7 @@ class Proxy:
         raise ProxyError(f"proxy_password_file: {problem}")
 
 
-def proxy_of(home: Home, config: Config) -> Proxy | None:
+def configured_proxy(home: Home, config: Config) -> Proxy | None:
     """Return the proxy in the settings; None if it is off."""
     place = parse_proxy(config.proxy)
     if place is None:
@@ -72,7 +72,7 @@ def proxy_of(home: Home, config: Config) -> Proxy | None:
     return Proxy(*place, config.proxy_user, home.resolve(config.proxy_password_file) if config.proxy_user else None)
 
 
-class Tunnel:
+class ConnectTunnel:
     """One CONNECT: send ``request``, and pass each byte of the response to ``feed`` until the tunnel ``is_open``."""
 
     def __init__(self, host: str, port: int, login: str) -> None:

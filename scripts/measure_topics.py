@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 from xml.etree import ElementTree as ET
 
-from node.formats.analysis.classification import classify
+from node.formats.analysis.classification import classify_resource
 
 NAMES_MAX = 100
 """How many names of one list count, so that a long list of rare names does not decide the result."""
@@ -138,7 +138,7 @@ def chosen(names: list[Name], *, is_tuning: bool) -> Iterator[Name]:
 
 def is_labelled(name: Name) -> bool:
     """Tell whether a record with only this name gets a label of its topic; for a harmless name, any label."""
-    filed = classify({"resourceType": "Observation", "code": {"text": name.text}}, None, 2100)
+    filed = classify_resource({"resourceType": "Observation", "code": {"text": name.text}}, None, 2100)
     found = {*filed.labels, *filed.categories}
     return any(found & labels for topic, labels in LABELS.items() if name.topic in (topic, HARMLESS))
 

@@ -31,7 +31,7 @@ _COVERED = struct.Struct(">I32s")
 _HEAD_BYTES = 8 + _COVERED.size
 
 
-class AcceptedLog:
+class PendingTransactionLog:
     """The pending transactions in memory and their file, for one process and one thread.
 
     Attributes:

@@ -33,8 +33,8 @@ from storage.database import (
     TRAIL,
     TX_INDEX,
     DatabaseCorruptError,
-    HistoryError,
-    Reader,
+    DatabaseReader,
+    HistoryIncompleteError,
     stage_all,
 )
 
@@ -64,10 +64,10 @@ def height_key(height: int) -> bytes:
     return height.to_bytes(8, "big")
 
 
-class Blocks:
+class BlockReader:
     """Reads stored blocks up to the head."""
 
-    def __init__(self, reader: Reader) -> None:
+    def __init__(self, reader: DatabaseReader) -> None:
         """Read from the database or from a snapshot of it."""
         self._reader = reader
 
@@ -133,8 +133,8 @@ class Blocks:
         stored = self._reader.get(area + height_key(height))
         if stored is None:
             # Pruning may have removed it after the reader was created.
-            if 0 < height < (lowest := load_history_from(self._reader)):
-                raise HistoryError(lowest)
+            if 0 < height < (lowest := load_lowest_height(self._reader)):
+                raise HistoryIncompleteError(lowest)
             raise DatabaseCorruptError(AREAS[area], "missing", height)
         return stored
 
@@ -163,7 +163,7 @@ def unstage_block(batch: Any, height: int) -> None:
         batch.delete(area + height_key(height))
 
 
-def load_history_from(reader: Reader) -> int:
+def load_lowest_height(reader: DatabaseReader) -> int:
     """Return the lowest height from which all blocks are stored: 1, or the one above the ledger's snapshot.
 
     Raises:
@@ -178,7 +178,7 @@ def load_history_from(reader: Reader) -> int:
     return height
 
 
-def load_epochs(reader: Reader, genesis: Genesis) -> Epochs:
+def load_epochs(reader: DatabaseReader, genesis: Genesis) -> Epochs:
     """Read the chain of epochs and verify it from genesis on. This checks a few signatures for each epoch.
 
     Raises:
@@ -195,7 +195,7 @@ def load_epochs(reader: Reader, genesis: Genesis) -> Epochs:
     return epochs
 
 
-def stage_link(batch: Any, link: Link) -> None:
+def stage_epoch_link(batch: Any, link: Link) -> None:
     """Add a link to a batch: the one of the block that ended its epoch, or one of a reopening."""
     batch.put(EPOCH + _epoch_key(link.validators.epoch), encode(link))
 
@@ -212,7 +212,7 @@ def _epoch_key(epoch: int) -> bytes:
 # entries of trails are empty, and so are those of blocks that this node did not execute (``storage.ledger``).
 
 
-Place = tuple[int, int]
+OutcomePosition = tuple[int, int]
 """The height of a block, and the index of an outcome in it."""
 
 ID_BYTES = 32
@@ -245,10 +245,10 @@ class _Expiries:
         return not self._from_minute <= minute <= 0xFFFF_FFFF or self._minutes[hash(tx_id) % _SLOTS] >= minute
 
 
-class Indexes:
+class LedgerIndexes:
     """Reads the indexes, and adds a block's entries to its batch."""
 
-    def __init__(self, reader: Reader) -> None:
+    def __init__(self, reader: DatabaseReader) -> None:
         """Read from the database or from a snapshot of it."""
         self._reader = reader
         # The oldest lists are deleted first. Starting after them skips deleted entries that LevelDB still stores.
@@ -313,8 +313,8 @@ class Indexes:
             yield int.from_bytes(key[33:41], "big"), int.from_bytes(key[41:], "big")
 
     def trail_marks(
-        self, subject: bytes, start: Place, stop: Place, *, is_newest_first: bool = False
-    ) -> Iterator[tuple[Place, bytes]]:
+        self, subject: bytes, start: OutcomePosition, stop: OutcomePosition, *, is_newest_first: bool = False
+    ) -> Iterator[tuple[OutcomePosition, bytes]]:
         """Yield the positions of a subject's trail from ``start`` to below ``stop``, each with its mark or nothing."""
         bounds = (trail_key(subject, place)[1:] for place in (start, stop))
         for key, mark in self._reader.scan(TRAIL, *bounds, reverse=is_newest_first):
@@ -380,7 +380,7 @@ class Indexes:
         self._seen_from = min(oldest + [minute.to_bytes(8, "big") for minute in seen])
 
 
-def without_marks(trail: Iterable[tuple[bytes, int]], outcome_count: int) -> Marks:
+def trail_entries_without_heads(trail: Iterable[tuple[bytes, int]], outcome_count: int) -> Marks:
     """Return a block's entries of trails, given by subject and index of the outcome, all with empty marks."""
     marks: list[dict[bytes, bytes]] = [{} for _ in range(outcome_count)]
     for subject, index in trail:
@@ -388,7 +388,7 @@ def without_marks(trail: Iterable[tuple[bytes, int]], outcome_count: int) -> Mar
     return marks
 
 
-def trail_key(subject: bytes, place: Place) -> bytes:
+def trail_key(subject: bytes, place: OutcomePosition) -> bytes:
     """Return the key of an entry of a trail."""
     return TRAIL + subject + place[0].to_bytes(8, "big") + place[1].to_bytes(4, "big")
 
@@ -426,7 +426,7 @@ class _Proofs:
     shared: tuple[msgspec.Raw, msgspec.Raw, msgspec.Raw]
 
 
-class Receipts:
+class ReceiptBuilder:
     """Builds receipts from complete blocks. Keeps the trees of recently used blocks, so that this is fast."""
 
     def __init__(self, block_at: Callable[[int], Block]) -> None:

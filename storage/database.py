@@ -105,7 +105,7 @@ class DatabaseLostError(DatabaseError):
     code = "database.lost"
 
 
-class HistoryError(Exception):
+class HistoryIncompleteError(Exception):
     """The requested data is below the stored blocks. Those blocks are still being fetched, or were deleted by pruning.
 
     Attributes:
@@ -132,7 +132,7 @@ class DiskFailedError(DatabaseError):
     code = "disk.failed"
 
 
-def translate(error: plyvel.Error, area: str) -> DatabaseError:
+def translate_leveldb_error(error: plyvel.Error, area: str) -> DatabaseError:
     """Convert an error of LevelDB into ours. ``area`` is the area that was read or written."""
     detail = " ".join(part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in error.args)
     if isinstance(error, plyvel.CorruptionError):
@@ -180,7 +180,7 @@ class ReadsInProgress:
             self._have_ended.wait()
 
 
-class Reader:
+class DatabaseReader:
     """Reads from the database, or from a snapshot of it. Verifies checksums."""
 
     def __init__(self, source: Any, reads: ReadsInProgress) -> None:
@@ -198,7 +198,7 @@ class Reader:
             with self._reads:
                 value: bytes | None = self._source.get(key, verify_checksums=True)
         except plyvel.Error as error:
-            raise translate(error, AREAS[key[:1]]) from None
+            raise translate_leveldb_error(error, AREAS[key[:1]]) from None
         return value
 
     def first_key_outside(self) -> bytes | None:
@@ -254,13 +254,13 @@ class Reader:
                 else:
                     edge.seek_to_last()
         except plyvel.Error as error:
-            raise translate(error, area) from None
+            raise translate_leveldb_error(error, area) from None
 
 
 def _open(path: Path, *, create: bool) -> Any:
     try:
         check_before_open(path)
-    except FileDamageError as error:
+    except LevelDbFileDamagedError as error:
         raise DatabaseCorruptError(FILES_AREA, str(error)) from None
     try:
         return plyvel.DB(
@@ -274,10 +274,10 @@ def _open(path: Path, *, create: bool) -> Any:
             lru_cache_size=BLOCK_CACHE_BYTES,
         )
     except plyvel.Error as error:
-        raise translate(error, FILES_AREA) from None
+        raise translate_leveldb_error(error, FILES_AREA) from None
 
 
-class Database(Reader):
+class Database(DatabaseReader):
     """One open LevelDB folder. Only one process can open it."""
 
     def __init__(self, source: Any, path: Path) -> None:
@@ -320,12 +320,12 @@ class Database(Reader):
         """
         # After a failed append, LevelDB would continue behind the torn record and lose that data at the next start.
         if self._failure is not None:
-            raise translate(self._failure, FILES_AREA)
+            raise translate_leveldb_error(self._failure, FILES_AREA)
         try:
             batch.write()
         except plyvel.Error as error:
             self._failure = error
-            raise translate(error, FILES_AREA) from None
+            raise translate_leveldb_error(error, FILES_AREA) from None
 
     def compact(self, area: bytes, stop: bytes) -> None:
         """Free the space of removed entries of an area, from its beginning up to key ``stop``."""
@@ -336,9 +336,9 @@ class Database(Reader):
         listed: bytes = self._source.get_property(b"leveldb.sstables")
         return [f"{int(number):06}.ldb" for number in re.findall(rb"^ ([0-9]+):", listed, re.MULTILINE)]
 
-    def snapshot(self) -> Reader:
+    def snapshot(self) -> DatabaseReader:
         """Return a reader that sees the database as it is now, without later changes."""
-        return Reader(self._source.snapshot(), self._reads)
+        return DatabaseReader(self._source.snapshot(), self._reads)
 
     def close(self) -> None:
         """Close the folder. A thread that still reads gets a ``DatabaseError``."""
@@ -408,7 +408,7 @@ _TABLE_MAGIC = (0xDB4775248B80FB57).to_bytes(8, "little")
 _MANIFEST = re.compile(rb"\AMANIFEST-[0-9]{6,}\n\Z")
 
 
-class FileDamageError(Exception):
+class LevelDbFileDamagedError(Exception):
     """A file of the database was changed after LevelDB wrote it."""
 
     code = "database.files_damaged"
@@ -455,20 +455,20 @@ def check_before_open(folder: Path) -> None:
     Takes milliseconds.
 
     Raises:
-        FileDamageError: names the file.
+        LevelDbFileDamagedError: names the file.
     """
     current = folder / "CURRENT"
     if not current.exists():
         # LevelDB creates CURRENT before the first log. If it was lost, LevelDB would start an empty database.
         if any(folder.glob("*.log")) or any(folder.glob("*.ldb")):
-            raise FileDamageError("CURRENT is gone")
+            raise LevelDbFileDamagedError("CURRENT is gone")
         return
     named = current.read_bytes()
     if not _MANIFEST.match(named) or not (folder / named.decode().strip()).exists():
-        raise FileDamageError("CURRENT does not name a manifest")
+        raise LevelDbFileDamagedError("CURRENT does not name a manifest")
     logs = sorted(folder.glob("*.log"))
     if not logs:
-        raise FileDamageError("the log is gone")
+        raise LevelDbFileDamagedError("the log is gone")
     for log in [folder / named.decode().strip(), *logs]:
         _check_log_end(log)
 
@@ -480,7 +480,7 @@ def _check_log_end(path: Path) -> None:
         end = at + _LOG_HEADER_BYTES + int.from_bytes(data[at + 4 : at + 6], "little")
         if end > len(data):
             if _passes_at_some_length(data[at : at + 4], data[at + 6 :]):
-                raise FileDamageError(f"{path.name}: the length of its last record was changed")
+                raise LevelDbFileDamagedError(f"{path.name}: the length of its last record was changed")
             return
         at = end
 
@@ -500,7 +500,7 @@ def check_logs(folder: Path) -> None:
     """Check every byte of the logs and of the manifest. Takes about a second for 16 MiB.
 
     Raises:
-        FileDamageError: names the file.
+        LevelDbFileDamagedError: names the file.
     """
     check_before_open(folder)
     for path in sorted([*folder.glob("*.log"), *folder.glob("MANIFEST-*")]):
@@ -513,7 +513,7 @@ def check_tables(folder: Path, names: Iterable[str]) -> None:
     Other tables in the folder are left over from an interrupted compaction. LevelDB deletes them later.
 
     Raises:
-        FileDamageError: names the file.
+        LevelDbFileDamagedError: names the file.
     """
     for name in names:
         path = folder / name
@@ -533,16 +533,16 @@ def _check_log(name: str, data: bytes) -> None:
             if not any(block[at:]):
                 break  # A crash may leave space that was never written.
             if _crc32c(block[at + 6 : end]) != block[at : at + 4]:
-                raise FileDamageError(f"{name}: a record fails its checksum")
+                raise LevelDbFileDamagedError(f"{name}: a record fails its checksum")
             at = end
         if any(block[at:]) and len(block) == _LOG_BLOCK_BYTES:
-            raise FileDamageError(f"{name}: padding was written to")
+            raise LevelDbFileDamagedError(f"{name}: padding was written to")
 
 
 def _check_table(name: str, data: bytes) -> None:
     footer = data[-_FOOTER_BYTES:]
     if len(footer) < _FOOTER_BYTES or footer[_HANDLES_BYTES_MAX:] != _TABLE_MAGIC:
-        raise FileDamageError(f"{name}: not a table")
+        raise LevelDbFileDamagedError(f"{name}: not a table")
     meta, at = _handle(footer, 0)
     index, at = _handle(footer, at)
     if (
@@ -550,13 +550,13 @@ def _check_table(name: str, data: bytes) -> None:
         or _block_end(index) != len(data) - _FOOTER_BYTES
         or _block_end(meta) != index[0]
     ):
-        raise FileDamageError(f"{name}: its footer was changed")
+        raise LevelDbFileDamagedError(f"{name}: its footer was changed")
     # The metaindex has one entry: shared length 0, two lengths, the filter's name, and the handle of its block.
     content = _table_block(name, data, meta)
     key_length = content[1]
     filter_handle, _ = _handle(content, 3 + key_length)
     if _block_end(filter_handle) != meta[0]:
-        raise FileDamageError(f"{name}: its blocks do not adjoin")
+        raise LevelDbFileDamagedError(f"{name}: its blocks do not adjoin")
     _table_block(name, data, filter_handle)
 
 
@@ -581,5 +581,5 @@ def _block_end(handle: tuple[int, int]) -> int:
 def _table_block(name: str, data: bytes, handle: tuple[int, int]) -> bytes:
     offset, size = handle
     if _crc32c(data[offset : offset + size + 1]) != data[offset + size + 1 : _block_end(handle)]:
-        raise FileDamageError(f"{name}: a block fails its checksum")
+        raise LevelDbFileDamagedError(f"{name}: a block fails its checksum")
     return data[offset : offset + size]

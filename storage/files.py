@@ -60,7 +60,7 @@ def votes_file(data: Path, node_key: bytes) -> Path:
     return data / f"votes-{node_key.hex()[:16]}.log"
 
 
-def note_lost_votes(data: Path, node_key: bytes, why: str) -> None:
+def mark_votes_lost(data: Path, node_key: bytes, why: str) -> None:
     """Record durably that a key's earlier votes are unknown. No vote log is created for this key again."""
     make_folder(data)
     _write(_lost_marker(data, node_key), why)
@@ -75,17 +75,17 @@ def _lost_marker(data: Path, node_key: bytes) -> Path:
     return votes_file(data, node_key).with_suffix(".lost")
 
 
-def accepted_file(ledger: Path) -> Path:
+def pending_transactions_file(ledger: Path) -> Path:
     """Return the path of the log of accepted transactions. It stays when the ledger is replaced."""
     return ledger.with_name("accepted.log")
 
 
-def arriving_folder(ledger: Path) -> Path:
+def incoming_snapshot_folder(ledger: Path) -> Path:
     """Return the folder in which the state of a snapshot is collected."""
     return ledger.with_name("arriving")
 
 
-def set_aside(ledger: Path, name: str, why: str, votes: str) -> Path:
+def move_to_quarantine(ledger: Path, name: str, why: str, votes: str) -> Path:
     """Move a damaged or lost ledger into quarantine, so that a new one can begin. Return its new folder.
 
     ``votes`` is the name of the vote log that belonged to it. The next ledger must remember it too.
@@ -94,7 +94,7 @@ def set_aside(ledger: Path, name: str, why: str, votes: str) -> Path:
         QuarantineFullError: the quarantine is full.
     """
     folder = ledger.with_name("quarantine")
-    taken = {kept.name for kept in quarantined(ledger)}
+    taken = {kept.name for kept in quarantined_ledgers(ledger)}
     if len(taken) >= QUARANTINES_MAX:
         raise QuarantineFullError(f"{len(taken)} damaged ledgers are in {folder}")
     place = folder / next(each for each in (name, *(f"{name}-{n}" for n in range(2, 99))) if each not in taken)
@@ -108,7 +108,7 @@ def set_aside(ledger: Path, name: str, why: str, votes: str) -> Path:
     return place
 
 
-def quarantined(ledger: Path) -> tuple[QuarantinedLedger, ...]:
+def quarantined_ledgers(ledger: Path) -> tuple[QuarantinedLedger, ...]:
     """Return the ledgers in quarantine, oldest first."""
     folder = ledger.with_name("quarantine")
     places = sorted(place for place in folder.iterdir() if place.is_dir()) if folder.is_dir() else []
@@ -123,10 +123,10 @@ def replace_ledger(ledger: Path) -> None:
         shutil.rmtree(ledger)
     elif ledger.exists():
         rename_durably(ledger, before)
-    rename_durably(arriving_folder(ledger), ledger)
+    rename_durably(incoming_snapshot_folder(ledger), ledger)
 
 
-def forget_replaced(ledger: Path) -> None:
+def remove_replaced_ledger(ledger: Path) -> None:
     """Remove the replaced ledger, because all of its history is stored again."""
     before = ledger.with_name(ledger.name + ".before")
     if before.exists():

@@ -29,7 +29,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.trail import TRAIL_HEAD, TRAIL_HEADS, TrailHead
 from caretrace.protocol.transaction import SEEN_LIST_COUNT, Transaction, decode_transaction, seen_digest, seen_key
-from storage.blocks import ID_BYTES, Block, Blocks, Marks, load_epochs, load_history_from, trail_key
+from storage.blocks import ID_BYTES, Block, BlockReader, Marks, load_epochs, load_lowest_height, trail_key
 from storage.database import (
     AREAS,
     BODY,
@@ -47,23 +47,23 @@ from storage.database import (
     TX_INDEX,
     Database,
     DatabaseCorruptError,
-    FileDamageError,
-    Reader,
+    DatabaseReader,
+    LevelDbFileDamagedError,
     check_logs,
     check_tables,
 )
 from storage.files import created_marker
 from storage.ledger import (
     VOTES,
-    Commit,
-    Head,
+    BlockCommit,
+    ChainHead,
     Ledger,
     LedgerError,
-    check_link,
     check_network,
+    check_parent_link,
     head_height,
-    load_certified,
-    load_history,
+    load_certified_header,
+    load_history_tree,
     load_state,
 )
 from storage.state import PreparedState
@@ -75,7 +75,7 @@ REPLAY_PREFIX = "verify-"
 
 
 class ExecutionResult(Protocol):
-    """The result of executing a block, as far as the ledger stores it. See ``storage.ledger.Commit``."""
+    """The result of executing a block, as far as the ledger stores it. See ``storage.ledger.BlockCommit``."""
 
     @property
     def outcomes(self) -> tuple[bytes, ...]:
@@ -112,7 +112,7 @@ Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class IntegrityFinding:
     """The first damage that was found. ``height`` is None if it belongs to no block."""
 
     height: int | None
@@ -121,13 +121,13 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class LedgerIntegrityReport:
     """The result of a verification: the checked heights, the number of valid blocks, and the first damage."""
 
     from_height: int
     to_height: int
     blocks: int
-    first_bad: Finding | None
+    first_bad: IntegrityFinding | None
 
     @property
     def ok(self) -> bool:
@@ -143,7 +143,7 @@ def verify_folder(
     progress: Progress,
     *,
     trail_of: TrailOf,
-) -> Report:
+) -> LedgerIntegrityReport:
     """Verify a ledger that no process has open, and compare its end with the vote logs beside it. See ``verify``.
 
     Raises:
@@ -153,20 +153,20 @@ def verify_folder(
         _check_logs(path)  # Must happen before the database is opened, because that empties the log.
         database = Database.open(path)
     except DatabaseCorruptError as error:
-        return Report(0, 0, 0, _finding(error))
+        return LedgerIntegrityReport(0, 0, 0, _finding(error))
     with closing(database):
         report = verify(database, genesis, genesis_state, execute, progress, trail_of=trail_of)
     return _compared_with_votes(report, path.parent) if report.ok else report
 
 
-def _compared_with_votes(report: Report, data: Path) -> Report:
+def _compared_with_votes(report: LedgerIntegrityReport, data: Path) -> LedgerIntegrityReport:
     """Check whether the last blocks were lost. No block shows this, but a vote log beside the ledger does."""
     for votes in sorted(data.glob("votes*.log")):
         file = os.open(votes, os.O_RDONLY | os.O_CLOEXEC)
         try:
             VoteLog(votes, None, file, report.to_height)
         except VoteLogError as error:
-            return replace(report, first_bad=Finding(None, VOTES_AREA, str(error)))
+            return replace(report, first_bad=IntegrityFinding(None, VOTES_AREA, str(error)))
         finally:
             os.close(file)
     return report
@@ -180,15 +180,15 @@ def verify(
     progress: Progress,
     *,
     trail_of: TrailOf,
-) -> Report:
+) -> LedgerIntegrityReport:
     """Verify the files of a ledger's database, and all its data from genesis to the head.
 
     If the older blocks are missing, begin with the lowest stored one. See ``PartialVerification``.
 
     A running node calls this in its own thread and continues to work. It takes about as long as executing every block
-    did, and needs space for a second ledger beside the folder. ``execute`` and ``trail_of`` must follow the rules of
-    the network. ``progress`` is called with each height and the height of the head. It can stop the verification by
-    raising an exception.
+    did, and needs space for a second ledger beside the folder. ``execute`` and ``trail_index_entries`` must follow the
+    rules of the network. ``progress`` is called with each height and the height of the head. It can stop the
+    verification by raising an exception.
     """
     first = height = verified = 0
     try:
@@ -199,16 +199,16 @@ def verify(
         check_network(reader, genesis)
         _check_mark(database.path, genesis)
         height = head_height(reader)
-        lowest = load_history_from(reader)
+        lowest = load_lowest_height(reader)
         if lowest > 1:
             first = lowest
             partial = PartialVerification(reader, genesis, lowest, trail_of)
             for above in range(lowest, height + 1):
-                partial.block(above)
+                partial.verify_block(above)
                 verified += 1
                 progress(above, height)
-            partial.rest(height)
-            return Report(first, height, verified, None)
+            partial.verify_state_and_indexes(height)
+            return LedgerIntegrityReport(first, height, verified, None)
         with (
             TemporaryDirectory(prefix=REPLAY_PREFIX, dir=database.path.parent) as folder,
             closing(Ledger.open(Path(folder) / "ledger", genesis, genesis_state)) as replay,
@@ -216,26 +216,26 @@ def verify(
             chain = load_epochs(reader, genesis)
             while verified < height:
                 _replay_reopenings(chain, replay)
-                _replay_block(Blocks(reader), genesis, replay, execute)
+                _replay_block(BlockReader(reader), genesis, replay, execute)
                 verified += 1
                 progress(verified, height)
             _replay_reopenings(chain, replay)
             _compare(reader, replay.database.snapshot(), height)
     except DatabaseCorruptError as error:
-        return Report(first, height, verified, _finding(error))
+        return LedgerIntegrityReport(first, height, verified, _finding(error))
     except LedgerError as error:
-        return Report(first, height, verified, Finding(None, AREAS[META], str(error)))
-    return Report(0, height, verified, None)
+        return LedgerIntegrityReport(first, height, verified, IntegrityFinding(None, AREAS[META], str(error)))
+    return LedgerIntegrityReport(0, height, verified, None)
 
 
-def _finding(error: DatabaseCorruptError) -> Finding:
-    return Finding(error.height, error.area, error.detail)
+def _finding(error: DatabaseCorruptError) -> IntegrityFinding:
+    return IntegrityFinding(error.height, error.area, error.detail)
 
 
 def _check_logs(path: Path) -> None:
     try:
         check_logs(path)
-    except FileDamageError as error:
+    except LevelDbFileDamagedError as error:
         raise DatabaseCorruptError(FILES_AREA, str(error)) from None
 
 
@@ -248,11 +248,11 @@ def _check_mark(path: Path, genesis: Genesis) -> None:
 def _check_tables(database: Database) -> None:
     try:
         check_tables(database.path, database.table_names())
-    except FileDamageError as error:
+    except LevelDbFileDamagedError as error:
         raise DatabaseCorruptError(FILES_AREA, str(error)) from None
 
 
-def _read_everything(reader: Reader) -> None:
+def _read_everything(reader: DatabaseReader) -> None:
     for area in AREAS:
         for _ in reader.scan(area):
             pass
@@ -260,7 +260,7 @@ def _read_everything(reader: Reader) -> None:
         raise DatabaseCorruptError(FILES_AREA, "there is an entry that belongs to no area")
 
 
-def _checked_transactions(blocks: Blocks, header: Header) -> list[Transaction]:
+def _checked_transactions(blocks: BlockReader, header: Header) -> list[Transaction]:
     """Read a block's transactions. Check that they match its header and that their signatures are valid.
 
     Raises:
@@ -279,7 +279,7 @@ def _checked_transactions(blocks: Blocks, header: Header) -> list[Transaction]:
     return transactions
 
 
-def _checked_outcomes(blocks: Blocks, head: Head) -> tuple[bytes, ...]:
+def _checked_outcomes(blocks: BlockReader, head: ChainHead) -> tuple[bytes, ...]:
     """Read a block's outcomes, and check that they match its result.
 
     Raises:
@@ -305,9 +305,9 @@ def _replay_reopenings(chain: Epochs, replay: Ledger) -> None:
         replay.reopen(link)
 
 
-def _replay_block(blocks: Blocks, genesis: Genesis, replay: Ledger, execute: Execute) -> None:
+def _replay_block(blocks: BlockReader, genesis: Genesis, replay: Ledger, execute: Execute) -> None:
     height = replay.head.height + 1
-    head = load_certified(blocks, replay.epochs, height)
+    head = load_certified_header(blocks, replay.epochs, height)
     _check_place(head.header, genesis, replay)
     transactions = _checked_transactions(blocks, head.header)
     outcomes = _checked_outcomes(blocks, head)
@@ -316,7 +316,7 @@ def _replay_block(blocks: Blocks, genesis: Genesis, replay: Ledger, execute: Exe
     assert head.certificate is not None, "every block above 0 has one"
     envelopes = tuple(transaction.envelope for transaction in transactions)
     replay.commit(
-        Commit(
+        BlockCommit(
             block=Block(head.header, envelopes, head.certificate, head.result, outcomes),
             ids=tuple(transaction.id for transaction in transactions),
             state=executed.prepared,
@@ -339,7 +339,7 @@ def _check_place(header: Header, genesis: Genesis, replay: Ledger) -> None:
         raise DatabaseCorruptError(AREAS[HISTORY], "the header covers another history", header.height)
 
 
-def _check_execution(executed: ExecutionResult, head: Head, outcomes: tuple[bytes, ...]) -> None:
+def _check_execution(executed: ExecutionResult, head: ChainHead, outcomes: tuple[bytes, ...]) -> None:
     if executed.outcomes != outcomes:
         raise DatabaseCorruptError(AREAS[OUTCOMES], "executing the block again gives different outcomes", head.height)
     if executed.prepared.root != head.result.state_root:
@@ -348,7 +348,7 @@ def _check_execution(executed: ExecutionResult, head: Head, outcomes: tuple[byte
         raise DatabaseCorruptError(AREAS[RESULT], "executing the block again gives a different result", head.height)
 
 
-def _compare(checked: Reader, replayed: Reader, head_height: int) -> None:
+def _compare(checked: DatabaseReader, replayed: DatabaseReader, head_height: int) -> None:
     for area, name in AREAS.items():
         # One entry does not follow from the blocks: the key of the vote log.
         entries = (entry for entry in checked.scan(area) if entry[0] != VOTES)
@@ -399,27 +399,27 @@ class PartialVerification:
     older id was seen, once its list was deleted.
     """
 
-    def __init__(self, reader: Reader, genesis: Genesis, from_height: int, trail_of: TrailOf) -> None:
+    def __init__(self, reader: DatabaseReader, genesis: Genesis, from_height: int, trail_of: TrailOf) -> None:
         """Verify the data that ``reader`` sees, from the lowest stored block on."""
         self._reader = reader
-        self._blocks = Blocks(reader)
+        self._blocks = BlockReader(reader)
         self._genesis = genesis
         self._epochs = load_epochs(reader, genesis)
         self._from_height = from_height
         self._trail_of = trail_of
-        self._below: Head | None = None
+        self._below: ChainHead | None = None
         self._tx_count = self._trail_count = 0
         self._heads: dict[bytes, TrailHead] = {}
 
-    def block(self, height: int) -> None:
+    def verify_block(self, height: int) -> None:
         """Verify the next block.
 
         Raises:
             DatabaseCorruptError: names the first damage.
         """
-        head = load_certified(self._blocks, self._epochs, height)
+        head = load_certified_header(self._blocks, self._epochs, height)
         if self._below is not None:
-            check_link(self._below.header, self._below.result, head.header)
+            check_parent_link(self._below.header, self._below.result, head.header)
         transactions = _checked_transactions(self._blocks, head.header)
         encoded = _checked_outcomes(self._blocks, head)
         outcomes = [OUTCOME.decode(outcome) for outcome in encoded]
@@ -446,16 +446,16 @@ class PartialVerification:
         self._heads[patient] = before.after(header.height, header.time_ms, list_tree.leaf_hash(outcome))
         return before == due
 
-    def rest(self, height: int) -> None:
+    def verify_state_and_indexes(self, height: int) -> None:
         """Verify everything that does not belong to a single block. ``height`` is the height of the head.
 
         Raises:
             DatabaseCorruptError: names the first damage.
         """
-        head = load_certified(self._blocks, self._epochs, height)
+        head = load_certified_header(self._blocks, self._epochs, height)
         if self._epochs.named_by(height).digest() != head.result.next_validators_hash:
             raise DatabaseCorruptError(AREAS[EPOCH], "the newest validator set differs from the one in the head")
-        load_history(self._reader, head)
+        load_history_tree(self._reader, head)
         state = load_state(self._reader, self._genesis, head)
         if any(state.get(TRAIL_HEADS.key(patient)) != encode(reached) for patient, reached in self._heads.items()):
             raise DatabaseCorruptError(AREAS[TRAIL], "the entries do not lead to the head in the state")
@@ -503,7 +503,7 @@ class PartialVerification:
         base = self._from_height - 1
         if self._reader.get(HEADER + base.to_bytes(8, "big")) is None:
             return False
-        head = load_certified(self._blocks, self._epochs, base)
+        head = load_certified_header(self._blocks, self._epochs, base)
         if self._below is not None:
-            check_link(head.header, head.result, self._blocks.header(self._from_height))
+            check_parent_link(head.header, head.result, self._blocks.header(self._from_height))
         return True

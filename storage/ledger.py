@@ -48,16 +48,16 @@ from caretrace.protocol.transaction import decode_transaction
 from storage.blocks import (
     FROM,
     Block,
-    Blocks,
-    Indexes,
+    BlockReader,
+    LedgerIndexes,
     Marks,
-    Place,
-    Receipts,
+    OutcomePosition,
+    ReceiptBuilder,
     height_key,
     load_epochs,
-    load_history_from,
+    load_lowest_height,
     stage_block,
-    stage_link,
+    stage_epoch_link,
     trail_key,
 )
 from storage.database import (
@@ -72,17 +72,17 @@ from storage.database import (
     TRAIL,
     Database,
     DatabaseCorruptError,
-    HistoryError,
-    Reader,
+    DatabaseReader,
+    HistoryIncompleteError,
 )
 from storage.files import created_marker, make_folder, mark_created
-from storage.state import KeptHashes, PreparedState, State
+from storage.state import BucketHashFile, PreparedState, State
 
 # --- The ledger -------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class ChainHead:
     """The last committed block. Only height 0 has no certificate."""
 
     header: Header
@@ -97,13 +97,13 @@ class Head:
         return self.header.height
 
 
-def make_head(header: Header, result: Result, certificate: Certificate | None) -> Head:
+def make_head(header: Header, result: Result, certificate: Certificate | None) -> ChainHead:
     """Create a head and compute its digests."""
-    return Head(header, result, certificate, header.digest(), result.digest())
+    return ChainHead(header, result, certificate, header.digest(), result.digest())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Commit:
+class BlockCommit:
     """A certified block and everything that the ledger stores with it.
 
     ``ids`` are the ids of its transactions, in order. ``seen`` contains for each expiry minute the sorted ids that
@@ -124,22 +124,22 @@ class Ledger:
     """The committed blocks of one node.
 
     One thread commits; others may read at the same time. Methods accept heights up to the head's. They raise
-    ``DatabaseCorruptError`` if stored data is damaged, and ``HistoryError`` below ``history_from``: a ledger that began
-    with a snapshot gets its older blocks gradually. Height 0 is always stored.
+    ``DatabaseCorruptError`` if stored data is damaged, and ``HistoryIncompleteError`` below ``history_from``: a ledger
+    that began with a snapshot gets its older blocks gradually. Height 0 is always stored.
     """
 
-    def __init__(self, database: Database, head: Head, epochs: Epochs, history: Frontier, state: State) -> None:
+    def __init__(self, database: Database, head: ChainHead, epochs: Epochs, history: Frontier, state: State) -> None:
         """Create a ledger from its checked parts."""
         self.database = database
         self._committing = Lock()
-        self._blocks = Blocks(database)
-        self._indexes = Indexes(database)
-        self._receipts = Receipts(self._blocks.block)
+        self._blocks = BlockReader(database)
+        self._indexes = LedgerIndexes(database)
+        self._receipts = ReceiptBuilder(self._blocks.block)
         self._history = history
         self.head = head
         self.epochs = epochs
         self.state = state
-        self.history_from = load_history_from(database)
+        self.history_from = load_lowest_height(database)
         self.synced_batch_count = 0
         # Whether a reader needed older blocks that are missing. They are fetched faster then.
         self.is_history_missed = False
@@ -157,7 +157,7 @@ class Ledger:
         try:
             _check_beginning(database, genesis, genesis_state)
             head, epochs = _load_head(database, genesis)
-            history, state = load_history(database, head), open_state(database, genesis, head)
+            history, state = load_history_tree(database, head), open_state(database, genesis, head)
             return cls(database, head, epochs, history, state)
         except BaseException:
             database.close()
@@ -170,7 +170,7 @@ class Ledger:
 
     # ------------------------------------------------------------------------------------------------- committing
 
-    def commit(self, commit: Commit, *, sync: bool = True) -> None:
+    def commit(self, commit: BlockCommit, *, sync: bool = True) -> None:
         """Write a block with everything that belongs to it, and return once it is on the disk.
 
         May run in its own thread; other threads continue during the write. Use ``sync=False`` only for a ledger that
@@ -189,7 +189,7 @@ class Ledger:
         self.state.stage(commit.state, batch)
         link = self._link(commit)
         if link is not None:
-            stage_link(batch, link)
+            stage_epoch_link(batch, link)
         batch.put(HISTORY, b"".join(self._history.peaks))
         batch.put(META + b"head", height_key(header.height))
         with self._committing:
@@ -202,7 +202,7 @@ class Ledger:
             if link is not None:
                 self.epochs.append(link)
 
-    def _check(self, commit: Commit, head: Head) -> None:
+    def _check(self, commit: BlockCommit, head: ChainHead) -> None:
         header, certificate = head.header, commit.block.certificate
         assert header.height == self.head.height + 1, "blocks are committed one by one"
         assert header.parent == self.head.digest, "a block is built on the head"
@@ -215,7 +215,7 @@ class Ledger:
         assert commit.validators.digest() == head.result.next_validators_hash, "the result names the next validators"
         assert len(commit.ids) == len(commit.block.envelopes) == header.tx_count, "each transaction has its id"
 
-    def _link(self, commit: Commit) -> EpochLink | None:
+    def _link(self, commit: BlockCommit) -> EpochLink | None:
         if commit.validators == self.validators:
             return None
         block = commit.block
@@ -232,7 +232,7 @@ class Ledger:
         """
         assert link.recovery.height == self.head.height, "a reopening names the head that it builds on"
         batch = self.database.batch()
-        stage_link(batch, link)
+        stage_epoch_link(batch, link)
         with self._committing:
             self.epochs.extend(link)
             self.database.write(batch)
@@ -244,7 +244,7 @@ class Ledger:
             self.database.write(batch)
             self.history_from = height
 
-    def add_trail_marks(self, patient: bytes, marks: Mapping[Place, bytes]) -> None:
+    def add_trail_marks(self, patient: bytes, marks: Mapping[OutcomePosition, bytes]) -> None:
         """Store marks that were computed for fetched blocks. Not synced, because they can be computed again."""
         batch = self.database.batch(sync=False)
         with self._committing:
@@ -269,7 +269,7 @@ class Ledger:
         """Whether the newest vote log that belongs to this ledger is the one of this key."""
         return self.vote_log_key == node_key
 
-    def note_vote_log(self, node_key: bytes) -> None:
+    def record_vote_log(self, node_key: bytes) -> None:
         """Record that the vote log of a key was created, so that its loss is noticed."""
         if not self.has_vote_log(node_key):
             batch = self.database.batch()
@@ -329,13 +329,13 @@ class Ledger:
         """Check that all blocks from a height on are stored, so that a search in them is complete.
 
         Raises:
-            HistoryError: some are missing. The ledger records this, so that they are fetched sooner.
+            HistoryIncompleteError: some are missing. The ledger records this, so that they are fetched sooner.
         """
         if 0 < height < self.history_from:
             self.is_history_missed = True
-            raise HistoryError(self.history_from)
+            raise HistoryIncompleteError(self.history_from)
 
-    def _held(self, height: int) -> Blocks:
+    def _held(self, height: int) -> BlockReader:
         self.check_history(height)
         return self._blocks
 
@@ -380,8 +380,8 @@ class Ledger:
         return self._indexes.trail(subject, from_height=from_height, from_index=from_index, limit=limit)
 
     def trail_marks(
-        self, patient: bytes, start: Place, stop: Place, *, is_newest_first: bool = False
-    ) -> Iterator[tuple[Place, bytes]]:
+        self, patient: bytes, start: OutcomePosition, stop: OutcomePosition, *, is_newest_first: bool = False
+    ) -> Iterator[tuple[OutcomePosition, bytes]]:
         """Yield the stored positions of a trail from ``start`` to below ``stop``, each with its mark or nothing."""
         return self._indexes.trail_marks(patient, start, stop, is_newest_first=is_newest_first)
 
@@ -393,7 +393,7 @@ class Ledger:
         """Return the subjects whose typed id, without its letter, begins with these digits, in order."""
         return self._indexes.subjects_matching(base32_digits, limit)
 
-    def prove(self, key: bytes) -> tuple[bytes | None, StateProof, Head]:
+    def prove(self, key: bytes) -> tuple[bytes | None, StateProof, ChainHead]:
         """Return the value of a key, or None, its proof, and the head whose certificate covers the root."""
         with self._committing:
             return self.state.get(key), self.state.prove(key), self.head
@@ -472,20 +472,20 @@ def _begin(database: Database, genesis: Genesis, genesis_state: Mapping[bytes, b
     prepared = state.prepare(genesis_state)
     batch = database.batch()
     state.stage(prepared, batch)
-    stage_beginning(batch, genesis, prepared.root)
+    stage_genesis(batch, genesis, prepared.root)
     batch.put(HISTORY, b"")
     batch.put(META + b"head", height_key(0))
     database.write(batch)
 
 
-def stage_beginning(batch: Any, genesis: Genesis, state_root: bytes) -> None:
+def stage_genesis(batch: Any, genesis: Genesis, state_root: bytes) -> None:
     """Add the entries that every ledger of a network has: format, network and height 0."""
     stage_block(batch, genesis.header, genesis_result(genesis, state_root), (), (), None)
     batch.put(META + b"format", FORMAT)
     batch.put(META + b"network", encode(_Network(genesis.body.name, genesis.chain_id)))
 
 
-def check_network(reader: Reader, genesis: Genesis) -> None:
+def check_network(reader: DatabaseReader, genesis: Genesis) -> None:
     """Check that a ledger has this layout and belongs to this network.
 
     Raises:
@@ -509,7 +509,7 @@ def check_network(reader: Reader, genesis: Genesis) -> None:
         )
 
 
-def head_height(reader: Reader) -> int:
+def head_height(reader: DatabaseReader) -> int:
     """Return the height of the last committed block.
 
     Raises:
@@ -526,13 +526,13 @@ def head_height(reader: Reader) -> int:
     return height
 
 
-def _check_beginning(reader: Reader, genesis: Genesis, genesis_state: Mapping[bytes, bytes]) -> None:
+def _check_beginning(reader: DatabaseReader, genesis: Genesis, genesis_state: Mapping[bytes, bytes]) -> None:
     """Check that height 0 follows from genesis by the rules of this version.
 
     Raises:
         DatabaseCorruptError: it does not. With other rules, this node could not agree with any other.
     """
-    blocks = Blocks(reader)
+    blocks = BlockReader(reader)
     if blocks.header(0) != genesis.header:
         raise DatabaseCorruptError(AREAS[HEADER], "not the one that follows from genesis", 0)
     if blocks.result(0) != genesis_result(genesis, genesis_root(genesis, genesis_state)):
@@ -545,28 +545,28 @@ def genesis_root(genesis: Genesis, genesis_state: Mapping[bytes, bytes]) -> byte
     return tree.prepare(entry_leaves(genesis_state)).root
 
 
-def _load_head(reader: Reader, genesis: Genesis) -> tuple[Head, Epochs]:
+def _load_head(reader: DatabaseReader, genesis: Genesis) -> tuple[ChainHead, Epochs]:
     """Read the head and the chain of epochs. Verify the certificate and the links of the last headers.
 
     Raises:
         DatabaseCorruptError: names the area and the height of the damage.
     """
-    blocks, height, epochs = Blocks(reader), head_height(reader), load_epochs(reader, genesis)
-    head = load_certified(blocks, epochs, height)
+    blocks, height, epochs = BlockReader(reader), head_height(reader), load_epochs(reader, genesis)
+    head = load_certified_header(blocks, epochs, height)
     if epochs.named_by(height).digest() != head.result.next_validators_hash:
         raise DatabaseCorruptError(AREAS[EPOCH], "the newest validator set differs from the one in the head")
     above = head.header
-    lowest = load_history_from(reader)
+    lowest = load_lowest_height(reader)
     if lowest > height + 1:
         raise DatabaseCorruptError(AREAS[META], "the height of the lowest block is invalid")
     for below in range(height - 1, max(lowest if lowest > 1 else 0, height - CHAIN_CHECKED_BLOCKS) - 1, -1):
         header, result = blocks.header(below), blocks.result(below)
-        check_link(header, result, above)
+        check_parent_link(header, result, above)
         above = header
     return head, epochs
 
 
-def load_certified(blocks: Blocks, epochs: Epochs, height: int) -> Head:
+def load_certified_header(blocks: BlockReader, epochs: Epochs, height: int) -> ChainHead:
     """Read a header and its result, and verify that a quorum has certified both. Height 0 has no certificate.
 
     Raises:
@@ -591,7 +591,7 @@ def load_certified(blocks: Blocks, epochs: Epochs, height: int) -> Head:
     return head
 
 
-def check_link(header: Header, result: Result, above: Header) -> None:
+def check_parent_link(header: Header, result: Result, above: Header) -> None:
     """Check that the block above was built on this header and this result.
 
     Raises:
@@ -603,7 +603,7 @@ def check_link(header: Header, result: Result, above: Header) -> None:
         raise DatabaseCorruptError(AREAS[RESULT], "not what the block above was built on", above.height - 1)
 
 
-def load_history(reader: Reader, head: Head) -> Frontier:
+def load_history_tree(reader: DatabaseReader, head: ChainHead) -> Frontier:
     """Read the tree over all blocks, including the head.
 
     Raises:
@@ -619,7 +619,7 @@ def load_history(reader: Reader, head: Head) -> Frontier:
     return history
 
 
-def load_state(reader: Reader, genesis: Genesis, head: Head) -> State:
+def load_state(reader: DatabaseReader, genesis: Genesis, head: ChainHead) -> State:
     """Build the tree of the state from all stored entries, and compare it with the certified root.
 
     Raises:
@@ -631,13 +631,13 @@ def load_state(reader: Reader, genesis: Genesis, head: Head) -> State:
     return state
 
 
-def open_state(database: Database, genesis: Genesis, head: Head) -> State:
+def open_state(database: Database, genesis: Genesis, head: ChainHead) -> State:
     """Continue with the saved bucket hashes if the head's certificate covers them. Otherwise read the whole state.
 
     Raises:
         DatabaseCorruptError: an entry is damaged, or the roots differ.
     """
-    kept = KeptHashes(database.path)
+    kept = BucketHashFile(database.path)
     state = State.resume(database, genesis.body.tree_depth, kept, head.result.state_root, head.header.version)
     if state is None:
         state = load_state(database, genesis, head)
@@ -658,7 +658,7 @@ def open_state(database: Database, genesis: Genesis, head: Head) -> State:
 _PLACES_PER_BLOCK = 1 << 14
 
 
-class TrailPages:
+class TrailProofBuilder:
     """Builds pages of one patient's trail. It caches blocks, so use it for one request."""
 
     def __init__(self, ledger: Ledger, patient: bytes) -> None:
@@ -693,7 +693,7 @@ class TrailPages:
         """Return the page before the one whose ``next`` is given, or None if no page here has that ``next``.
 
         Raises:
-            HistoryError: the blocks of the page are missing here.
+            HistoryIncompleteError: the blocks of the page are missing here.
         """
         place = divmod(before, _PLACES_PER_BLOCK)
         # A page without entries names a place above its head, where the trail may have nothing yet.
@@ -705,7 +705,7 @@ class TrailPages:
             self._ledger.check_history()
         return page
 
-    def _head_at(self, place: Place) -> TrailHead | None:
+    def _head_at(self, place: OutcomePosition) -> TrailHead | None:
         """Return the head before a place: the next mark, or else the head in the state."""
         value, _, block = self._ledger.prove(TRAIL_HEADS.key(self._patient))
         if place > (block.height + 1, 0):
@@ -719,7 +719,7 @@ class TrailPages:
         return NO_TRAIL if value is None else TRAIL_HEADS.decode(value)
 
     def _page(
-        self, before: Place, end: TrailHead, limit: int, head: bytes | None, bytes_max: int | None = None
+        self, before: OutcomePosition, end: TrailHead, limit: int, head: bytes | None, bytes_max: int | None = None
     ) -> TrailProof:
         first, start, newest_first, size_bytes = before, end, list[TrailEntry](), 0
         for place, mark in islice(self._marked(before, end), limit):
@@ -740,7 +740,7 @@ class TrailPages:
             next=following,
         )
 
-    def _marked(self, before: Place, end: TrailHead) -> Iterator[tuple[Place, TrailHead]]:
+    def _marked(self, before: OutcomePosition, end: TrailHead) -> Iterator[tuple[OutcomePosition, TrailHead]]:
         """Yield the counted outcomes below a place, the newest first, each with the head before it."""
         for place, mark in self._ledger.trail_marks(self._patient, (0, 0), before, is_newest_first=True):
             if not end.count:
@@ -754,7 +754,7 @@ class TrailPages:
         if end.count and self._ledger.history_from == 1:
             raise DatabaseCorruptError(AREAS[TRAIL], "an entry is missing")
 
-    def _mark_fetched(self, before: Place, end: TrailHead) -> list[tuple[Place, TrailHead]]:
+    def _mark_fetched(self, before: OutcomePosition, end: TrailHead) -> list[tuple[OutcomePosition, TrailHead]]:
         """Compute and store the marks below a place. Return none if the first counted outcome is not stored yet."""
         lowest = self._ledger.history_from
         below = self._ledger.trail_marks(self._patient, (0, 0), before, is_newest_first=True)
@@ -770,14 +770,14 @@ class TrailPages:
         self._ledger.add_trail_marks(self._patient, {place: encode(mark) for place, mark in marked})
         return marked
 
-    def _is_counted(self, place: Place) -> bool:
+    def _is_counted(self, place: OutcomePosition) -> bool:
         """Tell whether the head counts an outcome, unless it is from before the patient's registration."""
         height, index = place
         if self._header(height).version < HEADS_SINCE:
             return False
         return self._patient in concerned(OUTCOME.decode(self._outcomes(height)[index]).events, self._patient)
 
-    def _entry(self, place: Place) -> TrailEntry:
+    def _entry(self, place: OutcomePosition) -> TrailEntry:
         height, index = place
         outcome, body = self._outcomes(height)[index], None
         if needs_body(OUTCOME.decode(outcome)):
@@ -785,7 +785,7 @@ class TrailPages:
         return TrailEntry(height, self._header(height).time_ms, outcome, body)
 
     @staticmethod
-    def _decoded(mark: bytes, place: Place) -> TrailHead:
+    def _decoded(mark: bytes, place: OutcomePosition) -> TrailHead:
         try:
             return TRAIL_HEAD.decode(mark)
         except DecodeError:

@@ -52,12 +52,12 @@ from storage.blocks import (
     FROM,
     ID_BYTES,
     Block,
-    Indexes,
+    LedgerIndexes,
     height_key,
     stage_block,
-    stage_link,
+    stage_epoch_link,
+    trail_entries_without_heads,
     unstage_block,
-    without_marks,
 )
 from storage.database import (
     CERTIFICATE,
@@ -72,7 +72,7 @@ from storage.database import (
     DatabaseCorruptError,
     DatabaseLostError,
 )
-from storage.ledger import VOTES, Ledger, LedgerError, check_network, genesis_root, stage_beginning
+from storage.ledger import VOTES, Ledger, LedgerError, check_network, genesis_root, stage_genesis
 
 PARTS_MAX = 4096
 VALUE_BYTES_MAX = 1 << 20
@@ -92,7 +92,7 @@ class SnapshotError(Exception):
     code = "snapshot.invalid"
 
 
-class Foundation(Value, frozen=True):
+class SnapshotManifest(Value, frozen=True):
     """The certified data that all chunks of a snapshot are verified with.
 
     ``peaks`` belong to the history below, and ``parts`` contains the hashes of all chunks, in order. ``epochs`` is the
@@ -111,7 +111,7 @@ class Foundation(Value, frozen=True):
         return self.parts[part * HASH_BYTES : (part + 1) * HASH_BYTES]
 
 
-class SeenList(Value, frozen=True):
+class SeenTransactionIds(Value, frozen=True):
     """The ids of one block that expire within the same minute, sorted and joined."""
 
     minute: Uint
@@ -120,12 +120,12 @@ class SeenList(Value, frozen=True):
 
 
 # Key hash and value of each entry, in ascending order.
-Part = tuple[tuple[bytes, bytes], ...]
+SnapshotChunk = tuple[tuple[bytes, bytes], ...]
 
-FOUNDATION: Form[Foundation] = Form(Foundation, _FOUNDATION_BYTES_MAX)
+SNAPSHOT_MANIFEST: Form[SnapshotManifest] = Form(SnapshotManifest, _FOUNDATION_BYTES_MAX)
 
 
-def check_foundation(foundation: Foundation, genesis: Genesis) -> Epochs:
+def verify_manifest(foundation: SnapshotManifest, genesis: Genesis) -> Epochs:
     """Verify a manifest by its certificate. Return the chain of epochs, verified from genesis on.
 
     Raises:
@@ -155,7 +155,7 @@ def check_foundation(foundation: Foundation, genesis: Genesis) -> Epochs:
 # --- Sending ----------------------------------------------------------------------------------------------------------
 
 
-class HeldSnapshot:
+class OutgoingSnapshot:
     """The state of a ledger at one height, while the ledger continues. Other threads may read it."""
 
     def __init__(self, ledger: Ledger, depth: int) -> None:
@@ -164,7 +164,7 @@ class HeldSnapshot:
         assert head.certificate is not None, "a snapshot needs a certified block"
         peaks = self._reader.get(HISTORY) or b""
         self.height = head.height
-        self.foundation = Foundation(
+        self.foundation = SnapshotManifest(
             head.header,
             head.result,
             head.certificate,
@@ -177,7 +177,7 @@ class HeldSnapshot:
         self.part_count = part_count(depth)
         self._digits = part_digits(depth)
 
-    def part(self, part: int) -> Part:
+    def part(self, part: int) -> SnapshotChunk:
         """Read one chunk."""
         return tuple(self.entries(part))
 
@@ -192,11 +192,11 @@ class HeldSnapshot:
         for stored, value in self._reader.scan(STATE, max(start, behind + b"\x00"), stop):
             yield stored[1:], value
 
-    def seen_after(self, minute: int, height: int) -> Iterator[SeenList]:
+    def seen_after(self, minute: int, height: int) -> Iterator[SeenTransactionIds]:
         """Yield the lists of seen ids after the one with this minute and height, in order."""
         start = minute.to_bytes(8, "big") + height.to_bytes(8, "big") + b"\x00"
         for key, ids in self._reader.scan(SEEN, start):
-            yield SeenList(int.from_bytes(key[1:9], "big"), int.from_bytes(key[9:], "big"), ids)
+            yield SeenTransactionIds(int.from_bytes(key[1:9], "big"), int.from_bytes(key[9:], "big"), ids)
 
 
 def _part_bounds(part: int, digits: int) -> tuple[bytes, bytes | None]:
@@ -214,7 +214,7 @@ _PART_PREFIX = META + b"part"
 _decode_count = msgspec.msgpack.Decoder(int).decode
 
 
-class Arriving:
+class IncomingSnapshot:
     """Collects the state of a snapshot in its own folder, which becomes a ledger with the last batch.
 
     Every chunk is verified against the certified manifest before it is written. After an interruption, the fetch
@@ -226,7 +226,7 @@ class Arriving:
         self._database = database
         self._depth = depth
         stored = database.get(_FOUNDATION_KEY)
-        self.foundation = None if stored is None else FOUNDATION.decode(stored)
+        self.foundation = None if stored is None else SNAPSHOT_MANIFEST.decode(stored)
         self._held = {
             int.from_bytes(key[len(_PART_PREFIX) :], "big"): value
             for key, value in database.scan(META, b"part", b"paru")
@@ -254,7 +254,7 @@ class Arriving:
         """Close the folder. The fetched data stays."""
         self._database.close()
 
-    def begin(self, foundation: Foundation) -> None:
+    def begin(self, foundation: SnapshotManifest) -> None:
         """Use a verified manifest. Keep the chunks that are unchanged, and delete the others."""
         batch = self._database.batch()
         if foundation != self.foundation:
@@ -282,7 +282,7 @@ class Arriving:
         count = part_count(self._depth)
         return [part for part in range(count) if part not in self._held and foundation.part_hash(part) != empty]
 
-    def add_parts(self, parts: Mapping[int, Part]) -> None:
+    def add_chunks(self, parts: Mapping[int, SnapshotChunk]) -> None:
         """Verify chunks by their hashes and write them.
 
         Raises:
@@ -314,7 +314,7 @@ class Arriving:
         stored = self._database.get(STATE + sha256(SEEN_LIST_COUNT.key()).digest())
         return sum(1 for _ in self._database.scan(SEEN)) == (0 if stored is None else _decode_count(stored))
 
-    def add_seen(self, lists: Sequence[SeenList]) -> None:
+    def add_seen(self, lists: Sequence[SeenTransactionIds]) -> None:
         """Verify lists of seen ids with the complete state, and write them.
 
         Raises:
@@ -352,7 +352,7 @@ class Arriving:
         assert self.is_every_list_here, "a list of seen ids is missing"
         foundation, batch = self._foundation(), self._database.batch()
         height = foundation.header.height
-        stage_beginning(batch, genesis, genesis_root(genesis, genesis_state))
+        stage_genesis(batch, genesis, genesis_root(genesis, genesis_state))
         for area, value in ((HEADER, foundation.header), (RESULT, foundation.result)):
             batch.put(area + height_key(height), encode(value))
         batch.put(CERTIFICATE + height_key(height), encode(foundation.certificate))
@@ -360,7 +360,7 @@ class Arriving:
         batch.put(META + b"head", height_key(height))
         batch.put(FROM, height_key(height + 1))
         for link in load_epochs(foundation.epochs, genesis).links:
-            stage_link(batch, link)
+            stage_epoch_link(batch, link)
         if vote_log_key is not None:
             batch.put(VOTES, vote_log_key)
         batch.delete(_FOUNDATION_KEY)
@@ -368,12 +368,12 @@ class Arriving:
             batch.delete(_part_key(part))
         self._database.write(batch)
 
-    def _foundation(self) -> Foundation:
+    def _foundation(self) -> SnapshotManifest:
         assert self.foundation is not None, "begin() comes before the parts"
         return self.foundation
 
 
-def is_whole(path: Path, genesis: Genesis) -> bool:
+def is_snapshot_complete(path: Path, genesis: Genesis) -> bool:
     """Tell whether the folder contains a complete ledger of this network. A damaged folder is removed."""
     if not path.exists():
         return False
@@ -392,7 +392,7 @@ def _part_key(part: int) -> bytes:
     return _PART_PREFIX + part.to_bytes(2, "big")
 
 
-def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: Foundation, depth: int) -> None:
+def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: SnapshotManifest, depth: int) -> None:
     shift, last = 24 - 4 * part_digits(depth), b""
     leaves: dict[bytes, bytes] = {}
     for key_hash, value in entries:
@@ -475,7 +475,7 @@ def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epoc
     return VerifiedBlock(Block(header, past.envelopes, certificate, result, past.outcomes), transactions, outcomes)
 
 
-def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequence[tuple[bytes, int]]) -> None:
+def backfill_block(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequence[tuple[bytes, int]]) -> None:
     """Write a block below the lowest stored one. The caller has verified that it is the next one down.
 
     Not synced: after a crash, the lowest blocks may be missing again, each as a whole.
@@ -484,11 +484,11 @@ def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequenc
     assert height == ledger.history_from - 1, "history grows downwards, block by block"
     batch = ledger.database.batch(sync=False)
     stage_block(batch, block.header, block.result, block.envelopes, block.outcomes, block.certificate)
-    Indexes(ledger.database).stage(batch, height, ids, {}, (), without_marks(trail, len(ids)))
+    LedgerIndexes(ledger.database).stage(batch, height, ids, {}, (), trail_entries_without_heads(trail, len(ids)))
     ledger.begin_at(height, batch)
 
 
-def drop_lowest(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequence[tuple[bytes, int]]) -> None:
+def prune_lowest_block(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequence[tuple[bytes, int]]) -> None:
     """Remove the lowest stored block with its transactions and its trail, as ``backfill_block`` would write it.
 
     Not synced: after a crash, the last removed blocks may be back, each as a whole.
@@ -501,5 +501,5 @@ def drop_lowest(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequ
         unstage_block(batch, height - 1)
     unstage_block(batch, height)
     expiries = [(transaction.id, transaction.body.not_after_s // 60) for transaction in transactions]
-    Indexes(ledger.database).unstage(batch, height, expiries, trail)
+    LedgerIndexes(ledger.database).unstage(batch, height, expiries, trail)
     ledger.begin_at(height + 1, batch)

@@ -129,10 +129,10 @@ def compact(file: sqlite3.Connection) -> bool:
     Return False if a reader still needs the old pages. Then call it again later.
     """
     file.execute("VACUUM")
-    return empty_log(file)
+    return checkpoint_wal(file)
 
 
-def empty_log(file: sqlite3.Connection, *, keeps_space: bool = False) -> bool:
+def checkpoint_wal(file: sqlite3.Connection, *, keeps_space: bool = False) -> bool:
     """Move the write-ahead log into its file, and empty it. Return False at once if a reader still needs the log.
 
     Later commits are faster if the log ``keeps_space``, because its file need not grow again.
@@ -144,13 +144,13 @@ def empty_log(file: sqlite3.Connection, *, keeps_space: bool = False) -> bool:
         file.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:.0f}")
 
 
-def is_damage(error: BaseException) -> bool:
+def is_corruption_error(error: BaseException) -> bool:
     """Tell whether an error says that a file is damaged."""
     # The low byte is the kind of error, and the others say where it happened.
     return isinstance(error, FileDamagedError) or getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGED
 
 
-def damage_of(path: Path) -> str:
+def find_corruption(path: Path) -> str:
     """Read a whole file, and compare its indexes with its tables. Return the first damage; empty if there is none.
 
     Others may write meanwhile. SQLite has no checksums, so a changed value shows only if an index has it too.
@@ -165,13 +165,13 @@ def damage_of(path: Path) -> str:
     except UnicodeDecodeError:  # SQLite's message quotes a damaged definition of a table.
         return "malformed database schema"
     except sqlite3.DatabaseError as error:
-        if is_damage(error) or error.sqlite_errorcode == sqlite3.SQLITE_ERROR:
+        if is_corruption_error(error) or error.sqlite_errorcode == sqlite3.SQLITE_ERROR:
             return str(error)
         raise
     return "" if found == b"ok" else str(found.decode(errors="replace").splitlines()[-1])
 
 
-def identity_of(path: Path) -> int:
+def read_application_id(path: Path) -> int:
     """Return the random number that a file got when it was created, and that its copies have too; 0 before 0.7.0.
 
     Raises:
@@ -181,7 +181,7 @@ def identity_of(path: Path) -> int:
         return int(file.execute("PRAGMA application_id").fetchone()[0])
 
 
-def number_in(path: Path, query: str) -> int:
+def query_integer(path: Path, query: str) -> int:
     """Return the number that a query selects; 0 if there is none, or the file does not have that table yet.
 
     Raises:
@@ -211,6 +211,6 @@ def _checked(file: sqlite3.Connection, path: Path) -> Iterator[sqlite3.Connectio
         file.close()
         if isinstance(error, UnicodeDecodeError):
             raise FileDamagedError(f"{path}: malformed database schema") from None
-        if is_damage(error):
+        if is_corruption_error(error):
             raise FileDamagedError(f"{path}: {error}") from None
         raise

@@ -43,7 +43,7 @@ from caretrace.merkle.state_tree import (
 )
 from caretrace.protocol.declaring import Layer
 from caretrace.protocol.receipt import StateEntry, StateProof
-from storage.database import AREAS, STATE, Database, DatabaseCorruptError, Reader, stage_all
+from storage.database import AREAS, STATE, Database, DatabaseCorruptError, DatabaseReader, stage_all
 
 if list_tree.IS_COMPILED:
     from caretrace.merkle import compiled
@@ -80,26 +80,26 @@ class State:
             checksum, or the tree does not cover it.
     """
 
-    def __init__(self, database: Reader, depth: int, version: int = 0) -> None:
+    def __init__(self, database: DatabaseReader, depth: int, version: int = 0) -> None:
         """Create the state of a database that contains no entries, for a protocol version."""
         self._database = database
         self._subtrees = Subtrees(database, depth)
         splits = version >= SPLITS_SINCE
         self._tree = StateTree(depth, self._subtrees.load if splits else self._bucket, splits=splits)
-        self._buckets = Recent(BUCKETS_BYTES_MAX)  # By path, until they split.
-        self._ahead: SplitHashes | None = None
+        self._buckets = GenerationalCache(BUCKETS_BYTES_MAX)  # By path, until they split.
+        self._ahead: SplitBucketHashes | None = None
         self._splitting = RLock()
         self._values = _Values(VALUES_BYTES_MAX, self._find)
         self.get = self._values.young.__getitem__
         self._lock = Lock()
         self._applied_count = 0
         self._staged: PreparedState | None = None
-        self._kept: KeptHashes | None = None
+        self._kept: BucketHashFile | None = None
         # 1 for each bucket whose stored entries were compared with the tree.
         self._checked = bytearray(b"\x01" * self._tree.bucket_count)
 
     @classmethod
-    def load(cls, database: Reader, depth: int, version: int = 0) -> Self:
+    def load(cls, database: DatabaseReader, depth: int, version: int = 0) -> Self:
         """Build the tree from all stored entries. Takes a few microseconds per entry.
 
         The caller compares the root with a certified one.
@@ -117,7 +117,9 @@ class State:
         return state
 
     @classmethod
-    def resume(cls, database: Reader, depth: int, kept: "KeptHashes", root: bytes, version: int = 0) -> Self | None:
+    def resume(
+        cls, database: DatabaseReader, depth: int, kept: "BucketHashFile", root: bytes, version: int = 0
+    ) -> Self | None:
         """Build the tree from kept hashes, without reading an entry. Return None if they do not lead to this root."""
         for hashes in kept.read():
             state = cls(database, depth, version)
@@ -130,7 +132,7 @@ class State:
                 return state
         return None
 
-    def keep_hashes(self, kept: "KeptHashes") -> None:
+    def keep_hashes(self, kept: "BucketHashFile") -> None:
         """Keep the hashes of the tree from now on, so that ``resume`` finds them at the next start."""
         kept.write(self._tree.hashes())
         self._kept = kept
@@ -157,7 +159,7 @@ class State:
             tree = self._tree
             if tree.splits:
                 return
-            ahead = self._ahead = self._ahead or SplitHashes(tree, self._subtrees)
+            ahead = self._ahead = self._ahead or SplitBucketHashes(tree, self._subtrees)
         for index in ahead.outdated():
             with self._splitting:
                 if self._tree is not tree:
@@ -333,7 +335,7 @@ class State:
         prepared.base.apply(prepared.tree)
         if prepared.base is not self._tree:
             with self._splitting:
-                self._tree, self._buckets, self._ahead = prepared.base, Recent(0), None
+                self._tree, self._buckets, self._ahead = prepared.base, GenerationalCache(0), None
         if self._kept is not None and self._kept.is_long:
             self._kept.write(self._tree.hashes())
         self._keep(prepared.tree.subtrees)
@@ -359,7 +361,7 @@ class State:
         stored = self._database.scan(STATE, *path_bounds(path, path))
         entries = tuple(StateEntry(each[_HASH], digest(value)) for each, value in stored)
         bucket = make_bucket({each.key_hash: entry_leaf(each.key_hash, each.value_hash) for each in entries})
-        compare(path, bucket_root(bucket), expected)
+        check_subtree_hash(path, bucket_root(bucket), expected)
         return StateProof(entries, families)
 
     def _keep(self, subtrees: dict[int, Subtree]) -> None:
@@ -373,7 +375,7 @@ class State:
         bucket = b"" if expected == EMPTY_ROOT else self._buckets.get(path)
         if bucket is None:
             bucket = self._subtrees.bucket(path)
-            compare(path, bucket_root(bucket), expected)
+            check_subtree_hash(path, bucket_root(bucket), expected)
             self._buckets.put_all({path: bucket})
         return bucket
 
@@ -416,11 +418,11 @@ class Subtrees:
         close: frees the memory and the disk space of the cache.
     """
 
-    def __init__(self, database: Reader, depth: int) -> None:
+    def __init__(self, database: DatabaseReader, depth: int) -> None:
         """Read from this database, for a tree with this depth of genesis."""
         self._database = database
         self._depth = depth
-        file = SubtreeFile(database.path if isinstance(database, Database) else None)
+        file = SubtreeCache(database.path if isinstance(database, Database) else None)
         self.cached = file.finder(lambda _path, _hash: None)
         self.load = file.finder(self._from_entries)
         self.keep = file.put_all
@@ -428,7 +430,7 @@ class Subtrees:
 
     def _from_entries(self, path: int, expected: bytes) -> bytes:
         found, content = subtree = self.split(path, self.bucket(path))
-        compare(path, found, expected)
+        check_subtree_hash(path, found, expected)
         self.keep({path: subtree})
         return content
 
@@ -466,7 +468,7 @@ class Subtrees:
             yield current, b"".join(key_hashes + leaves)
 
 
-class SplitHashes:
+class SplitBucketHashes:
     """For each bucket of a tree that does not split yet: a hash that it had, and the hash of the same entries split."""
 
     def __init__(self, tree: StateTree, subtrees: Subtrees) -> None:
@@ -501,7 +503,7 @@ def _place(index: int) -> slice:
     return slice(index * HASH_BYTES, (index + 1) * HASH_BYTES)
 
 
-def compare(path: int, found: bytes, expected: bytes) -> None:
+def check_subtree_hash(path: int, found: bytes, expected: bytes) -> None:
     """Check the hash of a subtree's stored entries.
 
     Raises:
@@ -564,7 +566,7 @@ def reserve_memory(size: int, *, or_else: int) -> mmap.mmap:
     return memory
 
 
-class SubtreeFile:
+class SubtreeCache:
     """The newest content of each subtree, by its path. Any thread may use it.
 
     Records get their space in the order in which they arrive. The first part of that space is memory, and the file
@@ -679,7 +681,7 @@ _APPENDED_BYTES_MIN = 4 << 20
 _MUST_BE_REPLACED = sys.maxsize
 
 
-class KeptHashes:
+class BucketHashFile:
     """The file in the folder of one ledger, where LevelDB ignores it."""
 
     def __init__(self, ledger: Path) -> None:
@@ -752,7 +754,7 @@ def _decode_change(entries: bytes) -> dict[int, bytes]:
 BUCKET_OVERHEAD_BYTES = 100
 
 
-class Recent:
+class GenerationalCache:
     """A cache of two generations. When the young one is full, it becomes the old one, and the old one is dropped.
 
     A used entry moves into the young generation, so an entry is dropped only after it was not used for a whole

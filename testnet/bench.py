@@ -22,32 +22,32 @@ import click
 from click.core import ParameterSource
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.people import EnrolWithKeeper
 from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
-from cli.command import Answer, Verb
-from cli.layout import facts
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_fields
 from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.options import protocol as protocol_option
-from cli.summary import Mark
-from testnet.cluster import Cluster, NodePlace, taking_down_when_ended
+from cli.summary import StatusMark
+from testnet.cluster import Cluster, ClusterNode, interrupting_on_termination
 from testnet.commands import close_network, open_network
-from testnet.gateway_bench import CASES, DISTANT, MainJob, report_lines
+from testnet.gateway_bench import CASES, DISTANT, GatewayBenchmark, report_lines
 from testnet.machine import (
-    Machine,
+    MachineProfile,
     cpu_seconds,
     describe_machine,
     disk_bytes,
+    measure_signature_rate,
     memory_mib,
-    verify_rate,
 )
 from testnet.population import (
-    Population,
+    BenchPopulation,
     add_records,
     base_grants,
     enrol,
@@ -75,12 +75,12 @@ _COUNTERS = (
 
 
 @dataclass(slots=True, kw_only=True)
-class Load:
+class LoadState:
     """The state of the workers, shared between their threads."""
 
-    people: Population
+    people: BenchPopulation
     genesis: Genesis
-    nodes: list[Node]
+    nodes: list[NodeClient]
     stop: threading.Event = field(default_factory=threading.Event)
     lock: threading.Lock = field(default_factory=threading.Lock)
     offered: int = 0
@@ -89,7 +89,7 @@ class Load:
     latencies_ms: list[float] = field(default_factory=list)
 
 
-def counters(node: Node) -> dict[str, int]:
+def read_node_counters(node: NodeClient) -> dict[str, int]:
     """Read a node's own counters from its metrics."""
     values = dict.fromkeys(_COUNTERS, 0)
     for line in node.get_bytes("/metrics").decode().splitlines():
@@ -100,13 +100,13 @@ def counters(node: Node) -> dict[str, int]:
     return values
 
 
-def saturate(load: Load, seconds: float = math.inf) -> None:
+def run_saturating_load(load: LoadState, seconds: float = math.inf) -> None:
     """Keep a fixed number of transactions pending, and time single ones, until the time is over or ``load.stop``.
 
     Raises:
         CareTraceError: a node refused a valid transaction.
     """
-    start_committed = counters(load.nodes[0])["transactions_committed"]
+    start_committed = read_node_counters(load.nodes[0])["transactions_committed"]
     with ThreadPoolExecutor(len(load.nodes) + 1) as pool:
         workers = [pool.submit(_fill_window, load, number) for number in range(len(load.nodes))]
         workers.append(pool.submit(_sample, load))
@@ -115,14 +115,14 @@ def saturate(load: Load, seconds: float = math.inf) -> None:
             while time.monotonic() < deadline and not any(worker.done() for worker in workers):
                 if load.stop.wait(_COUNT_EVERY_S):
                     break
-                load.committed_seen = counters(load.nodes[0])["transactions_committed"] - start_committed
+                load.committed_seen = read_node_counters(load.nodes[0])["transactions_committed"] - start_committed
         finally:
             load.stop.set()
     for worker in workers:
         worker.result()
 
 
-def pace(load: Load, rate: float) -> None:
+def run_paced_load(load: LoadState, rate: float) -> None:
     """Submit single transactions at a steady rate until ``load.stop``, each timed until its receipt is verified.
 
     Raises:
@@ -141,7 +141,7 @@ def pace(load: Load, rate: float) -> None:
         future.result()
 
 
-def _fill_window(load: Load, number: int) -> None:
+def _fill_window(load: LoadState, number: int) -> None:
     calls = workload(load.people, number, len(load.nodes) + 1)
     node = load.nodes[number]
     while not load.stop.is_set():
@@ -151,7 +151,7 @@ def _fill_window(load: Load, number: int) -> None:
         _submit(load, node, calls)
 
 
-def _submit(load: Load, node: Node, calls: Iterator[bytes]) -> None:
+def _submit(load: LoadState, node: NodeClient, calls: Iterator[bytes]) -> None:
     batch = list(islice(calls, _BATCH))
     with load.lock:
         load.offered += len(batch)
@@ -160,7 +160,7 @@ def _submit(load: Load, node: Node, calls: Iterator[bytes]) -> None:
             load.refused += refused
 
 
-def _sample(load: Load) -> None:
+def _sample(load: LoadState) -> None:
     calls = workload(load.people, len(load.nodes), len(load.nodes) + 1)
     for number, call in enumerate(calls):
         if load.stop.is_set():
@@ -171,7 +171,7 @@ def _sample(load: Load) -> None:
         load.stop.wait(_SAMPLE_EVERY_S)
 
 
-def _time_one(load: Load, node: Node, envelope: bytes) -> None:
+def _time_one(load: LoadState, node: NodeClient, envelope: bytes) -> None:
     """Submit one transaction, and measure the time until its receipt is verified."""
     start = time.perf_counter()
     node.post_msgpack("/v1/transactions", [envelope], Json)
@@ -189,17 +189,17 @@ _ASK_EVERY_S = 0.02
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
+class NodeUsage:
     """One node's time, processor time and counters: a reading, or the difference of two."""
 
     seconds: float
     cpu_s: float
     counted: dict[str, int]
 
-    def __sub__(self, earlier: "Usage") -> "Usage":
+    def __sub__(self, earlier: "NodeUsage") -> "NodeUsage":
         """Return what the node did since an earlier reading."""
         gained = {name: value - earlier.counted[name] for name, value in self.counted.items()}
-        return Usage(self.seconds - earlier.seconds, self.cpu_s - earlier.cpu_s, gained)
+        return NodeUsage(self.seconds - earlier.seconds, self.cpu_s - earlier.cpu_s, gained)
 
     @property
     def committed(self) -> int:
@@ -211,15 +211,15 @@ class Usage:
         return amount / max(1, self.committed)
 
 
-def _read_usage(node: Node, place: NodePlace) -> Usage:
+def _read_usage(node: NodeClient, place: ClusterNode) -> NodeUsage:
     """Read a node's counters and its processor time together."""
-    counted = counters(node)
-    return Usage(time.monotonic(), cpu_seconds(place), counted)
+    counted = read_node_counters(node)
+    return NodeUsage(time.monotonic(), cpu_seconds(place), counted)
 
 
 def measure_window(
-    load: Load, places: tuple[NodePlace, ...], run: Callable[[], None], warm_up_s: float, seconds: float
-) -> tuple[list[Usage], list[float]]:
+    load: LoadState, places: tuple[ClusterNode, ...], run: Callable[[], None], warm_up_s: float, seconds: float
+) -> tuple[list[NodeUsage], list[float]]:
     """Run a load, and return each node's usage and the latencies for ``seconds`` after the warm-up.
 
     Raises:
@@ -240,7 +240,7 @@ def measure_window(
     return [end - start for start, end in zip(first, last, strict=True)], latencies_ms
 
 
-def _read_after_a_block(node: Node, place: NodePlace) -> Usage:
+def _read_after_a_block(node: NodeClient, place: ClusterNode) -> NodeUsage:
     """Read just after a commit. Otherwise the window would pay for a part of a block that it does not count."""
     first = usage = _read_usage(node, place)
     while (usage - first).counted["blocks_committed"] == 0 and usage.seconds - first.seconds < _NEXT_BLOCK_S:
@@ -258,7 +258,7 @@ _OF_TRANSACTIONS = ("seconds", "warm_up_s", "rate", "signers")
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class LoadPlan:
     """The load of one run. Without a ``rate``, the nodes get as much as they can commit."""
 
     warm_up_s: float
@@ -268,7 +268,7 @@ class Plan:
 
 
 @click.command(
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace bench\ncaretrace bench --case read --case chart\ncaretrace bench --seconds 30\n"
     "caretrace bench --rate 10 --seconds 20 --json",
 )
@@ -313,7 +313,7 @@ class Plan:
 )
 @click.option("--base-port", type=click.IntRange(1024, 65000), help="The first port of the network.  [a free one]")
 @click.option("--dir", "folder", type=INPUT_FOLDER, help="Folder for the network; removed afterwards.")
-@taking_down_when_ended()
+@interrupting_on_termination()
 def bench(
     *,
     cases: tuple[str, ...],
@@ -328,7 +328,7 @@ def bench(
     rate: float | None,
     signers: int,
     folder: Path | None,
-) -> Answer:
+) -> CommandResult:
     """Measure how a test network on this machine reads and ingests records.
 
     The cases go through the gateways, and count the processor time of all nodes and gateways: bulk and posts ingest
@@ -354,18 +354,22 @@ def bench(
             some = [each for each in of_records if (each == DISTANT) == is_relayed]
             if some and not fields["divergence"]:
                 with network(place / name, has_gateways=True, is_relayed=is_relayed) as cluster:
-                    job = MainJob(cluster, history, chart_times)
+                    job = GatewayBenchmark(cluster, history, chart_times)
                     fields[RECORDS] = fields.get(RECORDS, {}) | job.run(some, _tell)
-                    fields["divergence"] = _settle([Node(each.name, each.socket, 30.0) for each in cluster.places])
+                    fields["divergence"] = _settle(
+                        [NodeClient(each.name, each.socket, 30.0) for each in cluster.places]
+                    )
         if TRANSACTIONS in cases and not fields["divergence"]:
             with network(place / "t" if of_records else place, has_gateways=False) as cluster:
-                fields |= _measure(cluster, machine, Plan(warm_up_s, seconds, rate, signers))
+                fields |= _measure(cluster, machine, LoadPlan(warm_up_s, seconds, rate, signers))
     finally:
         shutil.rmtree(place, ignore_errors=True)
     if fields["divergence"] is not None:
-        failed = Answer(fields, _report_text(fields), exit_code=Exit.ERROR)
-        return failed.headed("The nodes have ended with different ledgers.", Mark.BAD)
-    return Answer(fields, _report_text(fields)).headed(f"Measured {node_count} nodes on this machine.", Mark.GOOD)
+        failed = CommandResult(fields, _report_text(fields), exit_code=Exit.ERROR)
+        return failed.with_heading("The nodes have ended with different ledgers.", StatusMark.BAD)
+    return CommandResult(fields, _report_text(fields)).with_heading(
+        f"Measured {node_count} nodes on this machine.", StatusMark.GOOD
+    )
 
 
 def _usual_cases(protocol: int) -> tuple[str, ...]:
@@ -398,19 +402,19 @@ def _tell(words: str) -> None:
     click.echo(words, err=True)
 
 
-def _measure(cluster: Cluster, machine: Machine, plan: Plan) -> dict[str, Any]:
-    nodes = [Node(place.name, place.socket, 30.0) for place in cluster.places]
+def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[str, Any]:
+    nodes = [NodeClient(place.name, place.socket, 30.0) for place in cluster.places]
     genesis = cluster.genesis()
     _tell(f"setting up {plan.signers} patients, each with a record and a consent")
-    load = Load(people=_populate(nodes, genesis, plan.signers), genesis=genesis, nodes=nodes)
+    load = LoadState(people=_populate(nodes, genesis, plan.signers), genesis=genesis, nodes=nodes)
     speed = f" at {plan.rate:g} a second" if plan.rate else ", as fast as possible"
     _tell(f"warming up for {plan.warm_up_s:g} s, then measuring for {plan.seconds:g} s{speed}")
     before, disk_before = list(map(_read_usage, nodes, cluster.places)), disk_bytes(cluster)
-    rate_before = verify_rate()
-    run = partial(pace, load, plan.rate) if plan.rate else partial(saturate, load)
+    rate_before = measure_signature_rate()
+    run = partial(run_paced_load, load, plan.rate) if plan.rate else partial(run_saturating_load, load)
     window, latencies_ms = measure_window(load, cluster.places, run, plan.warm_up_s, plan.seconds)
     divergence = _settle(nodes)
-    rate_after = verify_rate()
+    rate_after = measure_signature_rate()
     # The checks and the disk cover the warm-up too: only nodes at rest have finished all that they began.
     whole = [_read_usage(node, place) - start for node, place, start in zip(nodes, cluster.places, before, strict=True)]
     _check_counters([usage.counted for usage in whole])
@@ -430,7 +434,7 @@ def _measure(cluster: Cluster, machine: Machine, plan: Plan) -> dict[str, Any]:
     }
 
 
-def _of_window(window: list[Usage], check_s: float) -> dict[str, Any]:
+def _of_window(window: list[NodeUsage], check_s: float) -> dict[str, Any]:
     """Return the metrics of the window. The rate is that of the slowest node; the cost is that of all together."""
     slowest = min(window, key=lambda usage: usage.committed / usage.seconds)
     cpu_s_per_tx = sum(usage.per_tx(usage.cpu_s) for usage in window)
@@ -448,7 +452,7 @@ def _of_window(window: list[Usage], check_s: float) -> dict[str, Any]:
     }
 
 
-def _populate(nodes: list[Node], genesis: Genesis, signers: int) -> Population:
+def _populate(nodes: list[NodeClient], genesis: Genesis, signers: int) -> BenchPopulation:
     statuses = [node.get("/v1/status", Json) for node in nodes]
     shares = [signers // len(nodes) + (number < signers % len(nodes)) for number in range(len(nodes))]
     with ThreadPoolExecutor(len(nodes)) as pool:
@@ -465,13 +469,13 @@ def _populate(nodes: list[Node], genesis: Genesis, signers: int) -> Population:
         records = list(pool.map(add_records, nodes, [patients for patients, _ in enrolled]))
     patients = tuple(patient for share, _ in enrolled for patient in share)
     staff = tuple(person for _, share in enrolled for person in share)
-    people = Population(genesis.chain_id, patients, staff, tuple(record for share in records for record in share))
+    people = BenchPopulation(genesis.chain_id, patients, staff, tuple(record for share in records for record in share))
     post_and_wait(nodes[0], base_grants(people))
     _settle(nodes)
     return people
 
 
-def _settle(nodes: list[Node]) -> str | None:
+def _settle(nodes: list[NodeClient]) -> str | None:
     """Wait until all nodes have the same height and no pending transactions; else return how they differ."""
     deadline = time.monotonic() + _SETTLE_S
     while True:
@@ -515,7 +519,7 @@ def _quantiles(values: list[float]) -> dict[str, float | None]:
 
 def _report_text(fields: dict[str, Any]) -> str:
     machine = fields["machine"]
-    return facts(
+    return format_fields(
         (
             ("machine", f"{machine['cpus']} cores, {machine['filesystem']}, a sync takes {machine['fsync_ms']} ms"),
             *report_lines(fields.get(RECORDS, {})),

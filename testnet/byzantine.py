@@ -16,7 +16,7 @@ from caretrace.protocol.transaction import decode_transaction
 from consensus.votes import Vote
 from node.home import Home, load_config
 from node.ledger.contracts.members import genesis_state
-from node.ledger.network.host import Network
+from node.ledger.network.host import PeerNetwork
 from node.ledger.network.peers import Peer
 from node.ledger.network.transport import quiet_library_logs
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
@@ -31,7 +31,7 @@ from storage.ledger import Ledger
 # --- Tampering with history -------------------------------------------------------------------------------------------
 
 
-class Tampering(NamedTuple):
+class TamperedTransaction(NamedTuple):
     """The transaction whose stored outcome now says that it changed nothing."""
 
     height: int
@@ -39,7 +39,7 @@ class Tampering(NamedTuple):
     method: str
 
 
-def deny_newest(data: Path, genesis_file: bytes) -> Tampering | None:
+def forge_newest_outcome(data: Path, genesis_file: bytes) -> TamperedTransaction | None:
     """Make the database say that the newest transaction with changes has done nothing. Return None if there is none.
 
     Afterwards the database's own checksums are still correct, because its library writes them.
@@ -58,7 +58,7 @@ def deny_newest(data: Path, genesis_file: bytes) -> Tampering | None:
                 batch.put(OUTCOMES + height_key(height), encode(tuple(map(encode, outcomes))))
                 ledger.database.write(batch)
                 transaction = next(each for each in map(decode_transaction, block.envelopes) if each.id == outcome.id)
-                return Tampering(height, outcome.id.hex(), transaction.body.method)
+                return TamperedTransaction(height, outcome.id.hex(), transaction.body.method)
         return None
     finally:
         ledger.close()
@@ -72,7 +72,7 @@ _CONNECTED_S_MAX = 30.0
 _SENDING_S = 1.0
 
 
-class NobodyListensError(Exception):
+class NoPeerReachableError(Exception):
     """No other member can be reached, so nobody would notice the votes."""
 
 
@@ -80,7 +80,7 @@ def vote_twice(home: Path, epoch: int, view: int, height: int) -> None:
     """Send two contradicting votes for one height to every founding member that can be reached.
 
     Raises:
-        NobodyListensError: no member can be reached.
+        NoPeerReachableError: no member can be reached.
     """
     trio.run(_vote_twice, Home(home), epoch, view, height)
 
@@ -109,7 +109,7 @@ async def _vote_twice(home: Home, epoch: int, view: int, height: int) -> None:
         )
     members = [member for member in genesis.body.members if member.name != config.name]
     peers = [Peer(each.name, each.node_key, config.reach.get(each.name, each.addresses)) for each in members]
-    network = Network(config.name, seed, (), peers)
+    network = PeerNetwork(config.name, seed, (), peers)
     # The others close the connection of a node that lacks one of these channels and topics.
     for channel in (VOTE_CHANNEL, BLOCK_CHANNEL, TRANSACTIONS_CHANNEL, OVERDUE_CHANNEL):
         network.on_message(channel, lambda _peer, _message: None)
@@ -121,7 +121,7 @@ async def _vote_twice(home: Home, epoch: int, view: int, height: int) -> None:
         with trio.move_on_after(_CONNECTED_S_MAX):
             await met.wait()
         if not met.is_set():
-            raise NobodyListensError
+            raise NoPeerReachableError
         await trio.sleep(_SENDING_S)  # The others connect at about the same time.
         for vote in votes:
             network.broadcast(VOTE_CHANNEL, encode(vote))

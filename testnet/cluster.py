@@ -20,10 +20,10 @@ from urllib.request import ProxyHandler, build_opener
 import click
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Node
-from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding
+from caretrace.client.http import NodeClient
+from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding_lock
 from caretrace.protocol.genesis import Genesis, load_file
-from cli.home import end_holder, home_option, running_pid, start_holding
+from cli.home import home_option, running_pid, start_with_pid_file, stop_by_pid_file
 from cli.options import FOLDER
 from cli.running import start_in_background
 from node.home import Home
@@ -72,7 +72,7 @@ class ClusterError(CareTraceError):
 
 
 @dataclass(frozen=True, slots=True)
-class NodePlace:
+class ClusterNode:
     """One node of a test network: its name, home, addresses and process."""
 
     name: str
@@ -111,7 +111,7 @@ class Cluster:
 
     folder: Path
     network: str
-    places: tuple[NodePlace, ...]
+    places: tuple[ClusterNode, ...]
     provider: str = ""
     """Where the OpenID provider of the hospitals with a gateway answers (HOST:PORT)."""
 
@@ -124,7 +124,7 @@ class Cluster:
         """Read the network's genesis file."""
         return load_file((self.folder / "genesis.json").read_bytes())
 
-    def place(self, name: str) -> NodePlace:
+    def place(self, name: str) -> ClusterNode:
         """Return a node by name.
 
         Raises:
@@ -158,7 +158,7 @@ def load_cluster(folder: Path) -> Cluster:
     try:
         content: dict[str, Any] = json.loads((folder / TESTNET_FILE).read_text())
         places = [
-            NodePlace(
+            ClusterNode(
                 n["name"],
                 (folder / n["home"]).resolve(),
                 n["http"],
@@ -176,7 +176,7 @@ def load_cluster(folder: Path) -> Cluster:
         raise ClusterError(f"{folder / TESTNET_FILE} is damaged", "testnet.damaged", DAMAGED_HINT) from None
 
 
-def start_node(place: NodePlace) -> "subprocess.Popen[bytes]":
+def start_node(place: ClusterNode) -> "subprocess.Popen[bytes]":
     """Start a node in the background; it outlives this command unless ``end_processes`` stops it.
 
     Raises:
@@ -197,7 +197,7 @@ def _heeded() -> dict[int, Any]:
 
 
 @contextmanager
-def uninterrupted() -> Iterator[None]:
+def deferring_signals() -> Iterator[None]:
     """Defer terminating signals until a step is complete, such as starting a process and saving its pid.
 
     Delayed signals take effect afterwards, such as the KeyboardInterrupt of a Ctrl-C.
@@ -216,7 +216,7 @@ def uninterrupted() -> Iterator[None]:
 
 
 @contextmanager
-def taking_down_when_ended() -> Iterator[None]:
+def interrupting_on_termination() -> Iterator[None]:
     """Let SIGTERM, and SIGHUP from a closed terminal, end a command like Ctrl-C, so that it stops its nodes.
 
     Only the first signal counts: another one, such as a second Ctrl-C, would interrupt the stopping.
@@ -237,7 +237,7 @@ def taking_down_when_ended() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def send_signal(place: NodePlace, number: signal.Signals) -> int:
+def send_signal(place: ClusterNode, number: signal.Signals) -> int:
     """Send a signal to a node's process; returns its pid.
 
     Raises:
@@ -250,7 +250,7 @@ def send_signal(place: NodePlace, number: signal.Signals) -> int:
     return pid
 
 
-def stop_node(place: NodePlace, timeout_s: float = 10.0) -> bool:
+def stop_node(place: ClusterNode, timeout_s: float = 10.0) -> bool:
     """Stop a node, and kill it if that takes too long; returns False if it was not running."""
     if place.pid is None:
         return False
@@ -275,14 +275,14 @@ def end_processes(processes: Sequence["subprocess.Popen[bytes]"], timeout_s: flo
             process.wait(_KILLED_S)
 
 
-def kill_node(place: NodePlace) -> int:
+def kill_node(place: ClusterNode) -> int:
     """Kill a node like a crash (SIGKILL); returns its former pid."""
     pid = send_signal(place, signal.SIGKILL)
     _wait(lambda: place.pid is None, _KILLED_S)
     return pid
 
 
-def wait_for(places: tuple[NodePlace, ...], why_not: Callable[[NodePlace], str], timeout_s: float) -> None:
+def wait_for(places: tuple[ClusterNode, ...], why_not: Callable[[ClusterNode], str], timeout_s: float) -> None:
     """Wait until ``why_not`` returns no reason for any node.
 
     Raises:
@@ -290,7 +290,7 @@ def wait_for(places: tuple[NodePlace, ...], why_not: Callable[[NodePlace], str],
             is over, with the reasons.
     """
     deadline = time.monotonic() + timeout_s
-    said_since: dict[NodePlace, float] = {}
+    said_since: dict[ClusterNode, float] = {}
     reasons = dict.fromkeys(places, "")
     while reasons:
         for place in list(reasons):
@@ -312,26 +312,26 @@ def wait_for(places: tuple[NodePlace, ...], why_not: Callable[[NodePlace], str],
         time.sleep(0.05)
 
 
-def _doctor(place: NodePlace) -> str:
+def _doctor(place: ClusterNode) -> str:
     return f"caretrace doctor {home_option(place.home)}"
 
 
-def _why_ended(place: NodePlace) -> str:
+def _why_ended(place: ClusterNode) -> str:
     """Return the end of a node's log, and whether its disk is full, which the log cannot say."""
     free_bytes = shutil.disk_usage(place.home).free
     full = f"the disk of {place.home} is full\n" if free_bytes < _FULL_BYTES else ""
-    return f"{full}its log ends with\n{last_lines(place)}"
+    return f"{full}its log ends with\n{tail_node_log(place)}"
 
 
-def why_not_ready(place: NodePlace) -> str:
+def why_not_ready(place: ClusterNode) -> str:
     """Return the reasons why a node is not ready, for ``wait_for``; empty if it is ready."""
     try:
-        return "; ".join(Node(place.name, place.socket, 2.0).why_not_ready())
+        return "; ".join(NodeClient(place.name, place.socket, 2.0).why_not_ready())
     except CareTraceError:
-        return f"{_NO_ANSWER}; its log ends with\n{last_lines(place)}"
+        return f"{_NO_ANSWER}; its log ends with\n{tail_node_log(place)}"
 
 
-def lacks_keys(place: NodePlace) -> bool:
+def needs_new_node_key(place: ClusterNode) -> bool:
     """Return whether a node follows the ledger without a vote until it gets new keys, as after a restored backup."""
     return _names_keys(why_not_ready(place))
 
@@ -341,22 +341,22 @@ def _names_keys(reasons: str) -> bool:
     return "needs a new node key" in reasons and not reasons.startswith(_NO_ANSWER)
 
 
-def why_not_started(place: NodePlace) -> str:
+def why_not_started(place: ClusterNode) -> str:
     """Return why a node is not ready, for ``wait_for``; empty if it gets no further before it has new keys."""
     reasons = why_not_ready(place)
     return "" if _names_keys(reasons) else reasons
 
 
-def why_not_up(place: NodePlace) -> str:
+def why_not_up(place: ClusterNode) -> str:
     """Return why a node does not answer, for ``wait_for``; without a quorum it cannot do more than answer."""
     try:
-        Node(place.name, place.socket, 2.0).status_of("/livez")
+        NodeClient(place.name, place.socket, 2.0).status_of("/livez")
     except CareTraceError:
         return why_not_ready(place)
     return ""
 
 
-def last_lines(place: NodePlace, count: int = 8) -> str:
+def tail_node_log(place: ClusterNode, count: int = 8) -> str:
     """Return the end of a node's log."""
     try:
         lines = place.log_file.read_text(errors="replace").splitlines()
@@ -409,7 +409,7 @@ def prepare_gateways(cluster: Cluster) -> None:
                 settings.write(_gateway_settings(cluster, place, keys))
 
 
-def _gateway_settings(cluster: Cluster, place: NodePlace, keys: Path) -> str:
+def _gateway_settings(cluster: Cluster, place: ClusterNode, keys: Path) -> str:
     from testnet.openid_provider import OFFICES, PAGES_CLIENT, ROLES
 
     lines = [
@@ -435,7 +435,7 @@ def start_gateways(cluster: Cluster) -> "list[subprocess.Popen[bytes]]":
     started = []
     for name, command in _gateway_commands(cluster).items():
         with _log_file(cluster, name).open("ab") as output:
-            started.append(start_holding(_pid_file(cluster, name), command, output, cluster.folder))
+            started.append(start_with_pid_file(_pid_file(cluster, name), command, output, cluster.folder))
     return [process for process in started if process]
 
 
@@ -462,7 +462,7 @@ def _await_answers(cluster: Cluster, addresses: dict[str, str]) -> None:
     deadline = time.monotonic() + _GATEWAY_START_S
     for name, address in addresses.items():
         while not _answers(address):
-            if pid_holding(_pid_file(cluster, name)) is None or time.monotonic() > deadline:
+            if pid_holding_lock(_pid_file(cluster, name)) is None or time.monotonic() > deadline:
                 lines = _log_file(cluster, name).read_text(errors="replace").strip().splitlines()
                 raise ClusterError(f"the gateway of {name} does not start: {lines[-1] if lines else 'no output'}")
             time.sleep(_LOOK_S)
@@ -485,10 +485,10 @@ def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:
 def stop_gateways(cluster: Cluster) -> None:
     """Stop the provider and all gateways."""
     for name in _gateway_commands(cluster):
-        end_holder(_pid_file(cluster, name))
+        stop_by_pid_file(_pid_file(cluster, name))
 
 
-def describe_gateway(cluster: Cluster, place: NodePlace) -> dict[str, Any]:
+def describe_gateway(cluster: Cluster, place: ClusterNode) -> dict[str, Any]:
     """Return the URLs of a hospital's FHIR server and staff pages, and tokens for a physician and a service client.
 
     None while no token is available.
@@ -505,20 +505,20 @@ def describe_gateway(cluster: Cluster, place: NodePlace) -> dict[str, Any]:
     return described
 
 
-def physician_token(cluster: Cluster, place: NodePlace, number: int) -> str:
+def physician_token(cluster: Cluster, place: ClusterNode, number: int) -> str:
     """Log one of many physicians in at a hospital, and return the access token."""
     claims = {"sub": f"physician-{number}", "fhirUser": f"Practitioner/p{number}"}
     query = urlencode({"user": _PHYSICIAN, "aud": f"http://{place.gateway}/fhir", **claims})
     return str(_ask(f"http://{cluster.provider}/any-token?{query}")["access_token"])
 
 
-def gateway_pid(cluster: Cluster, place: NodePlace) -> int:
+def gateway_pid(cluster: Cluster, place: ClusterNode) -> int:
     """Return the process of a hospital's gateway.
 
     Raises:
         ClusterError: it does not run.
     """
-    pid = pid_holding(_pid_file(cluster, place.name))
+    pid = pid_holding_lock(_pid_file(cluster, place.name))
     if pid is None:
         raise ClusterError(f"the gateway of {place.name} is not running")
     return pid
@@ -583,7 +583,7 @@ def choose_ports(count: int, base_port: int | None) -> list[int]:
         CareTraceError: a requested port is in use.
     """
     if base_port is not None:
-        taken = [port for port in range(base_port, base_port + count) if not is_free(port)]
+        taken = [port for port in range(base_port, base_port + count) if not is_port_free(port)]
         if taken:
             raise CareTraceError("port.taken", f"port {taken[0]} of {HOST} is in use", field="--base-port")
         return list(range(base_port, base_port + count))
@@ -592,12 +592,12 @@ def choose_ports(count: int, base_port: int | None) -> list[int]:
         # Start at different ports, because two commands at the same time would find the same ones free.
         start = starts[(os.getpid() + turn) % len(starts)]
         ports = list(range(start, start + count))
-        if all(map(is_free, ports)):
+        if all(map(is_port_free, ports)):
             return ports
     raise CareTraceError("port.taken", f"there are no {count} free ports in a row from {_BASE_PORT} on")
 
 
-def is_free(port: int) -> bool:
+def is_port_free(port: int) -> bool:
     """Return whether nobody uses this port now."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

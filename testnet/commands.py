@@ -26,20 +26,20 @@ from typing_extensions import override
 from caretrace.answers.members import Evidence, EvidencePage
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import FOUNDING, NEWEST, RELEASED
-from cli.command import Answer, Noun
-from cli.founding.draft import draft_genesis, sign_draft, usual_parameters, with_few
-from cli.home import NewHome, create_home, home_option
-from cli.layout import briefly, table
+from cli.command import CommandGroup, CommandResult
+from cli.founding.draft import default_parameters, draft_genesis, parameters_for_validator_count, sign_draft
+from cli.home import NewHomeSettings, create_home, home_option
+from cli.layout import format_table, shorten_ids_and_times
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
-from cli.summary import Mark, counted
-from node.config import multiaddr
+from cli.summary import StatusMark, format_count
+from node.config import format_multiaddr
 from node.home import Home
 from testnet.cluster import (
     GATEWAYS,
@@ -47,41 +47,41 @@ from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
     ClusterError,
-    NodePlace,
+    ClusterNode,
     await_gateways,
     await_provider,
     choose_ports,
+    deferring_signals,
     describe_gateway,
     end_processes,
+    interrupting_on_termination,
     kill_node,
-    lacks_keys,
-    last_lines,
     load_cluster,
+    needs_new_node_key,
     prepare_gateways,
     send_signal,
     start_gateways,
     start_node,
     stop_gateways,
     stop_node,
-    taking_down_when_ended,
+    tail_node_log,
     testnet_folder,
-    uninterrupted,
     wait_for,
     why_not_ready,
     why_not_started,
     why_not_up,
 )
-from testnet.people import awaits_test_people, prepare_test_people, register_test_people, wallet_of
+from testnet.people import awaits_test_people, people_wallet_folder, prepare_test_people, register_test_people
 from testnet.relay import (
-    Forecast,
+    LinkImpairment,
+    NetworkFaults,
+    RelayCommand,
     RelayReport,
-    Slowness,
-    Weather,
-    ask_relay,
-    change_weather,
+    fetch_network_faults,
+    send_relay_command,
+    set_network_faults,
     start_relay,
     stop_relay,
-    weather_of,
 )
 from testnet.tampering import tamper_with
 from testnet.tour.process import TOUR_PORTS, await_tour, start_tour, stop_tour, tour_address
@@ -92,7 +92,7 @@ from testnet.tour.process import TOUR_PORTS, await_tour, start_tour, stop_tour, 
 _NAMES = ("north", "south", "east", "west")
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def testnet() -> None:
     """A test network on this machine: start it, cause failures, remove it."""
 
@@ -120,7 +120,7 @@ def open_network(
         if is_relayed and not cluster.is_relayed:
             raise ClusterError(f"the network in {folder} was created without a relay; create another one with --dir")
     else:
-        cluster = _found(
+        cluster = _create_network(
             folder,
             count,
             base_port,
@@ -132,14 +132,14 @@ def open_network(
         )
     started: list[subprocess.Popen[bytes]] = []
     with _stopped_on_failure(started):
-        with uninterrupted():
+        with deferring_signals():
             started += filter(None, [start_relay(cluster)])
             started += start_gateways(cluster)
         await_provider(cluster)
         for place in cluster.places:
             if place.pid is None:
                 tell(f"starting {place.name}")
-                with uninterrupted():
+                with deferring_signals():
                     started.append(start_node(place))
         wait_for(cluster.places, why_not_started, READY_TIMEOUT_S)
         await_gateways(cluster)
@@ -151,14 +151,14 @@ def _stopped_on_failure(started: "list[subprocess.Popen[bytes]]") -> Iterator[No
     try:
         yield
     except BaseException:
-        with uninterrupted():
+        with deferring_signals():
             end_processes(started)
         raise
 
 
 def close_network(cluster: Cluster) -> None:
     """Stop every node; their data stays."""
-    with uninterrupted():
+    with deferring_signals():
         stop_tour(cluster)  # First, because the tour starts nodes.
         stop_gateways(cluster)
         for place in cluster.places:
@@ -166,7 +166,7 @@ def close_network(cluster: Cluster) -> None:
         stop_relay(cluster)
 
 
-def _found(
+def _create_network(
     folder: Path,
     count: int,
     base_port: int | None,
@@ -182,7 +182,7 @@ def _found(
         raise CareTraceError(
             "testnet.exists", f"{folder} is not empty and contains no test network", hint="choose another --dir"
         )
-    parameters = with_few(count, usual_parameters(engine), engine, allow_fewer=allow_fewer)
+    parameters = parameters_for_validator_count(count, default_parameters(engine), engine, allow_fewer=allow_fewer)
     gateways = min(GATEWAYS, count) if has_gateways else 0
     relayed = count * (count - 1) if is_relayed else 0
     ports = iter(choose_ports(2 * count + relayed + (gateways and gateways + 1), base_port))
@@ -190,13 +190,13 @@ def _found(
     folder = folder.resolve()
     names = [_NAMES[n] if n < len(_NAMES) else f"node-{n + 1}" for n in range(count)]
     places, cards, colds = [], [], []
-    own = {name: (multiaddr(HOST, next(ports)), f"{HOST}:{next(ports)}") for name in names}
+    own = {name: (format_multiaddr(HOST, next(ports)), f"{HOST}:{next(ports)}") for name in names}
     for name, (address, http) in own.items():
         cold = folder / "cold" / f"{name}-organisation.key"
         others = [other for other in names if other != name] if is_relayed else []
-        reach = tuple((other, multiaddr(HOST, next(ports))) for other in others)
-        places.append(NodePlace(name, folder / name, http, address, reach))
-        wanted = NewHome(
+        reach = tuple((other, format_multiaddr(HOST, next(ports))) for other in others)
+        places.append(ClusterNode(name, folder / name, http, address, reach))
+        wanted = NewHomeSettings(
             home=Home(folder / name),
             name=name,
             listen=(address,),
@@ -272,7 +272,7 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
 )
 @testnet_folder
 @click.pass_context
-@taking_down_when_ended()
+@interrupting_on_termination()
 def up(
     ctx: click.Context,
     count: int,
@@ -285,7 +285,7 @@ def up(
     no_people: bool,
     tour_port: int | None,
     folder: Path,
-) -> Answer:
+) -> CommandResult:
     """Create a network, or start the existing one, and wait until all nodes are ready.
 
     The first line has the address of the tour: it shows the network, and signs you in as a test person of each role.
@@ -315,7 +315,7 @@ def up(
     )
     if is_new and not no_people:
         prepare_test_people(cluster)
-    if wallet_of(cluster).exists():
+    if people_wallet_folder(cluster).exists():
         open_tour(cluster, tell, tour_port)
     return _answer(cluster, is_tour_first=True)
 
@@ -327,7 +327,7 @@ def open_tour(cluster: Cluster, tell: Callable[[str], None], first_port: int | N
         CareTraceError: the tour does not start, or a registration was refused. The latter stops the network.
     """
     try:
-        with uninterrupted():
+        with deferring_signals():
             start_tour(cluster, first_port)  # It loads while the people are registered.
         if awaits_test_people(cluster):
             tell("registering a test patient and a test physician")
@@ -340,18 +340,18 @@ def open_tour(cluster: Cluster, tell: Callable[[str], None], first_port: int | N
 
 @testnet.command(example="caretrace testnet down")
 @testnet_folder
-def down(folder: Path) -> Answer:
+def down(folder: Path) -> CommandResult:
     """Stop all nodes and keep their data; `up` continues from there."""
     cluster = load_cluster(folder)
     close_network(cluster)
-    return Answer({"dir": str(cluster.folder), "running": 0}, f"stopped; the data stays in {cluster.folder}").said(
-        "The test network has stopped.", f"its data stays in {cluster.folder}"
-    )
+    return CommandResult(
+        {"dir": str(cluster.folder), "running": 0}, f"stopped; the data stays in {cluster.folder}"
+    ).with_sentence("The test network has stopped.", f"its data stays in {cluster.folder}")
 
 
 @testnet.command(example="caretrace testnet status --json")
 @testnet_folder
-def status(folder: Path) -> Answer:
+def status(folder: Path) -> CommandResult:
     """Show which nodes are running, and their heights."""
     return _answer(load_cluster(folder))
 
@@ -360,17 +360,17 @@ def status(folder: Path) -> Answer:
 @click.argument("name")
 @click.option("--lines", default=20, show_default=True, type=click.IntRange(1, 100_000), help="How many lines.")
 @testnet_folder
-def logs(name: str, lines: int, folder: Path) -> Answer:
+def logs(name: str, lines: int, folder: Path) -> CommandResult:
     """Show the last lines of a node's log."""
-    text = last_lines(load_cluster(folder).place(name), lines)
-    return Answer({"name": name, "lines": text.splitlines()}, text)
+    text = tail_node_log(load_cluster(folder).place(name), lines)
+    return CommandResult({"name": name, "lines": text.splitlines()}, text)
 
 
 @testnet.command(example="caretrace testnet start west")
 @click.argument("name")
 @testnet_folder
-@taking_down_when_ended()
-def start(name: str, folder: Path) -> Answer:
+@interrupting_on_termination()
+def start(name: str, folder: Path) -> CommandResult:
     """Start a node again and wait until it is ready.
 
     If too few others are running for a quorum, or the node needs new keys, the command does not wait.
@@ -379,44 +379,44 @@ def start(name: str, folder: Path) -> Answer:
     place = cluster.place(name)
     started: list[subprocess.Popen[bytes]] = []
     with _stopped_on_failure(started):
-        with uninterrupted():
+        with deferring_signals():
             started.append(start_node(place))
         running, needed = sum(each.pid is not None for each in cluster.places), cluster.genesis().validators.quorum
         is_alone = running < needed
         wait_for((place,), why_not_up if is_alone else why_not_started, READY_TIMEOUT_S)
-    if not is_alone and lacks_keys(place):
+    if not is_alone and needs_new_node_key(place):
         key = cluster.folder / "cold" / f"{name}-organisation.key"
         rekey = f"caretrace members rekey {home_option(place.home)} --key {shlex.quote(str(key))}"
         told = f"{name} runs (process {place.pid}) and has no vote until it has new keys: {rekey}\nThen restart it."
-        return Answer({"name": name, "pid": place.pid, "ready": False}, told).said("", body=told)
+        return CommandResult({"name": name, "pid": place.pid, "ready": False}, told).with_sentence("", body=told)
     fields = {"name": name, "pid": place.pid, "ready": not is_alone}
     if not is_alone:
-        return Answer(fields, f"{name} is ready (process {place.pid})").said(
+        return CommandResult(fields, f"{name} is ready (process {place.pid})").with_sentence(
             f"{name} is ready.", f"process {place.pid}"
         )
     words = (
         f"{needed} nodes are needed to agree, but only {running} are running; `caretrace testnet up` starts all of them"
     )
-    return Answer(fields, f"{name} runs (process {place.pid}) and is not ready: {words}").said(
-        f"{name} runs, and is not ready.", words, mark=Mark.WARNING
+    return CommandResult(fields, f"{name} runs (process {place.pid}) and is not ready: {words}").with_sentence(
+        f"{name} runs, and is not ready.", words, mark=StatusMark.WARNING
     )
 
 
 @testnet.command(example="caretrace testnet clean")
 @testnet_folder
-def clean(folder: Path) -> Answer:
+def clean(folder: Path) -> CommandResult:
     """Stop all nodes and remove the network's folder with everything in it, including keys."""
     cluster = load_cluster(folder)
     close_network(cluster)
     shutil.rmtree(cluster.folder)
-    return Answer({"dir": str(cluster.folder)}, f"removed {cluster.folder}").said(
+    return CommandResult({"dir": str(cluster.folder)}, f"removed {cluster.folder}").with_sentence(
         f"Removed the test network in {cluster.folder}."
     )
 
 
-def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
+def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> CommandResult:
     nodes = [_describe(place) | describe_gateway(cluster, place) for place in cluster.places]
-    text = table(
+    text = format_table(
         ("node", "running", "ready", "height", "state root", "pages", "home"),
         [
             (n["name"], n["running"], n["ready"], n["height"], (n["state_root"] or "")[:16], n["web"], n["home"])
@@ -426,11 +426,11 @@ def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
     )
     ready = sum(bool(n["ready"]) for n in nodes)
     rows = [(n["name"], n["running"], n["ready"], n["height"], n["web"]) for n in nodes]
-    shown = Answer({}, text).said(
+    shown = CommandResult({}, text).with_sentence(
         f"{ready} of {len(nodes)} nodes are ready.",
         f"their homes are in {cluster.folder}",
-        body=table(("NODE", "RUNNING", "READY", "HEIGHT", "PAGES"), rows, ""),
-        mark=Mark.GOOD if ready == len(nodes) else Mark.WARNING,
+        body=format_table(("NODE", "RUNNING", "READY", "HEIGHT", "PAGES"), rows, ""),
+        mark=StatusMark.GOOD if ready == len(nodes) else StatusMark.WARNING,
     )
     for node in nodes:
         if "fhir" in node:
@@ -439,7 +439,7 @@ def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
     relay = _relay(cluster)
     if relay is not None:
         text += "\n" + (
-            _weather_words(relay) if relay["running"] else "the relay is not running, so no node reaches another"
+            _format_faults(relay) if relay["running"] else "the relay is not running, so no node reaches another"
         )
     fields = {"dir": str(cluster.folder), "network": cluster.network, "nodes": nodes, "relay": relay}
     if tour := tour_address(cluster):
@@ -452,16 +452,16 @@ def _relay(cluster: Cluster) -> dict[str, Any] | None:
     """Return the state of the relay; None if the nodes are connected directly."""
     if not cluster.is_relayed:
         return None
-    if ask_relay(cluster.folder, Forecast()) is None:
+    if send_relay_command(cluster.folder, RelayCommand()) is None:
         return {"running": False}
-    return {"running": True, **_weather_fields(cluster)}
+    return {"running": True, **_fault_fields(cluster)}
 
 
-def _describe(place: NodePlace) -> dict[str, Any]:
+def _describe(place: ClusterNode) -> dict[str, Any]:
     known = None
     if place.pid is not None:
         with suppress(CareTraceError):  # A node that does not answer is shown as not ready.
-            known = Node(place.name, place.socket, 2.0).get("/v1/status", Status)
+            known = NodeClient(place.name, place.socket, 2.0).get("/v1/status", Status)
     return {
         "name": place.name,
         "pid": place.pid,
@@ -479,7 +479,7 @@ def _describe(place: NodePlace) -> dict[str, Any]:
 
 @testnet.command("mail", example="caretrace testnet mail")
 @testnet_folder
-def show_mail(folder: Path) -> Answer:
+def show_mail(folder: Path) -> CommandResult:
     """Show the e-mail of a test network, the oldest first. Nodes without a mail server write it to files."""
     files = [
         (path.stat().st_mtime_ns, place.name, path)
@@ -492,8 +492,8 @@ def show_mail(folder: Path) -> Answer:
         headers = {name: str(message[name]) for name in ("date", "to", "subject")}
         messages.append({"node": node, **headers, "text": message.get_content().replace("\r\n", "\n")})
     texts = ["From: {node}\nTo: {to}\nDate: {date}\nSubject: {subject}\n\n{text}".format(**each) for each in messages]
-    return Answer({"messages": messages}, f"\n{'-' * 40}\n".join(texts).rstrip() or "no messages").listing(
-        messages, f"The nodes have sent {counted(len(messages), 'message')}."
+    return CommandResult({"messages": messages}, f"\n{'-' * 40}\n".join(texts).rstrip() or "no messages").listing(
+        messages, f"The nodes have sent {format_count(len(messages), 'message')}."
     )
 
 
@@ -528,10 +528,10 @@ class Milliseconds(click.ParamType[int]):
 @testnet.command(example="caretrace testnet kill west")
 @click.argument("name")
 @testnet_folder
-def kill(name: str, folder: Path) -> Answer:
+def kill(name: str, folder: Path) -> CommandResult:
     """Kill a node, like a crash (SIGKILL)."""
     pid = kill_node(load_cluster(folder).place(name))
-    return Answer({"name": name, "pid": pid}, f"{name} is dead (process {pid})").said(
+    return CommandResult({"name": name, "pid": pid}, f"{name} is dead (process {pid})").with_sentence(
         f"Killed the node of {name}.", f"to start it: caretrace testnet start {name}"
     )
 
@@ -539,10 +539,10 @@ def kill(name: str, folder: Path) -> Answer:
 @testnet.command(example="caretrace testnet pause west")
 @click.argument("name")
 @testnet_folder
-def pause(name: str, folder: Path) -> Answer:
+def pause(name: str, folder: Path) -> CommandResult:
     """Freeze a node (SIGSTOP): it keeps its connections but does not answer."""
     pid = send_signal(load_cluster(folder).place(name), signal.SIGSTOP)
-    return Answer({"name": name, "pid": pid}, f"{name} is frozen").said(
+    return CommandResult({"name": name, "pid": pid}, f"{name} is frozen").with_sentence(
         f"{name} is frozen.", f"to continue: caretrace testnet resume {name}"
     )
 
@@ -550,10 +550,10 @@ def pause(name: str, folder: Path) -> Answer:
 @testnet.command(example="caretrace testnet resume west")
 @click.argument("name")
 @testnet_folder
-def resume(name: str, folder: Path) -> Answer:
+def resume(name: str, folder: Path) -> CommandResult:
     """Continue a frozen node (SIGCONT)."""
     pid = send_signal(load_cluster(folder).place(name), signal.SIGCONT)
-    return Answer({"name": name, "pid": pid}, f"{name} continues").said(f"{name} continues.")
+    return CommandResult({"name": name, "pid": pid}, f"{name} continues").with_sentence(f"{name} continues.")
 
 
 @testnet.command(
@@ -563,14 +563,14 @@ def resume(name: str, folder: Path) -> Answer:
 @click.argument("other", metavar="[NAMES]", required=False)
 @click.option("--one-way", is_flag=True, help="Lose only what the first side sends.")
 @testnet_folder
-def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Answer:
+def partition(side: str, other: str | None, one_way: bool, folder: Path) -> CommandResult:
     """Cut the connections between two sides until `heal`; without a second side, between the first and all others.
 
     Connections stay open but nothing arrives, as when a cable is cut. Earlier cuts stay. This requires a network that
     was started with `testnet up --relay`.
     """
     cluster = load_cluster(folder)
-    before = weather_of(cluster).weather
+    before = fetch_network_faults(cluster).weather
     first = _side(cluster, side)
     second = _side(cluster, other) if other else [place.name for place in cluster.places if place.name not in first]
     if not second or set(first) & set(second):
@@ -578,7 +578,7 @@ def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Answ
     cuts = {(sender, receiver) for sender in first for receiver in second}
     if not one_way:
         cuts |= {(receiver, sender) for sender, receiver in cuts}
-    return _weather_answer(change_weather(cluster, Weather(before.cuts | cuts, before.slow)))
+    return _faults_output(set_network_faults(cluster, NetworkFaults(before.cuts | cuts, before.slow)))
 
 
 @testnet.command(example="caretrace testnet slow south --delay 50ms --jitter 20ms --loss 5 --kbit 1000")
@@ -596,32 +596,32 @@ def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Answ
     help="Bandwidth of the node's network link in kbit/s, in each direction.",
 )
 @testnet_folder
-def slow(name: str, delay_ms: int, jitter_ms: int, loss_percent: int, kbit_per_s: int, folder: Path) -> Answer:
+def slow(name: str, delay_ms: int, jitter_ms: int, loss_percent: int, kbit_per_s: int, folder: Path) -> CommandResult:
     """Slow all connections of a node until `heal`; this requires a network that was started with `testnet up --relay`.
 
     As with TCP, nothing is lost for good: a lost packet is sent again after 200 ms, and the following ones wait for it.
     """
     cluster = load_cluster(folder)
-    before = weather_of(cluster).weather
+    before = fetch_network_faults(cluster).weather
     if not delay_ms and not jitter_ms and not loss_percent and not kbit_per_s:
         raise usage_error("choose --delay, --jitter or --loss, or --kbit", "--delay 50ms")
-    slowness = {cluster.place(name).name: Slowness(delay_ms, jitter_ms, loss_percent, kbit_per_s)}
-    return _weather_answer(change_weather(cluster, Weather(before.cuts, before.slow | slowness)))
+    slowness = {cluster.place(name).name: LinkImpairment(delay_ms, jitter_ms, loss_percent, kbit_per_s)}
+    return _faults_output(set_network_faults(cluster, NetworkFaults(before.cuts, before.slow | slowness)))
 
 
 @testnet.command(example="caretrace testnet heal")
 @testnet_folder
-def heal(folder: Path) -> Answer:
+def heal(folder: Path) -> CommandResult:
     """Repair all connections: none is cut or slow any more."""
-    return _weather_answer(change_weather(load_cluster(folder), Weather()))
+    return _faults_output(set_network_faults(load_cluster(folder), NetworkFaults()))
 
 
-def _weather_fields(cluster: Cluster) -> dict[str, Any]:
+def _fault_fields(cluster: Cluster) -> dict[str, Any]:
     """Return which connections are cut or slow, for ``--json``."""
-    return _report_fields(weather_of(cluster))
+    return _report_fields(fetch_network_faults(cluster))
 
 
-def _weather_words(fields: dict[str, Any]) -> str:
+def _format_faults(fields: dict[str, Any]) -> str:
     """Describe which connections are cut or slow."""
     cuts = [f"nothing arrives from {cut['from']} at {cut['to']}" for cut in fields["cuts"]]
     slow = [
@@ -644,10 +644,12 @@ def _report_fields(report: RelayReport) -> dict[str, Any]:
     }
 
 
-def _weather_answer(report: RelayReport) -> Answer:
+def _faults_output(report: RelayReport) -> CommandResult:
     fields = _report_fields(report)
-    return Answer(fields, _weather_words(fields)).listing(
-        [*report.weather.cuts, *report.weather.slow], "The network has these faults until you heal it.", Mark.WARNING
+    return CommandResult(fields, _format_faults(fields)).listing(
+        [*report.weather.cuts, *report.weather.slow],
+        "The network has these faults until you heal it.",
+        StatusMark.WARNING,
     )
 
 
@@ -666,7 +668,7 @@ _ATTEMPTS = 3
 @testnet.command(example="caretrace testnet tamper west")
 @click.argument("name")
 @testnet_folder
-def tamper(name: str, folder: Path) -> Answer:
+def tamper(name: str, folder: Path) -> CommandResult:
     """Tamper with a node's stored ledger, as a dishonest administrator could, and let verification find it.
 
     The database now claims that the newest transaction had no effect. `caretrace ledger verify` names the block. Then
@@ -689,13 +691,13 @@ def tamper(name: str, folder: Path) -> Answer:
         f"caretrace ledger verify found it: block {found.height}, {found.area}: {found.why}\n"
         f"{name} has fetched the true ledger from the other members."
     )
-    return Answer(fields, text).headed("The forgery was found and repaired.", Mark.GOOD)
+    return CommandResult(fields, text).with_heading("The forgery was found and repaired.", StatusMark.GOOD)
 
 
 @testnet.command(example="caretrace testnet cheat south")
 @click.argument("name")
 @testnet_folder
-def cheat(name: str, folder: Path) -> Answer:
+def cheat(name: str, folder: Path) -> CommandResult:
     """Let a hospital sign two contradicting votes for one block, and the others prove it.
 
     The proof is on the ledger: see `caretrace evidence list`. The node then refuses to vote until it has a new key, so
@@ -732,25 +734,25 @@ def cheat(name: str, folder: Path) -> Answer:
         f"Anyone can check it: caretrace evidence show {proof.evidence[:12]} --node {witness.name}\n"
         f"The members can now decide to suspend {name}. Its node does not vote until it has a new key."
     )
-    return Answer({"name": name, **msgspec.to_builtins(proof)}, text).said(
-        f"{name} has cheated, and was caught.", body=briefly(text)
+    return CommandResult({"name": name, **msgspec.to_builtins(proof)}, text).with_sentence(
+        f"{name} has cheated, and was caught.", body=shorten_ids_and_times(text)
     )
 
 
-def _witness(cluster: Cluster, name: str) -> Node:
+def _witness(cluster: Cluster, name: str) -> NodeClient:
     """Return another node, if enough others run to notice and to continue."""
     others = [place for place in cluster.places if place.name != name and place.pid is not None]
     needed = cluster.genesis().validators.quorum
     if len(others) < needed:
         raise ClusterError(f"{needed} other nodes must run; start them with: caretrace testnet up")
-    return Node(others[0].name, others[0].socket, 20.0)
+    return NodeClient(others[0].name, others[0].socket, 20.0)
 
 
-def _evidence(witness: Node, member: str) -> list[Evidence]:
+def _evidence(witness: NodeClient, member: str) -> list[Evidence]:
     listed = witness.get("/v1/evidence", EvidencePage).evidence
     return [each for each in listed if each.member == member]
 
 
-def _restart(place: NodePlace, why_not: Callable[[NodePlace], str]) -> None:
+def _restart(place: ClusterNode, why_not: Callable[[ClusterNode], str]) -> None:
     start_node(place)
     wait_for((place,), why_not, READY_TIMEOUT_S)

@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.codes import SENSITIVITIES
 from caretrace.protocol.consent import Grant, Period, Provision
@@ -23,15 +23,15 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
 from caretrace.protocol.versions import RELEASED
-from cli.command import Answer, Verb
-from cli.commands.record.bundle_reader import BundleError, PatientBundle, Resource, read_folder
-from cli.layout import VERBOSE, short
-from node.formats.analysis.identity_keys import with_records
-from testnet.cluster import Cluster, kill_node, taking_down_when_ended
+from cli.command import CliCommand, CommandResult
+from cli.commands.record.bundle_reader import BundleError, ClassifiedResource, PatientBundle, read_patient_bundles
+from cli.layout import VERBOSE, short_id
+from node.formats.analysis.identity_keys import replace_references_with_records
+from testnet.cluster import Cluster, interrupting_on_termination, kill_node
 from testnet.commands import close_network, open_network, open_tour
 from testnet.demo_runner import DemoRunner, expect
 from testnet.people import prepare_test_people
-from testnet.population import Person, forged_grant, signed
+from testnet.population import BenchSigner, forged_grant, make_signed_envelope
 
 # --- caretrace demo ---------------------------------------------------------------------------------------------------
 
@@ -40,7 +40,7 @@ _PATIENTS = Path(__file__).parents[1] / "cli" / "patients"
 _PATIENTS_MAX = 8
 
 
-@click.command(cls=Verb, example="caretrace demo\ncaretrace demo --keep --input my-bundles/")
+@click.command(cls=CliCommand, example="caretrace demo\ncaretrace demo --keep --input my-bundles/")
 @click.option("--nodes", "count", default=4, show_default=True, type=click.IntRange(4, 7), help="How many hospitals.")
 @click.option("--keep", is_flag=True, help="Leave the network running, and show how to use it.")
 @click.option(
@@ -52,14 +52,16 @@ _PATIENTS_MAX = 8
     help="Folder of FHIR R4 Bundles.  [four synthetic patients]",
 )
 @click.option("--base-port", type=click.IntRange(1024, 65000), help="First of two ports for each node.")
-@taking_down_when_ended()
-def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) -> Answer:
+@interrupting_on_termination()
+def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) -> CommandResult:
     """Show CareTrace in action: enrolment, records, consent, a read, refusals, a crash, and their proofs.
 
     People and records come from the Bundles. The physician of the second hospital is invented, and so is a label if the
     Bundles have none. --verbose also shows each command.
     """
-    bundles, parts = choose_cast(read_folder(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True)))
+    bundles, parts = choose_record_roles(
+        read_patient_bundles(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True))
+    )
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
     runner = DemoRunner(folder, is_verbose=click.get_current_context().meta[VERBOSE])
     started = time.monotonic()
@@ -85,8 +87,8 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     elapsed = time.monotonic() - started
     fields = {"ok": True, "seconds": round(elapsed, 1), "dir": str(cluster.folder) if kept else None}
     if kept:
-        return Answer(fields | {"tour": tour}, _kept_text(cluster, tour))
-    return Answer(fields, f"\nEverything worked, in {elapsed:.0f} s. Nothing is left running.")
+        return CommandResult(fields | {"tour": tour}, _kept_text(cluster, tour))
+    return CommandResult(fields, f"\nEverything worked, in {elapsed:.0f} s. Nothing is left running.")
 
 
 def _kept_text(cluster: Cluster, tour: str) -> str:
@@ -116,7 +118,7 @@ INVENTED_LABELS = ("PSY", "HIV")
 
 
 @dataclass(frozen=True, slots=True)
-class Cast:
+class RecordRoles:
     """The main patient's records by their role in the demo.
 
     ``category`` and ``label`` are what the patient's grant covers and excludes. Positions count the main Bundle's
@@ -131,7 +133,7 @@ class Cast:
     other: int | None
 
 
-def choose_cast(bundles: Sequence[PatientBundle]) -> tuple[list[PatientBundle], Cast]:
+def choose_record_roles(bundles: Sequence[PatientBundle]) -> tuple[list[PatientBundle], RecordRoles]:
     """Put the most useful Bundle first, and return the role of its resources.
 
     Raises:
@@ -149,7 +151,7 @@ def _worth(bundle: PatientBundle) -> tuple[bool, bool]:
     return len(categories) > 1, _PREFERRED in categories
 
 
-def _cast_of(resources: Sequence[Resource]) -> Cast:
+def _cast_of(resources: Sequence[ClassifiedResource]) -> RecordRoles:
     categories = [resource.category for resource in resources]
     category = _PREFERRED if _PREFERRED in categories else categories[0]
     inside = [index for index, name in enumerate(categories) if name == category]
@@ -157,10 +159,10 @@ def _cast_of(resources: Sequence[Resource]) -> Cast:
     # Documents last: their category says little about their content.
     outside.sort(key=lambda index: categories[index] == "document")
     label, readable, labelled = _labels(resources, inside)
-    return Cast(category, label, readable, labelled, outside[0] if outside else None)
+    return RecordRoles(category, label, readable, labelled, outside[0] if outside else None)
 
 
-def _labels(resources: Sequence[Resource], inside: Sequence[int]) -> tuple[str, int, int | None]:
+def _labels(resources: Sequence[ClassifiedResource], inside: Sequence[int]) -> tuple[str, int, int | None]:
     """Return a label that some records of the category have and some do not; else one that the first does not have."""
     # Kinds of sensitivity are clearer than degrees of confidentiality, which come first in HL7's order.
     for label in reversed(SENSITIVITIES):
@@ -172,7 +174,7 @@ def _labels(resources: Sequence[Resource], inside: Sequence[int]) -> tuple[str, 
     return next(label for label in INVENTED_LABELS if label not in carried), inside[0], None
 
 
-def distinct(names: Sequence[str]) -> list[str]:
+def deduplicate_names(names: Sequence[str]) -> list[str]:
     """Add a number to repeated names, and to that of the invented physician."""
     taken = {PHYSICIAN}
     result = []
@@ -191,20 +193,20 @@ def distinct(names: Sequence[str]) -> list[str]:
 class DemoStory:
     """The people of the example, and what has happened so far."""
 
-    def __init__(self, runner: DemoRunner, cluster: Cluster, bundles: list[PatientBundle], cast: Cast) -> None:
+    def __init__(self, runner: DemoRunner, cluster: Cluster, bundles: list[PatientBundle], cast: RecordRoles) -> None:
         """Use a running network; the first patient is the main one, at the first hospital."""
         self.runner = runner
         self.cluster = cluster
         self.bundles = bundles
         self.cast = cast
         home_physician = bundles[0].physician or _HOME_PHYSICIAN
-        *self.names, self.home_physician = distinct([*(bundle.petname for bundle in bundles), home_physician])
+        *self.names, self.home_physician = deduplicate_names([*(bundle.petname for bundle in bundles), home_physician])
         self.patient = self.names[0]
         self.patient_name, self.physician_name = self.patient.title(), PHYSICIAN.title()
         self.first, self.second = cluster.places[0].name, cluster.places[1].name
         self.genesis = cluster.genesis()
-        self.nodes = [Node(place.name, place.socket, 20.0) for place in cluster.places]
-        self.records: dict[str, Resource] = {}
+        self.nodes = [NodeClient(place.name, place.socket, 20.0) for place in cluster.places]
+        self.records: dict[str, ClassifiedResource] = {}
         self.readable = self.labelled = self.consent = self.read = ""
         self.other: str | None = None
 
@@ -278,18 +280,18 @@ class DemoStory:
         )
         self.consent = answer["consent"]
         scope = f"{self.cast.category} records for 7 days, except {self.cast.label}"
-        self.runner.tick(f"{self.patient_name} grants {self.physician_name} {scope} ({short(self.consent)}).")
+        self.runner.tick(f"{self.patient_name} grants {self.physician_name} {scope} ({short_id(self.consent)}).")
         out = self.runner.folder / "result.json"
         answer = self.runner.run(*self._get(self.readable))
         resource = self.records[self.readable]
         # The import has replaced references between the entries by references to their records.
         names = {name: record for record, each in self.records.items() for name in (each.name, each.source) if name}
         expect(
-            out.read_bytes() == with_records(resource.content, names),
+            out.read_bytes() == replace_references_with_records(resource.content, names),
             "the record that was read differs from the imported one",
         )
         self.read = answer["served"]
-        self.runner.tick(f"{self.physician_name} reads {short(self.readable)} from {self.second}: {resource.title}.")
+        self.runner.tick(f"{self.physician_name} reads {short_id(self.readable)} from {self.second}: {resource.title}.")
         self.runner.tick(f"Block {answer['height']} records the read. The content is intact, byte for byte.")
 
     def refuse_other_categories(self) -> None:
@@ -319,11 +321,13 @@ class DemoStory:
         """Show that access ends with the block of the revocation."""
         self.runner.run("consent", "revoke", self.consent, "--as", self.patient, "--node", self.first)
         self.runner.refused(*self._get(self.readable), exit_code=Exit.REFUSED, code="consent.denied")
-        self.runner.tick(f"{self.patient_name} revokes {short(self.consent)}, and the next read is refused.")
+        self.runner.tick(f"{self.patient_name} revokes {short_id(self.consent)}, and the next read is refused.")
 
     def kill_the_primary(self) -> Path:
         """Kill the primary while transactions are sent; the others continue, and nothing is missing afterwards."""
-        flow = Flow(genesis=self.genesis, patients=[self._person(name) for name in self.names], nodes=self.nodes)
+        flow = BackgroundGrants(
+            genesis=self.genesis, patients=[self._person(name) for name in self.names], nodes=self.nodes
+        )
         flow.start()
         time.sleep(2.0)
         victim = self.cluster.place(self.nodes[0].get("/v1/status", Json)["primary"])
@@ -418,10 +422,10 @@ class DemoStory:
         out = str(self.runner.folder / "result.json")
         return ("record", "get", record, "--as", PHYSICIAN, "--purpose", "TREAT", "--node", self.second, "--out", out)
 
-    def _person(self, name: str) -> Person:
+    def _person(self, name: str) -> BenchSigner:
         file = load_key_file(self.cluster.folder / "wallet" / f"{name}.key")
         member = self.second if name == PHYSICIAN else self.first
-        return Person(file.open_secrets(None)["signing"], file.public["signing"], member)
+        return BenchSigner(file.open_secrets(None)["signing"], file.public["signing"], member)
 
 
 def _until(is_so: Callable[[], bool], timeout_s: float, failure: str) -> None:
@@ -439,12 +443,12 @@ _ROLES = ("physician", "nurse", "pharmacist")
 
 
 @dataclass(slots=True, kw_only=True)
-class Flow:
+class BackgroundGrants:
     """Submits grants in the background until it is stopped; nodes that do not answer are skipped."""
 
     genesis: Genesis
-    patients: list[Person]
-    nodes: list[Node]
+    patients: list[BenchSigner]
+    nodes: list[NodeClient]
     pause_s: float = _PAUSE_S
     acknowledged: list[str] = field(default_factory=list)
     last_acknowledged: float = 0.0
@@ -486,12 +490,12 @@ class Flow:
                     return
             time.sleep(self.pause_s)
 
-    def _one(self, node: Node, patient: Person, turn: int) -> None:
+    def _one(self, node: NodeClient, patient: BenchSigner, turn: int) -> None:
         members = [member.name for member in self.genesis.body.members]
         role = f"{members[turn % len(members)]}/{_ROLES[turn % len(_ROLES)]}"
         until = Period(None, int(time.time()) + 3600)
         provision = Provision(effect="permit", period=until, roles=(role,), actions=("read",), purposes=("TREAT",))
-        envelope = signed(self.genesis.chain_id, patient, "consent.grant", Grant(provision, None))
+        envelope = make_signed_envelope(self.genesis.chain_id, patient, "consent.grant", Grant(provision, None))
         tx_id = decode_transaction(envelope).id.hex()
         node.post_msgpack("/v1/transactions", [envelope], Json)
         verify_receipt(node.get_bytes(f"/v1/transactions/{tx_id}/receipt", wait_s=20), self.genesis)

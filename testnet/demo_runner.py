@@ -12,8 +12,8 @@ from typing import Any
 import click
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.layout import for_standard_error, is_terminal
-from cli.summary import Mark, marked
+from cli.layout import format_for_stderr, is_terminal
+from cli.summary import StatusMark, format_with_mark
 
 # Long, because a Bundle with thousands of resources takes minutes to import.
 _COMMAND_TIMEOUT_S = 900
@@ -32,12 +32,12 @@ class DemoRunner:
 
     def tick(self, sentence: str) -> None:
         """Print a step whose result has been checked."""
-        click.echo(marked(Mark.GOOD, sentence), err=True)
+        click.echo(format_with_mark(StatusMark.GOOD, sentence), err=True)
 
     def detail(self, text: str) -> None:
         """Print a line if verbose."""
         if self._is_verbose:
-            click.secho(for_standard_error(f"    {text}", "  "), dim=True, err=True)
+            click.secho(format_for_stderr(f"    {text}", "  "), dim=True, err=True)
 
     def run(self, *arguments: str, expect: int = Exit.OK, cwd: Path | None = None) -> dict[str, Any]:
         """Run a command with ``--json`` and return its output.

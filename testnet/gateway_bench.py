@@ -22,25 +22,25 @@ from typing import Any, Literal, get_args
 from urllib.parse import urlsplit
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant, Provision
 from node.formats.fhir.elements import URI_SYSTEM
 from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
+    deferring_signals,
     describe_gateway,
     gateway_pid,
     physician_token,
     start_node,
     stop_node,
-    uninterrupted,
     wait_for,
     why_not_started,
 )
-from testnet.machine import check_seconds, cpu_seconds, memory_mib, process_seconds
-from testnet.population import enrol, post_and_wait, signed
-from testnet.relay import Slowness, Weather, change_weather
+from testnet.machine import cpu_seconds, memory_mib, process_cpu_seconds, signature_check_seconds
+from testnet.population import enrol, make_signed_envelope, post_and_wait
+from testnet.relay import LinkImpairment, NetworkFaults, set_network_faults
 
 Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant"]
 CASES: tuple[Case, ...] = get_args(Case)
@@ -131,7 +131,7 @@ class FhirClient:
 
 
 @dataclass(slots=True)
-class Chart:
+class BenchPatient:
     """A patient at the custodian: DID, id of the Patient, and the addresses of the records."""
 
     did: str
@@ -139,7 +139,7 @@ class Chart:
     records: list[str] = field(default_factory=list)
 
 
-def invented(kind: str, chart: Chart, number: int) -> Json:
+def make_synthetic_resource(kind: str, chart: BenchPatient, number: int) -> Json:
     """Return a unique synthetic FHIR resource for a patient."""
     subject = {"reference": f"Patient/{chart.id}"}
     code = {"coding": [{"system": "urn:oid:2.999.3", "code": f"T{number % 40}"}], "text": f"Test {number % 40}"}
@@ -163,20 +163,20 @@ def _laboratory(cluster: Cluster) -> FhirClient:
     return FhirClient(described["programs_fhir"], described["program_token"])
 
 
-def new_charts(cluster: Cluster, count: int) -> list[Chart]:
+def register_bench_patients(cluster: Cluster, count: int) -> list[BenchPatient]:
     """Register patients at the first hospital, who let the second one read."""
     custodian, reading = cluster.places[:2]
-    chain_id, node = cluster.genesis().chain_id, Node(custodian.name, custodian.socket, _TIMEOUT_S)
+    chain_id, node = cluster.genesis().chain_id, NodeClient(custodian.name, custodian.socket, _TIMEOUT_S)
     service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
     patients, _ = enrol(chain_id, node, service_key, custodian.name, count)
     grant = Grant(Provision(effect="permit", members=(reading.name,), actions=("read",), purposes=("TREAT",)), None)
-    post_and_wait(node, [signed(chain_id, each, "consent.grant", grant) for each in patients])
+    post_and_wait(node, [make_signed_envelope(chain_id, each, "consent.grant", grant) for each in patients])
     charts = []
     with closing(_laboratory(cluster)) as laboratory:
         for did in (encode_did(each.key) for each in patients):
             numbers = [{"system": "urn:oid:2.999.1", "value": did[-12:]}, {"system": URI_SYSTEM, "value": did}]
             made = laboratory.ask("/Patient", {"resourceType": "Patient", "identifier": numbers})
-            charts.append(Chart(did, made["id"]))
+            charts.append(BenchPatient(did, made["id"]))
     return charts
 
 
@@ -203,7 +203,7 @@ def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient
 # --- The cases --------------------------------------------------------------------------------------------------------
 
 
-class MainJob:
+class GatewayBenchmark:
     """Runs the cases on a new test network with gateways. Each method of a case returns its metrics."""
 
     def __init__(self, cluster: Cluster, history: int, chart_times: int = 1) -> None:
@@ -212,8 +212,8 @@ class MainJob:
         self._history = history
         self._chart_counts = {kind: count * chart_times for kind, count in CHART.items()}
         self._custodian, self._reading, *_ = cluster.places
-        self._node = Node(self._custodian.name, self._custodian.socket, _TIMEOUT_S)
-        self._charts = new_charts(self._cluster, PATIENTS)
+        self._node = NodeClient(self._custodian.name, self._custodian.socket, _TIMEOUT_S)
+        self._charts = register_bench_patients(self._cluster, PATIENTS)
 
     def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
         """Return the metrics of these cases. ``bulk`` runs with all but ``distant``: it ingests their data."""
@@ -228,7 +228,7 @@ class MainJob:
         count = PATIENTS * RESULTS_EACH
 
         def send(client: FhirClient, number: int) -> None:
-            self._file(client, self._charts[number % PATIENTS], "Observation", TRANSACTION_ENTRIES)
+            self._ingest(client, self._charts[number % PATIENTS], "Observation", TRANSACTION_ENTRIES)
 
         laboratory = _laboratory(self._cluster)
         return self._measure(count, partial(_drive, [laboratory], count // TRANSACTION_ENTRIES, send))
@@ -237,7 +237,7 @@ class MainJob:
         """Ingest single results, from several senders at once."""
 
         def send(client: FhirClient, number: int) -> None:
-            client.ask("/Observation", invented("Observation", self._charts[number % PATIENTS], number))
+            client.ask("/Observation", make_synthetic_resource("Observation", self._charts[number % PATIENTS], number))
 
         first = _laboratory(self._cluster)
         senders = [FhirClient(first.base, first.token) for _ in range(SENDERS)]
@@ -274,15 +274,15 @@ class MainJob:
     def distant(self) -> Figures:
         """Run the case ``chart`` with a long round-trip time between all hospitals."""
         # The relay delays a packet at both of its ends.
-        far = {each.name: Slowness(ROUND_TRIP_MS // 4, 0, 0, 0) for each in self._cluster.places}
-        figures = self._chart(partial(change_weather, self._cluster, Weather(slow=far)))
+        far = {each.name: LinkImpairment(ROUND_TRIP_MS // 4, 0, 0, 0) for each in self._cluster.places}
+        figures = self._chart(partial(set_network_faults, self._cluster, NetworkFaults(slow=far)))
         return figures | {"round_trip_ms": ROUND_TRIP_MS}
 
     def _chart(self, after_filing: Callable[[], object]) -> Figures:
-        (chart,) = new_charts(self._cluster, 1)
+        (chart,) = register_bench_patients(self._cluster, 1)
         with closing(_laboratory(self._cluster)) as laboratory:
             for kind, count in self._chart_counts.items():
-                self._file(laboratory, chart, kind, count)
+                self._ingest(laboratory, chart, kind, count)
         login = self._physician(0)
         after_filing()
 
@@ -303,20 +303,20 @@ class MainJob:
 
     def history(self) -> Figures:
         """After a restart, ingest a result and search for allergies: in a long chart, and in one a tenth as long."""
-        short, long = new_charts(self._cluster, 2)
+        short, long = register_bench_patients(self._cluster, 2)
         with closing(_laboratory(self._cluster)) as laboratory:
-            self._file(laboratory, short, "Observation", self._history // 10)
-            self._file(laboratory, long, "Observation", self._history)
+            self._ingest(laboratory, short, "Observation", self._history // 10)
+            self._ingest(laboratory, long, "Observation", self._history)
             for chart in (short, long):
-                self._file(laboratory, chart, "AllergyIntolerance", ALLERGIES)
+                self._ingest(laboratory, chart, "AllergyIntolerance", ALLERGIES)
         time.sleep(INDEX_SAVED_S)
-        with uninterrupted():
+        with deferring_signals():
             stop_node(self._custodian)
             start_node(self._custodian)
         wait_for(self._cluster.places, why_not_started, READY_TIMEOUT_S)
 
-        def post(chart: Chart) -> Figures:
-            laboratory.ask("/Observation", invented("Observation", chart, 0))
+        def post(chart: BenchPatient) -> Figures:
+            laboratory.ask("/Observation", make_synthetic_resource("Observation", chart, 0))
             return {}
 
         with closing(_laboratory(self._cluster)) as laboratory:
@@ -327,10 +327,10 @@ class MainJob:
         figures = {"records": self._history, "cpu_ms_at_a_tenth": small["cpu_ms"], "ratio": ratio}
         return large | figures | {"search_ratio": self._search_ratio(short, long)}
 
-    def _search_ratio(self, short: Chart, long: Chart) -> float:
+    def _search_ratio(self, short: BenchPatient, long: BenchPatient) -> float:
         """Return how many times more the first search for allergies costs in the long chart."""
 
-        def search(chart: Chart) -> Figures:
+        def search(chart: BenchPatient) -> Figures:
             if (found := client.count(f"/AllergyIntolerance?patient.identifier={chart.did}")) != ALLERGIES:
                 raise _failed(f"a search found {found} of {ALLERGIES} allergies")
             return {}
@@ -347,7 +347,9 @@ class MainJob:
             if not (port := server.stdout.readline().strip()):
                 raise _failed("the plain server has not started")
             clients = [FhirClient(f"http://127.0.0.1:{port}/fhir", "none") for _ in range(READERS)]
-            resources = (invented("Observation", self._charts[0], number) for number in range(READS_OF_MANY))
+            resources = (
+                make_synthetic_resource("Observation", self._charts[0], number) for number in range(READS_OF_MANY)
+            )
             ids = [clients[0].ask("/Observation", each)["id"] for each in resources]
 
             def send(client: FhirClient, number: int) -> None:
@@ -355,7 +357,7 @@ class MainJob:
                     raise _failed("the plain server has answered without a value")
 
             load = partial(_drive, clients, len(ids), send)
-            return self._measure(len(ids), load, used_s=lambda: {"server": process_seconds(server.pid)})
+            return self._measure(len(ids), load, used_s=lambda: {"server": process_cpu_seconds(server.pid)})
 
     def large(self) -> Figures:
         """Read a large picture. Its costs are for one megabyte."""
@@ -389,7 +391,7 @@ class MainJob:
         used_s: Callable[[], dict[str, float]] | None = None,
     ) -> Figures:
         """Run a load, and divide its costs by ``count``. After reads, blocks go on until all are confirmed."""
-        check_s, height = check_seconds(), self._node.get("/v1/status", Json)["height"]
+        check_s, height = signature_check_seconds(), self._node.get("/v1/status", Json)["height"]
         used_s = used_s or self._cpu_seconds
         before, began = used_s(), time.time()
         figures = load()
@@ -398,7 +400,7 @@ class MainJob:
         time.sleep(0 if is_read else 0.05)  # The other nodes commit the last block a moment later.
         used = {name: seconds - before[name] for name, seconds in used_s().items()}
         blocks = (status or self._node.get("/v1/status", Json))["height"] - height
-        check_s, each_s = (check_s + check_seconds()) / 2, sum(used.values()) / count
+        check_s, each_s = (check_s + signature_check_seconds()) / 2, sum(used.values()) / count
         return figures | {
             "count": count,
             "seconds": round(ended - began, 2),
@@ -423,7 +425,7 @@ class MainJob:
         places = self._cluster.places
         gateways = {f"gateway {each.name}": gateway_pid(self._cluster, each) for each in places if each.gateway}
         nodes = {each.name: cpu_seconds(each) for each in places}
-        return nodes | {name: process_seconds(pid) for name, pid in gateways.items()}
+        return nodes | {name: process_cpu_seconds(pid) for name, pid in gateways.items()}
 
     def _physician(self, number: int) -> FhirClient:
         """Return a new login of a physician who is enrolled, and has read something before."""
@@ -433,9 +435,12 @@ class MainJob:
         return FhirClient(base, token(number))
 
     @staticmethod
-    def _file(laboratory: FhirClient, chart: Chart, kind: str, count: int) -> None:
+    def _ingest(laboratory: FhirClient, chart: BenchPatient, kind: str, count: int) -> None:
         for first in range(0, count, TRANSACTION_ENTRIES):
-            resources = (invented(kind, chart, each) for each in range(first, min(count, first + TRANSACTION_ENTRIES)))
+            resources = (
+                make_synthetic_resource(kind, chart, each)
+                for each in range(first, min(count, first + TRANSACTION_ENTRIES))
+            )
             entries = [{"resource": each, "request": {"method": "POST", "url": kind}} for each in resources]
             answer = laboratory.ask("", {"resourceType": "Bundle", "type": "transaction", "entry": entries})
             responses = [each["response"] for each in answer["entry"]]

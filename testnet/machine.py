@@ -9,14 +9,14 @@ from statistics import median
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.signatures import public_key_of, sign, verify_signature
-from cli.commands.doctor import fsync_ms
-from testnet.cluster import Cluster, ClusterError, NodePlace
+from cli.commands.doctor import measure_fsync_ms
+from testnet.cluster import Cluster, ClusterError, ClusterNode
 
 _VERIFICATIONS = 10_000  # A virtual machine's speed varies by a tenth from one fifth of a second to the next.
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class MachineProfile:
     """Processors, the filesystem of the nodes, the time for a sync, and how fast one core verifies signatures."""
 
     cpus: int
@@ -25,7 +25,7 @@ class Machine:
     verify_per_second_one_core: int
 
 
-def describe_machine(folder: Path) -> Machine:
+def describe_machine(folder: Path) -> MachineProfile:
     """Measure the machine.
 
     Raises:
@@ -38,7 +38,7 @@ def describe_machine(folder: Path) -> Machine:
             f"{folder} is on {filesystem}, where a sync costs nothing, so the measurements would be wrong",
             hint="name a folder on a disk with --dir",
         )
-    return Machine(len(os.sched_getaffinity(0)), filesystem, fsync_ms(folder), verify_rate())
+    return MachineProfile(len(os.sched_getaffinity(0)), filesystem, measure_fsync_ms(folder), measure_signature_rate())
 
 
 def filesystem_of(folder: Path) -> str:
@@ -52,7 +52,7 @@ def filesystem_of(folder: Path) -> str:
     return kind
 
 
-def verify_rate() -> int:
+def measure_signature_rate() -> int:
     """Return how many transaction signatures one core verifies in a second of processor time, while all cores work.
 
     The nodes keep all cores busy too. That matters where two of them are threads of one physical core.
@@ -64,10 +64,10 @@ def verify_rate() -> int:
 
 def _verify_rate_on(core: int) -> int:
     os.sched_setaffinity(0, {core})  # This binds only the calling thread.
-    return int(1 / check_seconds(_VERIFICATIONS))
+    return int(1 / signature_check_seconds(_VERIFICATIONS))
 
 
-def check_seconds(count: int = 3000) -> float:
+def signature_check_seconds(count: int = 3000) -> float:
     """Return the processor time that this thread needs to verify one signature."""
     seed, message = bytes(range(32)), bytes(46)
     key, signature = public_key_of(seed), sign(seed, message)
@@ -77,7 +77,7 @@ def check_seconds(count: int = 3000) -> float:
     return (time.thread_time() - start) / count
 
 
-def cpu_seconds(place: NodePlace) -> float:
+def cpu_seconds(place: ClusterNode) -> float:
     """Return the processor time that a node has used, with all its threads, in seconds.
 
     Raises:
@@ -86,10 +86,10 @@ def cpu_seconds(place: NodePlace) -> float:
     pid = place.pid
     if pid is None:
         raise ClusterError(f"{place.name} ended during the benchmark")
-    return process_seconds(pid)
+    return process_cpu_seconds(pid)
 
 
-def process_seconds(pid: int) -> float:
+def process_cpu_seconds(pid: int) -> float:
     """Return the processor time that a process has used, in seconds."""
     # The id that clock_getcpuclockid(3) gives on Linux. /proc counts only steps of 10 ms.
     return time.clock_gettime(~pid << 3 | 2)

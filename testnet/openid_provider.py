@@ -35,7 +35,7 @@ PAGES_CLIENT = "caretrace-pages"
 _NUMBERS = ("exp", "iat", "nbf", "auth_time")
 
 
-class Person(NamedTuple):
+class ProviderUser(NamedTuple):
     """A person at the hospital, with the provider's name for their role."""
 
     role: str
@@ -44,13 +44,13 @@ class Person(NamedTuple):
 
 
 STAFF = {
-    "ito": Person("Arzt", "Practitioner/17", "Dr Kenji Ito"),
-    "ana": Person("Pflege", "Practitioner/18", "Ana Costa"),
-    "eva": Person("Empfang", "Practitioner/19", "Eva Lang"),
-    "omar": Person("Apotheke", "Practitioner/21", "Omar Haddad"),
-    "ruth": Person("Datenschutz", "Practitioner/22", "Ruth Meier"),
-    "kai": Person("", "Practitioner/20", "Kai Berg"),
-    "pat": Person("", "Patient/1", "Pat Doe"),
+    "ito": ProviderUser("Arzt", "Practitioner/17", "Dr Kenji Ito"),
+    "ana": ProviderUser("Pflege", "Practitioner/18", "Ana Costa"),
+    "eva": ProviderUser("Empfang", "Practitioner/19", "Eva Lang"),
+    "omar": ProviderUser("Apotheke", "Practitioner/21", "Omar Haddad"),
+    "ruth": ProviderUser("Datenschutz", "Practitioner/22", "Ruth Meier"),
+    "kai": ProviderUser("", "Practitioner/20", "Kai Berg"),
+    "pat": ProviderUser("", "Patient/1", "Pat Doe"),
 }
 
 

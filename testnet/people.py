@@ -11,13 +11,13 @@ from typing import Any
 from urllib.parse import quote
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KEY_NAMES, Kind, create_key_file, load_key_file
-from testnet.cluster import Cluster, NodePlace
+from testnet.cluster import Cluster, ClusterNode
 from testnet.demo_runner import DemoRunner
 
-NUMBER_SYSTEM, PATIENT_NUMBER = "urn:caretrace:test-patient", "1001"
+MRN_SYSTEM, PATIENT_MRN = "urn:caretrace:test-patient", "1001"
 PHYSICIAN_NAME = "Dr Ben Osei"
 _BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
 _KINDS: tuple[Kind, ...] = ("patient", "practitioner")
@@ -32,7 +32,7 @@ _DOSES = {"hydrochlorothiazide": (25, 1), "losartan": (50, 1), "metformin": (500
 _RANGES = {_EARLIER: (4, 5.6), "2345-7": (70, 140), "2160-0": (0.5, 1.1), "2093-3": (0, 200), "9318-7": (0, 30)}
 
 
-def wallet_of(cluster: Cluster) -> Path:
+def people_wallet_folder(cluster: Cluster) -> Path:
     """Return the folder with the keys of the test people. It exists only if the network has them."""
     return cluster.folder / "people"
 
@@ -45,7 +45,7 @@ def _secrets_of(chain_id: bytes, kind: Kind) -> dict[str, bytes]:
 
 def prepare_test_people(cluster: Cluster) -> None:
     """Create the people's key files, and the file with their records, which is removed after their registration."""
-    folder, chain_id = wallet_of(cluster), cluster.genesis().chain_id
+    folder, chain_id = people_wallet_folder(cluster), cluster.genesis().chain_id
     folder.mkdir(mode=0o700)
     for kind in _KINDS:
         create_key_file(folder / f"{kind}.key", kind, _secrets_of(chain_id, kind), None)
@@ -65,13 +65,13 @@ def register_test_people(cluster: Cluster) -> None:
         CareTraceError: a command was refused. People who are already registered are not changed.
     """
     home, other = cluster.places[0], cluster.places[1 % len(cluster.places)]
-    runner, wallet = DemoRunner(cluster.folder), ("--wallet", str(wallet_of(cluster)))
+    runner, wallet = DemoRunner(cluster.folder), ("--wallet", str(people_wallet_folder(cluster)))
     for place in cluster.places:
         about = {
             "hospital": f"{place.name.title()} Hospital",
             "contact": f"Privacy office, privacy@{place.name}.example",
         }
-        Node(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
+        NodeClient(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
     if not is_registered(cluster, home, "patient"):
         runner.run("patient", "register", "--as", "patient", "--node", home.name, *wallet)
     if not is_registered(cluster, other, "practitioner"):
@@ -83,18 +83,18 @@ def register_test_people(cluster: Cluster) -> None:
 
 
 def _records_of(cluster: Cluster) -> Path:
-    return wallet_of(cluster) / "records.json"
+    return people_wallet_folder(cluster) / "records.json"
 
 
 def did_of(cluster: Cluster, name: str) -> str:
     """Return the DID of a test person, by the name of their key."""
-    return encode_did(load_key_file(wallet_of(cluster) / f"{name}.key").public["signing"])
+    return encode_did(load_key_file(people_wallet_folder(cluster) / f"{name}.key").public["signing"])
 
 
-def is_registered(cluster: Cluster, place: NodePlace, name: str) -> bool:
+def is_registered(cluster: Cluster, place: ClusterNode, name: str) -> bool:
     """Return whether a node knows a test person."""
     try:
-        Node(place.name, place.socket, _TIMEOUT_S).get(f"/v1/people/{quote(did_of(cluster, name))}", Json)
+        NodeClient(place.name, place.socket, _TIMEOUT_S).get(f"/v1/people/{quote(did_of(cluster, name))}", Json)
     except CareTraceError as error:
         if error.exit_code is Exit.NOT_FOUND:
             return False
@@ -107,7 +107,7 @@ def _few_records(bundle: dict[str, Any]) -> dict[str, Any]:
     for entry in taken:
         if entry["resource"]["resourceType"] == "Patient":
             # With the Bundle's own MRN, no other patient could import the same Bundle: an MRN belongs to one patient.
-            entry["resource"]["identifier"] = [{"system": NUMBER_SYSTEM, "value": PATIENT_NUMBER}]
+            entry["resource"]["identifier"] = [{"system": MRN_SYSTEM, "value": PATIENT_MRN}]
         _complete(entry["resource"])
     measured = next(entry for entry in taken if _EARLIER in _codes(entry["resource"]))
     return {**bundle, "entry": taken + [_earlier(measured, *values) for values in _EARLIER_VALUES]}

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import public_key
 from caretrace.protocol.access import RequestAccess
@@ -24,7 +24,7 @@ _ENROLLED_S = 365 * 24 * 3600  # Nodes raise an alarm in the last 30 days.
 
 
 @dataclass(frozen=True, slots=True)
-class Person:
+class BenchSigner:
     """A key pair, and the member that pays for its transactions."""
 
     seed: bytes
@@ -33,29 +33,31 @@ class Person:
 
 
 @dataclass(frozen=True, slots=True)
-class Population:
+class BenchPopulation:
     """Everyone who signs, and each patient's record."""
 
     chain_id: bytes
-    patients: tuple[Person, ...]
-    practitioners: tuple[Person, ...]
+    patients: tuple[BenchSigner, ...]
+    practitioners: tuple[BenchSigner, ...]
     records: tuple[bytes, ...]
 
 
-def make_person(member: str) -> Person:
+def make_person(member: str) -> BenchSigner:
     """Create a key for somebody whom ``member`` registers or enrols."""
     seed = os.urandom(32)
-    return Person(seed, public_key_of(seed), member)
+    return BenchSigner(seed, public_key_of(seed), member)
 
 
-def signed(chain_id: bytes, person: Person, method: str, arguments: Value) -> bytes:
+def make_signed_envelope(chain_id: bytes, person: BenchSigner, method: str, arguments: Value) -> bytes:
     """Sign a transaction that needs one signature."""
     not_after_s = int(time.time()) + _LIFETIME_S
     body = encode_body(chain_id, os.urandom(16), not_after_s, person.member, [person.key], method, arguments)
     return encode_envelope(body, [sign_body(body, person.seed)])
 
 
-def sponsored(chain_id: bytes, node: Node, service_key: bytes, person: Person, method: str, arguments: Value) -> bytes:
+def make_sponsored_envelope(
+    chain_id: bytes, node: NodeClient, service_key: bytes, person: BenchSigner, method: str, arguments: Value
+) -> bytes:
     """Sign a transaction and have the member's node add its signature."""
     not_after_s = int(time.time()) + _LIFETIME_S
     signers = [person.key, service_key]
@@ -79,15 +81,17 @@ def grant_to(practitioner: bytes) -> Grant:
     return Grant(provision, None)
 
 
-def forged_grant(chain_id: bytes, patient: Person, forger: Person) -> bytes:
+def forged_grant(chain_id: bytes, patient: BenchSigner, forger: BenchSigner) -> bytes:
     """Return a consent for all records in a patient's name, signed with the key of the practitioner whom it permits."""
     everything = Provision(effect="permit", practitioners=(forger.key,), actions=("read",), purposes=("TREAT",))
-    return signed(chain_id, Person(forger.seed, patient.key, patient.member), "consent.grant", Grant(everything, None))
+    return make_signed_envelope(
+        chain_id, BenchSigner(forger.seed, patient.key, patient.member), "consent.grant", Grant(everything, None)
+    )
 
 
 def enrol(
-    chain_id: bytes, node: Node, service_key: bytes, member: str, patients: int
-) -> tuple[list[Person], list[Person]]:
+    chain_id: bytes, node: NodeClient, service_key: bytes, member: str, patients: int
+) -> tuple[list[BenchSigner], list[BenchSigner]]:
     """Register one member's share of the patients, and its practitioners, and wait for the commit."""
     people = [make_person(member) for _ in range(patients)]
     staff = [make_person(member) for _ in range(_PRACTITIONERS_PER_NODE)]
@@ -95,17 +99,19 @@ def enrol(
     now_s = int(time.time())
     enrolment = EnrolPractitioner(sealing_key, "physician", now_s - 60, now_s + _ENROLLED_S)
     envelopes = [
-        sponsored(chain_id, node, service_key, person, "identity.enrol_practitioner", enrolment) for person in staff
+        make_sponsored_envelope(chain_id, node, service_key, person, "identity.enrol_practitioner", enrolment)
+        for person in staff
     ]
     registration = RegisterPatient(sealing_key)
     envelopes += [
-        sponsored(chain_id, node, service_key, person, "identity.register_patient", registration) for person in people
+        make_sponsored_envelope(chain_id, node, service_key, person, "identity.register_patient", registration)
+        for person in people
     ]
     post_and_wait(node, envelopes)
     return people, staff
 
 
-def add_records(node: Node, patients: list[Person]) -> list[bytes]:
+def add_records(node: NodeClient, patients: list[BenchSigner]) -> list[bytes]:
     """Add one small laboratory record for each patient; returns the records' ids after the commit."""
     records, last = [], ""
     for patient in patients:
@@ -121,7 +127,7 @@ def add_records(node: Node, patients: list[Person]) -> list[bytes]:
     return records
 
 
-def post_and_wait(node: Node, envelopes: list[bytes]) -> None:
+def post_and_wait(node: NodeClient, envelopes: list[bytes]) -> None:
     """Submit envelopes and wait until the last one is committed.
 
     Raises:
@@ -135,7 +141,7 @@ def post_and_wait(node: Node, envelopes: list[bytes]) -> None:
             node.get_bytes(f"/v1/transactions/{tx_id}/receipt", wait_s=30)
 
 
-def workload(people: Population, offset: int, step: int) -> Iterator[bytes]:
+def workload(people: BenchPopulation, offset: int, step: int) -> Iterator[bytes]:
     """Sign transactions without end: alternately a grant, and a request that an earlier grant permits.
 
     Workers with the same ``step`` and different ``offset`` divide the patients between them.
@@ -145,15 +151,17 @@ def workload(people: Population, offset: int, step: int) -> Iterator[bytes]:
         turn = offset + number * step
         index = turn % len(patients)
         practitioner = staff[(index + turn // len(patients)) % len(staff)]
-        yield signed(people.chain_id, patients[index], "consent.grant", grant_to(practitioner.key))
+        yield make_signed_envelope(people.chain_id, patients[index], "consent.grant", grant_to(practitioner.key))
         reader = staff[index % len(staff)]
-        yield signed(people.chain_id, reader, "access.request", RequestAccess(people.records[index], "TREAT"))
+        yield make_signed_envelope(
+            people.chain_id, reader, "access.request", RequestAccess(people.records[index], "TREAT")
+        )
 
 
-def base_grants(people: Population) -> list[bytes]:
+def base_grants(people: BenchPopulation) -> list[bytes]:
     """Return each patient's grant to the practitioner who will request the record."""
     staff = people.practitioners
     return [
-        signed(people.chain_id, patient, "consent.grant", grant_to(staff[index % len(staff)].key))
+        make_signed_envelope(people.chain_id, patient, "consent.grant", grant_to(staff[index % len(staff)].key))
         for index, patient in enumerate(people.patients)
     ]

@@ -31,7 +31,7 @@ _START_S = 60.0
 _LOOK_S = 0.05
 
 
-class Slowness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class LinkImpairment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The delay of a node's traffic in both directions.
 
     Each chunk waits ``delay_ms``, plus or minus ``jitter_ms``, without overtaking another. TCP resends lost packets, so
@@ -45,17 +45,17 @@ class Slowness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     kbit_per_s: int = 0
 
 
-class Weather(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class NetworkFaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The cut connections, as pairs (sender, receiver), and the slow nodes."""
 
     cuts: frozenset[tuple[str, str]] = frozenset()
-    slow: dict[str, Slowness] = {}
+    slow: dict[str, LinkImpairment] = {}
 
 
-class Forecast(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RelayCommand(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A command to the relay: new settings, None to ask for the current ones, or stop."""
 
-    weather: Weather | None = None
+    weather: NetworkFaults | None = None
     stop: bool = False
 
 
@@ -63,7 +63,7 @@ class RelayReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The relay's response: its process, and the current settings."""
 
     pid: int
-    weather: Weather
+    weather: NetworkFaults
 
 
 def relay_socket(folder: Path) -> Path:
@@ -71,7 +71,7 @@ def relay_socket(folder: Path) -> Path:
     return folder / _SOCKET_NAME
 
 
-def ask_relay(folder: Path, word: Forecast) -> RelayReport | None:
+def send_relay_command(folder: Path, word: RelayCommand) -> RelayReport | None:
     """Send a command to the relay, and return its response; None if it does not run.
 
     Raises:
@@ -99,7 +99,7 @@ def start_relay(cluster: Cluster) -> "subprocess.Popen[bytes] | None":
     Raises:
         ClusterError: it does not start; with the last line of its output.
     """
-    if not cluster.is_relayed or ask_relay(cluster.folder, Forecast()) is not None:
+    if not cluster.is_relayed or send_relay_command(cluster.folder, RelayCommand()) is not None:
         return None
     log_file = cluster.folder / _LOG_NAME
     with log_file.open("wb") as output:
@@ -112,7 +112,7 @@ def start_relay(cluster: Cluster) -> "subprocess.Popen[bytes] | None":
             cwd=cluster.folder,
         )
     deadline = time.monotonic() + _START_S
-    while ask_relay(cluster.folder, Forecast()) is None:
+    while send_relay_command(cluster.folder, RelayCommand()) is None:
         if process.poll() is not None or time.monotonic() > deadline:
             process.kill()
             process.wait()
@@ -124,23 +124,23 @@ def start_relay(cluster: Cluster) -> "subprocess.Popen[bytes] | None":
 
 def stop_relay(cluster: Cluster) -> None:
     """Stop the relay, if it runs, and wait until it has ended."""
-    if cluster.is_relayed and ask_relay(cluster.folder, Forecast(stop=True)) is not None:
+    if cluster.is_relayed and send_relay_command(cluster.folder, RelayCommand(stop=True)) is not None:
         deadline = time.monotonic() + _START_S
         while relay_socket(cluster.folder).exists() and time.monotonic() < deadline:
             time.sleep(_LOOK_S)
 
 
-def change_weather(cluster: Cluster, weather: Weather) -> RelayReport:
+def set_network_faults(cluster: Cluster, weather: NetworkFaults) -> RelayReport:
     """Apply new settings, and return those in force.
 
     Raises:
         ClusterError: the network has no relay, or it does not run.
     """
-    report = weather_of(cluster)
-    return _running(ask_relay(cluster.folder, Forecast(weather))) if report.weather != weather else report
+    report = fetch_network_faults(cluster)
+    return _running(send_relay_command(cluster.folder, RelayCommand(weather))) if report.weather != weather else report
 
 
-def weather_of(cluster: Cluster) -> RelayReport:
+def fetch_network_faults(cluster: Cluster) -> RelayReport:
     """Return the current settings.
 
     Raises:
@@ -148,7 +148,7 @@ def weather_of(cluster: Cluster) -> RelayReport:
     """
     if not cluster.is_relayed:
         raise ClusterError("this network has no relay between its nodes; create one with: caretrace testnet up --relay")
-    return _running(ask_relay(cluster.folder, Forecast()))
+    return _running(send_relay_command(cluster.folder, RelayCommand()))
 
 
 def _running(report: RelayReport | None) -> RelayReport:
@@ -176,7 +176,7 @@ _BACKLOG = 64
 Uniform = Callable[[float, float], float]
 
 
-class Flow:
+class DelayedStream:
     """One direction of a connection: chunks of data in order, each with the time of its arrival."""
 
     def __init__(self, sender: str, receiver: str, source: socket.socket, sink: socket.socket) -> None:
@@ -242,7 +242,7 @@ class Flow:
                 return
 
 
-class Cable:
+class RelayedConnection:
     """A connection between two nodes; it is opened to the second node once neither direction is cut."""
 
     def __init__(self, caller: str, called: str, arrived: socket.socket) -> None:
@@ -253,7 +253,7 @@ class Cable:
             each.setblocking(False)
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         near, far = self.sockets
-        self.flows = (Flow(caller, called, near, far), Flow(called, caller, far, near))
+        self.flows = (DelayedStream(caller, called, near, far), DelayedStream(called, caller, far, near))
         self.is_through = False
 
     def reach(self, address: tuple[str, int]) -> None:
@@ -267,7 +267,7 @@ class Cable:
             each.close()
 
 
-class Relay:
+class FaultInjectingRelay:
     """All connections of a network, with their cuts and delays."""
 
     def __init__(self, cluster: Cluster, uniform: Uniform) -> None:
@@ -278,8 +278,8 @@ class Relay:
         """
         self._folder = cluster.folder
         self._uniform = uniform
-        self._weather = Weather()
-        self._cables: list[Cable] = []
+        self._weather = NetworkFaults()
+        self._cables: list[RelayedConnection] = []
         # Until when a node's link is in use, by its name and by whether that is the sending direction.
         self._busy_until_s: dict[tuple[str, bool], float] = {}
         self._listeners: list[socket.socket] = []
@@ -329,9 +329,9 @@ class Relay:
         # A node opens one connection to another at a time, so it has given up earlier ones that did not get through.
         for cable in [c for c in self._cables if (c.caller, c.called) == (caller, called) and not c.is_through]:
             self._drop(cable)
-        self._cables.append(Cable(caller, called, arrived))
+        self._cables.append(RelayedConnection(caller, called, arrived))
 
-    def _carry(self, cable: Cable, now_s: float) -> None:
+    def _carry(self, cable: RelayedConnection, now_s: float) -> None:
         """Do what a connection allows now, and wait for the rest."""
         opened = [flow for flow in cable.flows if (flow.sender, flow.receiver) not in self._weather.cuts]
         if not cable.is_through:
@@ -350,7 +350,7 @@ class Relay:
                 wanted |= selectors.EVENT_WRITE
             self._watch(each, wanted, outgoing)
 
-    def _watch(self, each: socket.socket, wanted: int, outgoing: Flow) -> None:
+    def _watch(self, each: socket.socket, wanted: int, outgoing: DelayedStream) -> None:
         key = self._selector.get_map().get(each.fileno())
         if not wanted:
             if key is not None:
@@ -361,7 +361,7 @@ class Relay:
         elif key.events != wanted:
             self._selector.modify(each, wanted, key.data)
 
-    def _read(self, flow: Flow, mask: int) -> None:
+    def _read(self, flow: DelayedStream, mask: int) -> None:
         if not mask & selectors.EVENT_READ:
             return
         slow = {name: self._weather.slow[name] for name in (flow.sender, flow.receiver) if name in self._weather.slow}
@@ -379,7 +379,7 @@ class Relay:
         flow.held_bytes_max = int(min(_HELD_BYTES_MAX, slowest * (delay_s + _QUEUE_S)))
         flow.read(int(min(_PIECE_BYTES, max(_PACKET_BYTES, slowest * _PIECE_S))), arrival_s)
 
-    def _hold_up_s(self, slow: Slowness) -> float:
+    def _hold_up_s(self, slow: LinkImpairment) -> float:
         delay_s = max(0.0, slow.delay_ms + self._uniform(-slow.jitter_ms, slow.jitter_ms)) / 1000
         return delay_s + (_RESEND_S if self._uniform(0, 100) < slow.loss_percent else 0.0)
 
@@ -393,7 +393,7 @@ class Relay:
         ]
         return max(0.0, min(due) - time.monotonic()) if due else None
 
-    def _drop(self, cable: Cable) -> None:
+    def _drop(self, cable: RelayedConnection) -> None:
         for flow in cable.flows:
             self._watch(flow.source, 0, flow)
         cable.close()
@@ -407,7 +407,7 @@ class Relay:
             try:
                 while (piece := asker.recv(_MESSAGE_BYTES_MAX)) and len(said) <= _MESSAGE_BYTES_MAX:
                     said += piece
-                word = msgspec.json.decode(said, type=Forecast)
+                word = msgspec.json.decode(said, type=RelayCommand)
                 self._weather = self._weather if word.weather is None else word.weather
                 self._stopped = word.stop
                 asker.sendall(msgspec.json.encode(RelayReport(os.getpid(), self._weather)))
@@ -418,7 +418,7 @@ class Relay:
 def main(folder: Path) -> int:
     """Run the relay of a network until a command stops it."""
     try:
-        Relay(load_cluster(folder), secrets.SystemRandom().uniform).run()
+        FaultInjectingRelay(load_cluster(folder), secrets.SystemRandom().uniform).run()
     except (CareTraceError, OSError) as error:
         print(f"the relay ends: {error}", file=sys.stderr)
         return 1

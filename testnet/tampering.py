@@ -4,29 +4,29 @@ import shutil
 from typing import TYPE_CHECKING
 
 from caretrace.answers.ledger import LedgerDamage
-from cli.commands.ledger import verify_folder
-from testnet.cluster import Cluster, ClusterError, NodePlace, stop_node
+from cli.commands.ledger import verify_ledger_folder
+from testnet.cluster import Cluster, ClusterError, ClusterNode, stop_node
 
 if TYPE_CHECKING:
-    from testnet.byzantine import Tampering
+    from testnet.byzantine import TamperedTransaction
 
 
-def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampering, LedgerDamage]":
+def tamper_with(cluster: Cluster, place: ClusterNode) -> "tuple[TamperedTransaction, LedgerDamage]":
     """Stop a node, forge its ledger, and verify it. The forged ledger is removed, so the node fetches the true one.
 
     Raises:
         ClusterError: the ledger has no transaction, or the verification has found nothing.
     """
     # Imported late: it loads the contracts and LevelDB.
-    from testnet.byzantine import deny_newest
+    from testnet.byzantine import forge_newest_outcome
 
     stop_node(place)
     data, genesis = place.home / "data", cluster.folder / "genesis.json"
-    tampered = deny_newest(data, genesis.read_bytes())
+    tampered = forge_newest_outcome(data, genesis.read_bytes())
     if tampered is None:
         raise ClusterError(f"the ledger of {place.name} has no transaction to tamper with; register a patient first")
     try:
-        found = verify_folder(data, genesis).first_bad
+        found = verify_ledger_folder(data, genesis).first_bad
     finally:
         shutil.rmtree(data / "ledger")
     if not found:

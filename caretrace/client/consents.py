@@ -4,13 +4,13 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import ask, find_acting, find_id, find_signer
-from caretrace.client.provisions import ConsentOptions, provision_of
+from caretrace.client.lookup import call_operation, find_id, find_signer, find_signer_and_patient
+from caretrace.client.provisions import ConsentOptions, build_provision
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.times import moment_of
+from caretrace.client.times import datetime_from_ms
 from caretrace.client.wallet import Key
-from caretrace.client.writing import Call
+from caretrace.client.writing import PreparedTransaction
 from caretrace.operations.consent import CONSENT, OneConsent
 from caretrace.operations.study import STUDY, OneStudy
 from caretrace.protocol.consent import (
@@ -37,7 +37,7 @@ class NewConsent:
     receipt: Receipt
 
 
-def grant_call(
+def prepare_grant(
     session: Session,
     options: ConsentOptions,
     *,
@@ -46,7 +46,7 @@ def grant_call(
     uses: int | None,
     records_max: int | None,
     with_names: bool,
-) -> Call[NewConsent]:
+) -> PreparedTransaction[NewConsent]:
     """Return the transaction that grants a consent. Without ``patient``, it is the signer's own.
 
     Raises:
@@ -55,8 +55,8 @@ def grant_call(
     if not options.to or not options.purposes:
         error = usage_error("a grant requires --to and --purpose", "--to WHO --purpose TREAT")
         raise error.for_programs("a grant requires to= and purposes=", 'to="ben", purposes="TREAT"')
-    key, did, named = find_acting(session, patient, signer)
-    provision, note = provision_of(session, did, "permit", options, key), ""
+    key, did, named = find_signer_and_patient(session, patient, signer)
+    provision, note = build_provision(session, did, "permit", options, key), ""
     if provision.studies:
         provision, note = _agree_to_names(session, provision, with_names=with_names)
     elif with_names:
@@ -67,19 +67,19 @@ def grant_call(
     def result(receipt: Receipt) -> NewConsent:
         return NewConsent(IdKind.CONSENT.id(receipt.event(ConsentGranted).consent), _end_of(receipt), receipt)
 
-    return Call(key, Grant(provision, uses, named, records_max), result, notes=notes)
+    return PreparedTransaction(key, Grant(provision, uses, named, records_max), result, notes=notes)
 
 
-def exclusion_call(
+def prepare_exclusion(
     session: Session, options: ConsentOptions, *, patient: str | None, signer: str | None, emergency: bool
-) -> Call[NewConsent]:
+) -> PreparedTransaction[NewConsent]:
     """Return the transaction that sets an exclusion.
 
     Raises:
         CareTraceError: a name or code is unknown.
     """
-    key, did, named = find_acting(session, patient, signer)
-    provision = provision_of(session, did, "deny", options, key)
+    key, did, named = find_signer_and_patient(session, patient, signer)
+    provision = build_provision(session, did, "deny", options, key)
     notes: tuple[str, ...] = ()
     if not emergency and "read" in (options.actions or ("read",)):
         notes += ("in an emergency, clinicians can still read what this excludes; --emergency excludes that too",)
@@ -89,31 +89,31 @@ def exclusion_call(
     def result(receipt: Receipt) -> NewConsent:
         return NewConsent(IdKind.EXCLUSION.id(receipt.event(ExclusionSet).exclusion), _end_of(receipt), receipt)
 
-    return Call(key, Exclude(provision, emergency, named), result, notes=notes)
+    return PreparedTransaction(key, Exclude(provision, emergency, named), result, notes=notes)
 
 
-def revocation_call(session: Session, consent: str, signer: str | None) -> Call[str]:
+def prepare_revocation(session: Session, consent: str, signer: str | None) -> PreparedTransaction[str]:
     """Return the transaction that ends a consent. Its result is the consent's id.
 
     Raises:
         CareTraceError: there is no such consent.
     """
     found = _resolve(session, IdKind.CONSENT, consent)
-    return Call(
+    return PreparedTransaction(
         _owner_key(session, found, signer),
         Revoke(IdKind.CONSENT.parse(found)),
         lambda receipt: IdKind.CONSENT.id(receipt.event(ConsentRevoked).consent),
     )
 
 
-def end_of_exclusion_call(session: Session, exclusion: str, signer: str | None) -> Call[str]:
+def prepare_end_of_exclusion(session: Session, exclusion: str, signer: str | None) -> PreparedTransaction[str]:
     """Return the transaction that ends an exclusion. Its result is the exclusion's id.
 
     Raises:
         CareTraceError: there is no such exclusion.
     """
     found = _resolve(session, IdKind.EXCLUSION, exclusion)
-    return Call(
+    return PreparedTransaction(
         _owner_key(session, found, signer),
         EndExclusion(IdKind.EXCLUSION.parse(found)),
         lambda receipt: IdKind.EXCLUSION.id(receipt.event(ExclusionEnded).exclusion),
@@ -123,7 +123,7 @@ def end_of_exclusion_call(session: Session, exclusion: str, signer: str | None) 
 def _end_of(receipt: Receipt) -> datetime | None:
     """Return the end that was signed. If the transaction repeats an earlier one, that is the earlier one's."""
     end_s = receipt.proven.transaction.arguments.provision.period.end
-    return None if end_s is None else moment_of(end_s * 1000)
+    return None if end_s is None else datetime_from_ms(end_s * 1000)
 
 
 def _resolve(session: Session, thing: IdKind, text: str) -> str:
@@ -144,12 +144,14 @@ def _owner_key(session: Session, consent_id: str, signer: str | None) -> Key:
         return session.key(signer)
     if len(keys := session.wallet.keys()) == 1:
         return session.key(keys[0].name)  # This needs no node.
-    return find_signer(session, ask(session, CONSENT, OneConsent(consent_id))[0].patient)
+    return find_signer(session, call_operation(session, CONSENT, OneConsent(consent_id))[0].patient)
 
 
 def _agree_to_names(session: Session, provision: Provision, *, with_names: bool) -> tuple[Provision, str]:
     """Return a grant's provision, with the agreement to names if the patient gives it, and what to tell the patient."""
-    plans = ((each, ask(session, STUDY, OneStudy(IdKind.STUDY.id(each)))[0].plan) for each in provision.studies)
+    plans = (
+        (each, call_operation(session, STUDY, OneStudy(IdKind.STUDY.id(each)))[0].plan) for each in provision.studies
+    )
     asking = tuple(each for each, plan in plans if plan and plan.names)
     named = ", ".join(map(IdKind.STUDY.id, asking))
     if not asking:

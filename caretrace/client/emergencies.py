@@ -9,13 +9,13 @@ from datetime import datetime
 from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import current_members, person_of
-from caretrace.client.provisions import category
+from caretrace.client.lookup import current_members, fetch_person
+from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.times import moment_of, rfc3339
+from caretrace.client.times import datetime_from_ms, rfc3339
 from caretrace.client.wallet import Key
-from caretrace.client.writing import Call
+from caretrace.client.writing import PreparedTransaction
 from caretrace.keys.did import encode_did
 from caretrace.operations.emergency import EMERGENCIES, LINKED_FILES
 from caretrace.protocol.codes import EMERGENCY_CATEGORIES
@@ -32,7 +32,9 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import REFUSALS
 
 
-def open_already(session: Session, practitioner: bytes, patient: bytes, named: tuple[str, ...]) -> Emergency | None:
+def find_open_emergency(
+    session: Session, practitioner: bytes, patient: bytes, named: tuple[str, ...]
+) -> Emergency | None:
     """Find an open emergency of the signer that covers what they want to read, and whose review is not late.
 
     Attack, by mistake: each emergency needs a review, and after too many, everybody needs a second signature.
@@ -47,7 +49,7 @@ def open_already(session: Session, practitioner: bytes, patient: bytes, named: t
     return None
 
 
-def _sealed(session: Session, practitioner: bytes, patient: bytes, text: str) -> tuple[SealedWords, ...]:
+def _encrypt_justification(session: Session, practitioner: bytes, patient: bytes, text: str) -> tuple[SealedWords, ...]:
     """Encrypt the justification to the patient, and to every member that is informed of an emergency about them.
 
     If only the practitioner's own member knows the patient, another one judges: if possible one that treats patients.
@@ -55,7 +57,7 @@ def _sealed(session: Session, practitioner: bytes, patient: bytes, text: str) ->
     # Imported late: it loads `cryptography`, which only encryption needs.
     from caretrace.keys.encryption import SealError, Words, seal_words
 
-    known = person_of(session, encode_did(patient), only_keys=True)
+    known = fetch_person(session, encode_did(patient), only_keys=True)
     hospitals = map(session.present_name, (session.member_of(encode_did(practitioner)), known.member))
     told = dict.fromkeys([*hospitals, *(known.custodians or ())])
     members = {each.name: each for each in current_members(session)}
@@ -104,34 +106,34 @@ class EmergencyAccess:
     receipt: Receipt
 
 
-def emergency_in(receipt: Receipt) -> EmergencyAccess:
+def emergency_from_receipt(receipt: Receipt) -> EmergencyAccess:
     """Return the emergency that a receipt opens."""
     event = receipt.event(EmergencyOpened)
     return EmergencyAccess(
         id=IdKind.CASE.id(event.case),
-        until=moment_of(event.until_ms),
-        review_by=moment_of(event.review_by_ms),
+        until=datetime_from_ms(event.until_ms),
+        review_by=datetime_from_ms(event.review_by_ms),
         told=[encode_did(event.patient), *(notice.member for notice in receipt.events_of(NoticeGiven))],
         receipt=receipt,
     )
 
 
-def emergency_categories(codes: Iterable[str]) -> tuple[str, ...]:
+def parse_emergency_categories(codes: Iterable[str]) -> tuple[str, ...]:
     """Return the categories that codes mean.
 
     Raises:
         CareTraceError: one is unknown, or emergencies do not give access to it.
     """
-    named = tuple(map(category, codes))
+    named = tuple(map(parse_category, codes))
     if genetic := set(named) - set(EMERGENCY_CATEGORIES):
         detail = f"emergencies do not give access to {', '.join(sorted(genetic))}"
         raise CareTraceError("emergency.category", detail, field="categories", hint="ask the patient, or a delegate")
     return named
 
 
-def emergency_call(
+def prepare_emergency(
     session: Session, key: Key, patient: bytes, reason: str, categories: tuple[str, ...], words: str
-) -> Call[EmergencyAccess]:
+) -> PreparedTransaction[EmergencyAccess]:
     """Prepare the transaction that opens an emergency.
 
     The justification (``words``) is encrypted to the patient and the informed members.
@@ -143,12 +145,12 @@ def emergency_call(
         # The ledger would refuse it too, but some seconds later.
         refusal = REFUSALS["emergency.words_missing"]
         raise CareTraceError("emergency.words_missing", refusal.words, field="words", hint=refusal.hint)
-    sealed = _sealed(session, key.did, patient, words) if words else ()
-    return Call(key, OpenEmergency(patient, reason, categories, sealed), emergency_in)
+    sealed = _encrypt_justification(session, key.did, patient, words) if words else ()
+    return PreparedTransaction(key, OpenEmergency(patient, reason, categories, sealed), emergency_from_receipt)
 
 
 @contextmanager
-def naming_a_second(session: Session, practitioner: bytes) -> Iterator[None]:
+def hinting_at_second_hospital(session: Session, practitioner: bytes) -> Iterator[None]:
     """If the ledger requires a second hospital, say in the error whom to call."""
     try:
         yield
@@ -158,6 +160,6 @@ def naming_a_second(session: Session, practitioner: bytes) -> Iterator[None]:
         raise
 
 
-def linked_files(session: Session, case: str) -> LinkedFiles:
+def fetch_linked_charts(session: Session, case: str) -> LinkedFiles:
     """Return the patient's other charts that a hospital knows, because an allergy may be recorded there."""
     return session.node.get(LINKED_FILES.path(case=case), LinkedFiles)

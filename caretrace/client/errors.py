@@ -174,7 +174,7 @@ def usage_error(message: str, hint: str | None = None) -> CareTraceError:
     return CareTraceError("usage", message, exit_code=Exit.USAGE, hint=hint)
 
 
-def lower_errors() -> tuple[type[Exception], ...]:
+def coded_error_types() -> tuple[type[Exception], ...]:
     """Return the exceptions of ``keys`` and ``protocol`` that have a stable code; imported only when needed."""
     from caretrace.keys.did import DidError
     from caretrace.keys.keyfile import KeyFileError
@@ -187,10 +187,10 @@ def lower_errors() -> tuple[type[Exception], ...]:
 
 
 @contextmanager
-def coded_errors() -> Iterator[None]:
+def converting_coded_errors() -> Iterator[None]:
     """Raise the exceptions of ``coded_error_types`` as ``CareTraceError``, so that a program has one class to catch."""
     try:
         yield
-    except lower_errors() as error:
+    except coded_error_types() as error:
         coded: Any = error
         raise CareTraceError(coded.code, str(error), field=getattr(error, "field", None) or None) from error

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from typing import Protocol, TypeVar
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.fetching import PASSING_ERRORS
-from caretrace.client.http import Node, decode_answer, lines_of
+from caretrace.client.fetching import TRANSIENT_ERRORS
+from caretrace.client.http import NodeClient, decode_response, split_stream_lines
 from caretrace.operations.ledger import EVENT_STREAM
 
 _PAUSE_S = 0.5
@@ -20,7 +20,7 @@ class _Block(Protocol):
 B = TypeVar("B", bound=_Block)
 
 
-def blocks_until_stop(node: Node, after: int | None, form: type[B]) -> Iterator[B]:
+def blocks_until_stop(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B]:
     """Yield the blocks above a height, or else the new ones, until the node stops.
 
     Raises:
@@ -29,7 +29,7 @@ def blocks_until_stop(node: Node, after: int | None, form: type[B]) -> Iterator[
     return filter(None, _messages(node, after, form))
 
 
-def follow_blocks(node: Node, after: int, form: type[B], patience_s: float) -> Iterator[B]:
+def follow_blocks(node: NodeClient, after: int, form: type[B], patience_s: float) -> Iterator[B]:
     """Yield each block above a height once, in order. If the connection ends, connect again and continue.
 
     Raises:
@@ -49,19 +49,19 @@ def follow_blocks(node: Node, after: int, form: type[B], patience_s: float) -> I
             raise CareTraceError("node.not_reachable", "the node is stopping", exit_code=Exit.UNREACHABLE)
         except CareTraceError as error:
             away_since = time.monotonic() if away_since is None else away_since
-            if error.code not in PASSING_ERRORS or time.monotonic() - away_since >= patience_s:
+            if error.code not in TRANSIENT_ERRORS or time.monotonic() - away_since >= patience_s:
                 raise
         time.sleep(_PAUSE_S)
 
 
-def _messages(node: Node, after: int | None, form: type[B]) -> Iterator[B | None]:
+def _messages(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B | None]:
     """Yield the block of each server-sent event that has one, and None for other events, such as keep-alives."""
     headers = {} if after is None else {"Last-Event-ID": str(after)}
     fields: dict[bytes, bytes] = {}
-    for line in lines_of(node.stream("GET", EVENT_STREAM.path(), headers)):
+    for line in split_stream_lines(node.stream("GET", EVENT_STREAM.path(), headers)):
         name, _, value = line.partition(b": ")
         if name in (b"event", b"data"):
             fields[name] = value
         elif not line:  # Only an empty line shows that a message is whole.
-            yield decode_answer(fields.get(b"data", b""), form) if fields.get(b"event") == b"block" else None
+            yield decode_response(fields.get(b"data", b""), form) if fields.get(b"event") == b"block" else None
             fields = {}

@@ -17,14 +17,14 @@ from typing import IO, TypeVar
 from caretrace.answers.record import CopyProgress
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.feedback import MIB, Meter
-from caretrace.client.http import Json, Node, as_answer
+from caretrace.client.http import Json, NodeClient, convert_response
 from caretrace.operations.access import CIPHERTEXT
 from caretrace.operations.record import COPY_RECORD
 
 T = TypeVar("T")
 _PAUSE_S = 0.5
 # Temporary errors, after which the same request is sent again: the node restarts, or a connection breaks.
-PASSING_ERRORS = {
+TRANSIENT_ERRORS = {
     "custodian.unreachable",
     "http.busy",
     "node.cut_short",
@@ -32,7 +32,7 @@ PASSING_ERRORS = {
     "node.timeout",
     "vault.unreachable",
 }
-_ERRORS_THAT_KEEP = PASSING_ERRORS | {"access.permit_ended", "system.error"}
+_ERRORS_THAT_KEEP = TRANSIENT_ERRORS | {"access.permit_ended", "system.error"}
 _ENDS_THAT_KEEP = {Exit.INTERRUPTED, Exit.NOT_COMMITTED, Exit.UNREACHABLE}
 
 
@@ -68,7 +68,7 @@ def ciphertext_file(record: str, out: Path | None) -> Iterator[IO[bytes]]:
                 path.unlink(missing_ok=True)
 
 
-def fetch_ciphertext(node: Node, access: str, file: IO[bytes], patience_s: float) -> None:
+def fetch_ciphertext(node: NodeClient, access: str, file: IO[bytes], patience_s: float) -> None:
     """Fetch the missing part of the ciphertext that an access permits, and append it to a file.
 
     After a temporary error, the client retries as long as new data arrives at least every ``patience_s``.
@@ -82,7 +82,7 @@ def fetch_ciphertext(node: Node, access: str, file: IO[bytes], patience_s: float
     )
 
 
-def fetch_copy(node: Node, record: str, patience_s: float, *, anew: bool = False, unit: str = "MiB") -> Json:
+def fetch_copy(node: NodeClient, record: str, patience_s: float, *, anew: bool = False, unit: str = "MiB") -> Json:
     """Have a node fetch a copy of a record for its member, with the same retries. Return the node's response.
 
     ``anew`` fetches the copy again, to replace a damaged one. The progress line counts in ``unit``.
@@ -96,7 +96,7 @@ def fetch_copy(node: Node, record: str, patience_s: float, *, anew: bool = False
     def go_on(progress: Meter) -> bool:
         nonlocal fetched
         said.update(node.post(path, {}, Json, anew="true" if anew else None))
-        copy = as_answer(said, CopyProgress)
+        copy = convert_response(said, CopyProgress)
         fetched = copy.fetched
         progress.tell(fetched // MIB, copy.bytes // MIB)
         return fetched == copy.bytes
@@ -106,7 +106,7 @@ def fetch_copy(node: Node, record: str, patience_s: float, *, anew: bool = False
 
 
 def _until_whole(
-    node: Node, go_on: Callable[[Meter], bool], count: Callable[[], int], patience_s: float, unit: str = "MiB"
+    node: NodeClient, go_on: Callable[[Meter], bool], count: Callable[[], int], patience_s: float, unit: str = "MiB"
 ) -> None:
     """Call ``go_on`` until it returns that everything was fetched. ``count`` returns the number of fetched bytes."""
     came_at = -inf
@@ -123,14 +123,14 @@ def _until_whole(
                 came_at = time.monotonic()
             if broken is None:
                 continue
-            if broken.code not in PASSING_ERRORS or time.monotonic() - came_at > patience_s:
+            if broken.code not in TRANSIENT_ERRORS or time.monotonic() - came_at > patience_s:
                 if have:
                     broken.message += f"; {have} bytes of the ciphertext are here, and are not fetched again"
                 raise broken
             time.sleep(_PAUSE_S)
 
 
-def asked_again(ask: Callable[[], T], patience_s: float) -> T:
+def retry_on_transient_errors(ask: Callable[[], T], patience_s: float) -> T:
     """Repeat a request after temporary errors, until it is answered. Repeating it must be harmless.
 
     Raises:
@@ -141,15 +141,15 @@ def asked_again(ask: Callable[[], T], patience_s: float) -> T:
         try:
             return ask()
         except CareTraceError as error:
-            if error.code not in PASSING_ERRORS or time.monotonic() > until_s:
+            if error.code not in TRANSIENT_ERRORS or time.monotonic() > until_s:
                 raise
         time.sleep(_PAUSE_S)
 
 
-def _append(node: Node, path: str, file: IO[bytes], progress: Meter) -> bool:
+def _append(node: NodeClient, path: str, file: IO[bytes], progress: Meter) -> bool:
     """Append the data of one response to the file; return whether the file is complete."""
     have = file.seek(0, os.SEEK_END)
-    with node.rest(path, have) as rest:
+    with node.get_range(path, have) as rest:
         if rest.start != have:
             # The node's data does not continue the data here, so start from the beginning.
             have = file.seek(0)

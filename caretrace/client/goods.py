@@ -24,19 +24,19 @@ class GoodsAct:
     quarantine: str | None = None
 
 
-def submit_act(session: Session, name: str, wish: Form | Json) -> list[SubmittedAct]:
+def submit_goods_operation(session: Session, name: str, wish: Form | Json) -> list[SubmittedAct]:
     """Have the node sign and submit the transactions of an operation. The ledger may still refuse them."""
     session.require_same_network()
     return session.node.post(ACT.path(act=name), wish, SubmittedActs).calls
 
 
-def carry_out_act(session: Session, act: Form) -> GoodsAct:
+def commit_goods_operation(session: Session, act: Form) -> GoodsAct:
     """Submit an operation, and verify the receipt of each of its transactions."""
     name = next((name for name, form in FORMS.items() if type(act) is form), None)
     if name is None:
         forms = ", ".join(each.__name__ for each in FORMS.values())
         raise usage_error(f"act is a {type(act).__name__}", f"use one of caretrace.operations.goods: {forms}")
     started = time.monotonic()
-    calls = submit_act(session, name, act)
+    calls = submit_goods_operation(session, name, act)
     receipts = tuple(await_commit(session, each.transaction, started) for each in calls)
     return GoodsAct(receipts, calls[-1].holding, calls[-1].quarantine) if calls else GoodsAct()

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Address, Node, parse_address
+from caretrace.client.http import NodeClient, NodeUrl, parse_address
 
 TESTNET_FILE = "testnet.json"
 _TESTNET_BYTES_MAX = 1 << 20
@@ -69,7 +69,7 @@ class Locator:
     @cached_property
     def testnet(self) -> Testnet | None:
         """The test network in this folder, if there is one."""
-        named = self.folder_option or path_from("CARETRACE_TESTNET")
+        named = self.folder_option or path_from_environment("CARETRACE_TESTNET")
         folder = named or Path("caretrace-testnet")
         try:
             data = (folder / TESTNET_FILE).read_bytes()
@@ -90,7 +90,7 @@ class Locator:
             raise usage_error("use either --node or --home")
         return self.node_option or (None if self.home_option else os.environ.get("CARETRACE_NODE"))
 
-    def address(self, wallet_home: str = "") -> Address | None:
+    def address(self, wallet_home: str = "") -> NodeUrl | None:
         """Return the node's network address; None if it is on this machine. ``wallet_home``: the wallet's own node."""
         named = self._node_named
         if named is None and not self._home_named:
@@ -100,7 +100,7 @@ class Locator:
     @cached_property
     def wallet(self) -> Path:
         """The wallet's folder."""
-        named = self.wallet_option or path_from("CARETRACE_WALLET")
+        named = self.wallet_option or path_from_environment("CARETRACE_WALLET")
         if named:
             return named
         if self.testnet and (self._in_testnet(self._node_named) or not self._home_named):
@@ -121,10 +121,10 @@ class Locator:
             raise usage_error("this command requires the node's home folder on this computer", hint)
         if self._node_named:
             return self._node_named, self._home_of(self._node_named)
-        home = self.home_option or path_from("CARETRACE_HOME") or wallet_home
+        home = self.home_option or path_from_environment("CARETRACE_HOME") or wallet_home
         if home is None and self.testnet:
             return next(iter(self.testnet.homes.items()))
-        home = home or usual_home()
+        home = home or default_node_home()
         return str(home), home
 
     def _home_of(self, name: str) -> Path:
@@ -141,7 +141,7 @@ class Locator:
             raise usage_error(detail, "name one of these, or give the address of another node: https://...")
         return self.testnet.homes[name.lower()]
 
-    def connect(self, timeout_s: float, wallet_home: Path | None = None) -> Node:
+    def connect(self, timeout_s: float, wallet_home: Path | None = None) -> NodeClient:
         """Return a client for the node.
 
         Raises:
@@ -155,7 +155,7 @@ class Locator:
                 exit_code=Exit.UNREACHABLE,
                 hint="caretrace testnet up, or caretrace init, or name the node with --node",
             )
-        return Node(name, self.socket_of(path), timeout_s, partial(pid_holding, path / "run" / "node.pid"))
+        return NodeClient(name, self.socket_of(path), timeout_s, partial(pid_holding_lock, path / "run" / "node.pid"))
 
     def socket_of(self, home: Path) -> Path:
         """Return the operator's socket of the node in a home.
@@ -176,13 +176,13 @@ class Locator:
         return (home / (os.environ.get("CARETRACE_SOCKET") or str(settings.get("socket", "run/node.sock")))).absolute()
 
 
-def usual_home() -> Path:
+def default_node_home() -> Path:
     """Return ``~/.caretrace``, or the home to which it links: a service's user cannot pass through root's folder."""
     path = Path("~/.caretrace").expanduser()
     return path.resolve() if os.path.islink(path) and os.path.isdir(path) else path
 
 
-def path_from(variable: str) -> Path | None:
+def path_from_environment(variable: str) -> Path | None:
     """Return the path in an environment variable; None if it is unset or empty."""
     text = os.environ.get(variable)
     return Path(text).expanduser() if text else None
@@ -199,7 +199,7 @@ def _read_testnet(folder: Path, data: bytes) -> Testnet:
     return Testnet(folder, homes, folder / content.wallet)
 
 
-def pid_holding(pid_file: Path) -> int | None:
+def pid_holding_lock(pid_file: Path) -> int | None:
     """Return the process that holds the lock on a pid file; None if none does.
 
     The pid alone is not enough, because after a crash another program may have it.

@@ -14,7 +14,7 @@ from caretrace.answers.members import Member
 from caretrace.answers.people import Person
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Json, as_answer, from_hex, part_of
+from caretrace.client.http import Json, convert_response, from_hex, response_field
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -121,7 +121,7 @@ def _search(session: Session, text: str, noun: str, code: str, hint: str | None 
     return found[0]
 
 
-def find_acting(session: Session, who: str | None, signer: str | None) -> tuple[Key, str, bytes | None]:
+def find_signer_and_patient(session: Session, who: str | None, signer: str | None) -> tuple[Key, str, bytes | None]:
     """Return the signing key, the patient's DID, and for a delegate the patient as the transaction must name them."""
     key = session.only_key(signer or who)
     # An empty name, as from an unset variable, must not turn a delegate's transaction into one about themselves.
@@ -129,7 +129,7 @@ def find_acting(session: Session, who: str | None, signer: str | None) -> tuple[
     return key, patient, None if patient == encode_did(key.did) else parse_did(patient)
 
 
-def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, Json]:
+def call_operation(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, Json]:
     """Return the response to an operation, with all pages of a list. The raw JSON also has newer nodes' fields.
 
     Raises:
@@ -143,20 +143,22 @@ def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, J
     else:
         path, query = _path_and_query(template, question)
         if operation.pages:
-            fields = fetch_all(session, path, *operation.pages, **query)
+            fields = fetch_all_pages(session, path, *operation.pages, **query)
         elif method == "POST":
             fields = session.node.send(path, Json, **query)
         else:
             fields = session.node.get(path, Json, **query)
-    return as_answer({"next": None} | fields, operation.answer), fields
+    return convert_response({"next": None} | fields, operation.answer), fields
 
 
-def entries_of(session: Session, operation: Operation[Q, Any], question: Q, entry: type[A]) -> Iterator[tuple[A, Json]]:
+def iter_list_entries(
+    session: Session, operation: Operation[Q, Any], question: Q, entry: type[A]
+) -> Iterator[tuple[A, Json]]:
     """Yield each entry of a list with its fields. Unlike ``call_operation``, it fetches pages lazily."""
     assert operation.pages, "the operation answers with a list"
     path, query = _path_and_query(operation.name.removeprefix("GET "), question)
     for fields in session.node.entries(path, *operation.pages, **query):
-        yield as_answer(fields, entry), fields
+        yield convert_response(fields, entry), fields
 
 
 def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]:
@@ -165,27 +167,27 @@ def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]
     return path, {name: str(value).lower() if isinstance(value, bool) else value for name, value in given.items()}
 
 
-def status_of(session: Session) -> Status:
+def fetch_current_status(session: Session) -> Status:
     """Return the node's status as it is now."""
     return session.node.get(STATUS.path(), Status)
 
 
-def person_of(session: Session, did: str, *, only_keys: bool = False) -> Person:
+def fetch_person(session: Session, did: str, *, only_keys: bool = False) -> Person:
     """Return what the node shows of a patient or a practitioner."""
-    return ask(session, PERSON, PersonQuestion(did, only_keys))[0]
+    return call_operation(session, PERSON, PersonQuestion(did, only_keys))[0]
 
 
-def member_named(session: Session, name: str) -> Member:
+def fetch_member(session: Session, name: str) -> Member:
     """Return a current or removed member."""
-    return ask(session, MEMBER, OneMember(name))[0]
+    return call_operation(session, MEMBER, OneMember(name))[0]
 
 
 def current_members(session: Session) -> list[Member]:
     """Return the members, by name."""
-    return as_answer(session.members(), list[Member])
+    return convert_response(session.members(), list[Member])
 
 
-def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:
+def fetch_all_pages(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:
     """Fetch every page of a list, and return the response of the first page with all entries under ``name``.
 
     ``cursor`` is the query argument for the ``next`` value of the previous page. Nodes of 0.1.0 send a single page.
@@ -194,12 +196,12 @@ def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **
         CareTraceError: the node is not reachable, refused the request, or sent an invalid response.
     """
     fields = session.node.get(path, Json, **query)
-    entries, following = part_of(fields, name, list[Json]), fields.pop("next", None)
+    entries, following = response_field(fields, name, list[Json]), fields.pop("next", None)
     with session.feedback.progress("fetched", "entries") as progress:
         while following is not None:
             progress.tell(len(entries))
             page = session.node.get(path, Json, **query, **{cursor: following})
-            entries += part_of(page, name, list[Json])
+            entries += response_field(page, name, list[Json])
             following = page.get("next")
     return fields | {name: entries}
 
@@ -211,7 +213,7 @@ def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProve
         CareTraceError: no block is committed yet, or the node gives no proof.
         ReceiptError: the proof does not verify.
     """
-    said, _ = ask(session, STATE, OneKey(key.hex(), proof=True))
+    said, _ = call_operation(session, STATE, OneKey(key.hex(), proof=True))
     if said.certificate is None:
         raise CareTraceError("ledger.empty", "the network has not committed a block yet")
     try:
@@ -231,7 +233,7 @@ def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProve
     return data, verify_state_receipt(data, session.genesis, session.epochs)
 
 
-def said_long_ago(time_ms: int, genesis: Genesis) -> str:
+def stale_proof_warning(time_ms: int, genesis: Genesis) -> str:
     """Return a warning if a proof from the block of this time is too old; else nothing.
 
     Attack: a dishonest node shows the state before a recall or a revocation, with a proof that was valid then. A new

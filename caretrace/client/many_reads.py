@@ -19,22 +19,22 @@ from caretrace.answers.access import ServedRead, ServedReads
 from caretrace.answers.consent import ReadsCheck
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.fetching import asked_again, ciphertext_file, fetch_ciphertext
+from caretrace.client.fetching import ciphertext_file, fetch_ciphertext, retry_on_transient_errors
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import ask, find_id
-from caretrace.client.provisions import purpose
+from caretrace.client.lookup import call_operation, find_id
+from caretrace.client.provisions import parse_purpose
 from caretrace.client.reading import (
     ContentDigest,
     Reading,
     ReadRequest,
     Writable,
-    commitment_of,
-    creating_transaction,
+    build_reading,
     decrypt_to,
-    open_key,
+    fetch_record_commitment,
     read_record,
-    reading_of,
-    require_member,
+    require_creating_transaction,
+    require_own_hospital_node,
+    unwrap_record_key,
 )
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import make_body
@@ -62,7 +62,7 @@ _BY_ITSELF = {"record.not_held", "record.damaged", "access.too_many"}
 Result = Reading | CareTraceError
 
 
-class WantedRecord(NamedTuple):
+class RecordToRead(NamedTuple):
     """A record to be read. ``newest`` is its newest version, if that is another record."""
 
     record: str
@@ -85,7 +85,7 @@ class Readings(list[Reading]):
         self.failed = failed or {}
 
 
-class ManyReads:
+class BatchRecordReader:
     """Reads records of one patient, for one purpose."""
 
     def __init__(
@@ -98,7 +98,7 @@ class ManyReads:
         self._purpose = EMERGENCY_PURPOSE if case else purpose
         self._case = case
 
-    def read(self, wanted: Sequence[WantedRecord]) -> Iterator[tuple[str, Result]]:
+    def read(self, wanted: Sequence[RecordToRead]) -> Iterator[tuple[str, Result]]:
         """Read records, and yield the id of each with its reading or its error."""
         with ExitStack() as stack:
             threads = ThreadPoolExecutor(_READS_AT_ONCE)
@@ -113,7 +113,7 @@ class ManyReads:
                 left = [each.record for each in batch if each.record not in came]
                 yield from zip(left, threads.map(self._read_one, left), strict=True)
 
-    def _refused(self, batch: Sequence[WantedRecord]) -> dict[str, Result]:
+    def _refused(self, batch: Sequence[RecordToRead]) -> dict[str, Result]:
         """Return the results of the records that the ledger would refuse. Many refusals would block permitted reads."""
         records, reader = [each.record for each in batch], encode_did(self._key.did)
         question = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._case or ""}
@@ -132,10 +132,10 @@ class ManyReads:
         except CareTraceError as error:
             return _failed(error)
 
-    def _read_together(self, batch: Sequence[WantedRecord], threads: ThreadPoolExecutor) -> dict[str, Result]:
+    def _read_together(self, batch: Sequence[RecordToRead], threads: ThreadPoolExecutor) -> dict[str, Result]:
         """Read records of one custodian together. Leave out those that must be read one by one."""
         session, secrets = self._session, self._session.open(self._key)
-        require_member(session, self._key)
+        require_own_hospital_node(session, self._key)
         started, newest = time.monotonic(), {each.record: each.newest for each in batch}
         try:
             asked, answer = self._ask(batch, secrets["signing"])
@@ -158,7 +158,7 @@ class ManyReads:
             except CareTraceError as error:
                 error.facts |= {"access": read.access}
                 return _failed(error)
-            reading = reading_of(permit, asked, served[permit.access], written, started)
+            reading = build_reading(permit, asked, served[permit.access], written, started)
             return replace(reading, newest=newest.get(read.record) or read.record, commitment_key=check_key)
 
         # Attack: a node lists a record twice, so that its content is written twice.
@@ -179,7 +179,7 @@ class ManyReads:
             return {each.record: replace(each, not_confirmed=_failed(error).code) for each in readings}
         return {each.record: replace(each, received=received) for each in readings}
 
-    def _ask(self, batch: Sequence[WantedRecord], seed: bytes) -> tuple[Receipt, ServedReads]:
+    def _ask(self, batch: Sequence[RecordToRead], seed: bytes) -> tuple[Receipt, ServedReads]:
         """Request one permit, and have the custodian release the keys of the records that it covers."""
         session = self._session
         records = tuple(IdKind.RECORD.parse(each.record) for each in batch)
@@ -191,7 +191,7 @@ class ManyReads:
         started = time.monotonic()
         try:
             # Sending the same envelope again returns the same permit.
-            answer = asked_again(
+            answer = retry_on_transient_errors(
                 lambda: session.node.post_msgpack(READ_MANY.path(), envelope, ServedReads, contents="true"),
                 session.timeout_s,
             )
@@ -208,9 +208,11 @@ class ManyReads:
         from caretrace.keys.encryption import commitment_key
 
         session, out = self._session, self._place(read.record)
-        commitment = commitment_of(session, creating_transaction(read.registered, read.record), read.record)
+        commitment = fetch_record_commitment(
+            session, require_creating_transaction(read.registered, read.record), read.record
+        )
         sealed = from_hex(read.sealed_key)
-        data_key = open_key(session, sealing_secret, sealed, permit, commitment, self._key)
+        data_key = unwrap_record_key(session, sealing_secret, sealed, permit, commitment, self._key)
         if read.content is not None:
             done = decrypt_to(session.feedback, BytesIO(read.content), data_key, commitment, out)
         else:
@@ -233,7 +235,7 @@ def read_into_memory(
     results = dict[str, Result]()
     for record in dict.fromkeys(each for each in ids if each not in known):
         try:
-            known[record] = ask(session, RECORD, OneRecord(record))[0]
+            known[record] = call_operation(session, RECORD, OneRecord(record))[0]
         except CareTraceError as error:
             results[record] = _failed(error)
     if code is None and case is None and all(each.patient == encode_did(key.did) for each in known.values()):
@@ -241,11 +243,11 @@ def read_into_memory(
     if (code is None) is (case is None):
         raise usage_error("give one of purpose= and case=", 'for example purpose="TREAT"')
     contents = {record: BytesIO() for record in known}
-    reason = (purpose(code), None) if code is not None else ("", find_id(session, IdKind.CASE, case or ""))
-    reads = ManyReads(session, key, contents.__getitem__, *reason)
+    reason = (parse_purpose(code), None) if code is not None else ("", find_id(session, IdKind.CASE, case or ""))
+    reads = BatchRecordReader(session, key, contents.__getitem__, *reason)
     for patient in dict.fromkeys(each.patient for each in known.values()):
         own = (each for each in known.values() if each.patient == patient)
-        results.update(reads.read([WantedRecord(each.record, each.custodian, each.newest) for each in own]))
+        results.update(reads.read([RecordToRead(each.record, each.custodian, each.newest) for each in own]))
     # Attack: a node leaves a record out of its response. ``read`` then requests it by itself, so each has a result.
     ordered = {record: results[record] for record in ids}
     return Readings(
@@ -258,7 +260,7 @@ def read_into_memory(
     )
 
 
-def _batches(wanted: Sequence[WantedRecord]) -> Iterator[Sequence[WantedRecord]]:
+def _batches(wanted: Sequence[RecordToRead]) -> Iterator[Sequence[RecordToRead]]:
     """Yield the records that one transaction can request: they have the same custodian."""
     by_custodian = attrgetter("custodian")
     for _, group in groupby(sorted(wanted, key=by_custodian), by_custodian):

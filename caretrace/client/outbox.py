@@ -28,7 +28,7 @@ _SAME_MOMENT_S = 2
 _RENEWED_AFTER = 1 / 4
 
 
-class KeptCall(msgspec.Struct, frozen=True, dict=True, kw_only=True):
+class OutboxEntry(msgspec.Struct, frozen=True, dict=True, kw_only=True):
     """A signed transaction, and what is known about it.
 
     Attributes:
@@ -82,12 +82,12 @@ class Outbox:
         self.unreadable: list[Path] = []
         """The files that ``calls`` has skipped: they are damaged, or come from a later release."""
 
-    def calls(self) -> list[KeptCall]:
+    def entries(self) -> list[OutboxEntry]:
         """Return all transactions, the oldest first."""
         self.unreadable = []
         return [kept for path in sorted(self.folder.glob("*.call")) if (kept := self._read(path))]
 
-    def add(self, new: KeptCall) -> KeptCall:
+    def add(self, new: OutboxEntry) -> OutboxEntry:
         """Store a transaction durably and return it. If it repeats a stored transaction, return that one instead.
 
         It replaces earlier tries that have failed.
@@ -96,7 +96,7 @@ class Outbox:
             OSError: the wallet cannot be written.
         """
         with self._locked():
-            stored = self.calls()
+            stored = self.entries()
             if earlier := _repeated_by(new, stored):
                 return earlier
             self._write(new)
@@ -105,17 +105,17 @@ class Outbox:
                     self._path(kept).unlink(missing_ok=True)
             return new
 
-    def overtaken_by(self, end: KeptCall) -> list[KeptCall]:
+    def overtaken_by(self, end: OutboxEntry) -> list[OutboxEntry]:
         """Return the earlier delegations that ``end`` ends. It is urgent, so they may be committed after it."""
         if not isinstance(end.call, EndDelegation):
             return []
         ended = (encode_did(end.call.patient), end.call.delegate)
-        earlier = [kept for kept in self.calls() if kept.name < end.name and kept.state != "failed"]
+        earlier = [kept for kept in self.entries() if kept.name < end.name and kept.state != "failed"]
         return [
             kept for kept in earlier if isinstance(kept.call, Delegate) and (kept.signer, kept.call.delegate) == ended
         ]
 
-    def change(self, kept: KeptCall, changed: Callable[[KeptCall], KeptCall | None]) -> KeptCall | None:
+    def change(self, kept: OutboxEntry, changed: Callable[[OutboxEntry], OutboxEntry | None]) -> OutboxEntry | None:
         """Change a stored transaction, or remove it if ``changed`` returns None. Return what is stored afterwards.
 
         Nothing changes if another command has signed it again or removed it since it was read.
@@ -136,20 +136,20 @@ class Outbox:
                 self._write(new)
             return new
 
-    def remove(self, kept: KeptCall) -> None:
+    def remove(self, kept: OutboxEntry) -> None:
         """Remove a transaction, as ``change`` does."""
         self.change(kept, lambda _: None)
 
-    def _path(self, kept: KeptCall) -> Path:
+    def _path(self, kept: OutboxEntry) -> Path:
         return self.folder / f"{kept.name}.call"
 
-    def _write(self, kept: KeptCall) -> None:
+    def _write(self, kept: OutboxEntry) -> None:
         write_private(self._path(kept), msgspec.json.encode(kept), replace=True)
 
-    def _read(self, path: Path) -> KeptCall | None:
+    def _read(self, path: Path) -> OutboxEntry | None:
         try:
             with path.open("rb") as file:
-                kept = msgspec.json.decode(file.read(_FILE_BYTES_MAX), type=KeptCall)
+                kept = msgspec.json.decode(file.read(_FILE_BYTES_MAX), type=OutboxEntry)
             if self._path(kept) == path and kept.id:  # This also decodes the envelope.
                 return kept
         except FileNotFoundError:
@@ -172,12 +172,12 @@ class Outbox:
             os.close(descriptor)
 
 
-def new_call_name() -> str:
+def new_entry_name() -> str:
     """Return a name for a transaction that sorts after the earlier ones."""
     return f"{time.time_ns():020}-{os.getpid()}"
 
 
-def _repeated_by(new: KeptCall, stored: list[KeptCall]) -> KeptCall | None:
+def _repeated_by(new: OutboxEntry, stored: list[OutboxEntry]) -> OutboxEntry | None:
     """Return the stored transaction that a new one repeats; None if the new one must be sent as well."""
     can_pass = True
     for earlier in reversed(stored):
@@ -192,12 +192,12 @@ def _repeated_by(new: KeptCall, stored: list[KeptCall]) -> KeptCall | None:
     return None
 
 
-def _is_same_signer(earlier: KeptCall, new: KeptCall) -> bool:
+def _is_same_signer(earlier: OutboxEntry, new: OutboxEntry) -> bool:
     """Return whether two transactions have the same signer and the same paying member."""
     return earlier.signer == new.signer and earlier.transaction.body.payer == new.transaction.body.payer
 
 
-def _is_same(earlier: KeptCall, new: KeptCall) -> bool:
+def _is_same(earlier: OutboxEntry, new: OutboxEntry) -> bool:
     """Return whether two transactions come from the same command, although a relative ``--until`` has moved."""
     first, second = earlier.call, new.call
     if not isinstance(first, Grant | Exclude) or not isinstance(second, Grant | Exclude):

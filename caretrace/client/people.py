@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from caretrace.answers.people import PatientLink
 from caretrace.client.errors import usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
-from caretrace.client.writing import Call
+from caretrace.client.writing import PreparedTransaction
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.people import LINKS
@@ -24,15 +24,18 @@ def linked_dids(session: Session, did: str) -> dict[str, str | None]:
     """
     who, keys = session.caller or did, session.wallet.keys()
     if any(encode_did(key.did) == who for key in keys):
-        return {each.link: other if other == each.other else None for each, other in opened_links(session, did, who)}
-    return {each.link: each.other for each in ask(session, LINKS, OfPatient(did))[0].links}
+        return {
+            each.link: other if other == each.other else None
+            for each, other in decrypt_patient_links(session, did, who)
+        }
+    return {each.link: each.other for each in call_operation(session, LINKS, OfPatient(did))[0].links}
 
 
-def opened_links(session: Session, did: str, who: str) -> list[tuple[PatientLink, str | None]]:
+def decrypt_patient_links(session: Session, did: str, who: str) -> list[tuple[PatientLink, str | None]]:
     """Return a patient's links, each with the other DID if the key of ``who`` decrypts it."""
     from caretrace.keys.encryption import read_link
 
-    standing = ask(session, LINKS, OfPatient(did))[0].links
+    standing = call_operation(session, LINKS, OfPatient(did))[0].links
     secrets = [session.open(session.key(who))["sealing"]] if standing else []
     chain_id, opened = session.genesis.chain_id, []
     for each in standing:
@@ -53,16 +56,18 @@ class Registration:
     receipt: Receipt
 
 
-def registration_call(key: Key) -> Call[Registration]:
+def prepare_registration(key: Key) -> PreparedTransaction[Registration]:
     """Return the transaction that registers a patient at the node's member."""
 
     def result(receipt: Receipt) -> Registration:
         return Registration(encode_did(receipt.event(PatientRegistered).patient), receipt)
 
-    return Call(key, RegisterPatient(key.file.public["sealing"]), result, is_sponsored=True)
+    return PreparedTransaction(key, RegisterPatient(key.file.public["sealing"]), result, is_sponsored=True)
 
 
-def enrolment_call(session: Session, who: str, role: str, from_s: int | None, until_s: int) -> Call[Registration]:
+def prepare_enrolment(
+    session: Session, who: str, role: str, from_s: int | None, until_s: int
+) -> PreparedTransaction[Registration]:
     """Return the transaction that enrols a practitioner at the node's member; without ``from_s``, from now on.
 
     Raises:
@@ -76,4 +81,6 @@ def enrolment_call(session: Session, who: str, role: str, from_s: int | None, un
     if until_s < starts_s:
         raise usage_error("--until is before --from").for_programs("until= is before start=")
     key = session.key(who)
-    return Call(key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True)
+    return PreparedTransaction(
+        key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True
+    )

@@ -54,7 +54,7 @@ class ConsentOptions:
     days: Period
 
 
-def provision_of(
+def build_provision(
     session: Session, patient: str, effect: Effect, options: ConsentOptions, signer: Key | None = None
 ) -> Provision:
     """Return the provision that the options describe; ``patient`` is the patient's DID, as text.
@@ -67,25 +67,25 @@ def provision_of(
     if options.from_s is not None and options.until_s is not None and options.until_s < options.from_s:
         raise usage_error("--until is before --from").for_programs("until= is before start=")
     version = session.status.protocol.version
-    categories = tuple(category(code, version) for code in options.categories)
+    categories = tuple(parse_category(code, version) for code in options.categories)
     draft = Provision(
         effect=effect,
         period=Period(options.from_s, options.until_s),
-        **_actors([ledger_name(session, name) for name in options.to]),
+        **_actors([resolve_actor_name(session, name) for name in options.to]),
         actions=tuple(dict.fromkeys(options.actions)),
-        purposes=tuple(map(purpose, options.purposes)),
+        purposes=tuple(map(parse_purpose, options.purposes)),
         categories=categories,
         tags=_labels_meant(options.labels, effect),
         records=tuple(IdKind.RECORD.parse(find_id(session, IdKind.RECORD, record)) for record in options.records),
         days=options.days,
         provisions=_exceptions(session, options.excepted, "deny" if effect == "permit" else "permit"),
     )
-    return with_tags(
+    return resolve_label_tags(
         session, patient, draft, lambda: signer or find_signer(session, patient), is_exclusion=effect == "deny"
     )
 
 
-def category(code: str, version: int = NEWEST) -> str:
+def parse_category(code: str, version: int = NEWEST) -> str:
     """Return the category that a name in any letter case, a code or a FHIR type means in a protocol version.
 
     Raises:
@@ -104,7 +104,7 @@ def _category(code: str, version: int) -> str | None:
     return category_of(code, version) or category_of(code.lower(), version)
 
 
-def purpose(code: str) -> str:
+def parse_purpose(code: str) -> str:
     """Return a purpose of use, in any letter case.
 
     Raises:
@@ -118,7 +118,7 @@ def purpose(code: str) -> str:
     return code.upper()
 
 
-def sensitivity(code: str) -> str:
+def parse_sensitivity(code: str) -> str:
     """Return a sensitivity, in any letter case. A law that protects one topic counts as that topic.
 
     Raises:
@@ -146,7 +146,7 @@ def _actors(known_names: Sequence[str]) -> dict[str, Any]:
     return {kind: tuple(each) for kind, each in found.items()}
 
 
-def ledger_name(session: Session, name: str) -> str:
+def resolve_actor_name(session: Session, name: str) -> str:
     """Return the ledger's identifier for a name: a DID, a member, a role at one, or a whole typed id.
 
     People's names are as the wallet has them; in all others, letter case does not matter.
@@ -209,10 +209,10 @@ def _excepted_name(session: Session, text: str) -> str:
         CareTraceError: there is none. If the text describes a category or sensitivity, the error names its code.
     """
     try:
-        return ledger_name(session, text)
+        return resolve_actor_name(session, text)
     except CareTraceError as error:
         if error.code == "name.not_found" and text.isupper():
-            sensitivity(text)
+            parse_sensitivity(text)
         described = {name: category.display for name, category in CATEGORIES.items()}
         described |= {name: words for name, (_, words) in SENSITIVITIES.items()}
         meant = [f"{name} ({words})" for name, words in described.items() if text.lower() in words.lower()]
@@ -230,7 +230,7 @@ def _is_label(session: Session, text: str) -> bool:
 
 def _labels_meant(codes: Sequence[str], effect: Effect) -> tuple[bytes, ...]:
     """Return the placeholders of labels and of all labels that they include."""
-    meant = dict.fromkeys(label for code in codes for label in labels_meant(sensitivity(code), effect))
+    meant = dict.fromkeys(label for code in codes for label in labels_meant(parse_sensitivity(code), effect))
     return tuple(map(placeholder, meant))
 
 
@@ -238,7 +238,7 @@ def _labels_meant(codes: Sequence[str], effect: Effect) -> tuple[bytes, ...]:
 # The tags come from the patient's hospital. The node in between does not learn the topic.
 
 
-def with_tags(
+def resolve_label_tags(
     session: Session, patient: str, draft: Provision, signer: Callable[[], Key], *, is_exclusion: bool
 ) -> Provision:
     """Replace the placeholders of labels in a draft with the tags that they have on the records of all hospitals.

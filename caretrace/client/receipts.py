@@ -8,7 +8,7 @@ from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.session import Session
-from caretrace.client.times import moment_of
+from caretrace.client.times import datetime_from_ms
 from caretrace.operations.ledger import RECEIPT_FILE
 from caretrace.protocol.block import single_events
 from caretrace.protocol.receipt import Proven
@@ -56,7 +56,7 @@ class Receipt:
     @property
     def time(self) -> datetime:
         """The time of its block."""
-        return moment_of(self.proven.header.time_ms)
+        return datetime_from_ms(self.proven.header.time_ms)
 
     @property
     def validators(self) -> tuple[str, ...]:

@@ -8,8 +8,8 @@ import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.answers.record import Record, RecordPage
-from caretrace.client.http import Json, as_page
-from caretrace.client.lookup import fetch_all
+from caretrace.client.http import Json, split_page
+from caretrace.client.lookup import fetch_all_pages
 from caretrace.client.session import Session
 from caretrace.operations.record import LIST_RECORDS
 
@@ -35,7 +35,7 @@ class RecordList(list[Record]):
         self.incomplete, self.ehr_copies, self.withheld = incomplete, ehr_copies, withheld
 
 
-class Listing(NamedTuple):
+class RecordListing(NamedTuple):
     """A node's list of records. ``is_withheld``: the patient hides some from the delegate who asks."""
 
     records: list[Json]
@@ -45,30 +45,30 @@ class Listing(NamedTuple):
 
     def notes(self) -> list[str]:
         """Return a message for each gap in the list."""
-        return ["Some records may be hidden from you."] * self.is_withheld + notes_on(self.gaps)
+        return ["Some records may be hidden from you."] * self.is_withheld + format_gap_warnings(self.gaps)
 
 
-def notes_on(gaps: Iterable[RecordGap]) -> list[str]:
+def format_gap_warnings(gaps: Iterable[RecordGap]) -> list[str]:
     """Return a sentence for each gap."""
     return [f"The list is incomplete: {each.words()}." for each in gaps]
 
 
-def fields_of(gaps: list[RecordGap], ehr_copies: list[EhrCopy], *, is_withheld: bool) -> Json:
+def gap_json_fields(gaps: list[RecordGap], ehr_copies: list[EhrCopy], *, is_withheld: bool) -> Json:
     """Return the fields of a command's JSON that say what it lacks. Like the node, leave out empty ones."""
     fields = {"incomplete": gaps, "ehr_copies": ehr_copies, "withheld": is_withheld}
     return {name: msgspec.to_builtins(each) for name, each in fields.items() if each}
 
 
-def will_pass(gaps: Iterable[RecordGap]) -> bool:
+def has_transient_gap(gaps: Iterable[RecordGap]) -> bool:
     """Return whether any gap is temporary, so that a retry may get more records."""
     return any(each.cause in (*_ARRIVING, "unreachable") for each in gaps)
 
 
-def list_records(session: Session, patient: str, **query: object) -> Listing:
+def list_records(session: Session, patient: str, **query: object) -> RecordListing:
     """Return all records of a DID. ``query`` has more arguments of the route."""
-    fields = fetch_all(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
-    page, records = as_page(fields, RecordPage, "records")
-    return Listing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
+    fields = fetch_all_pages(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
+    page, records = split_page(fields, RecordPage, "records")
+    return RecordListing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
 
 
 def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[RecordGap]:

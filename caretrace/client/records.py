@@ -27,7 +27,7 @@ def upload(session: Session, file: IO[bytes], query: Mapping[str, object]) -> Fi
     return session.node.upload(FILE_RECORDS.path(), file, size_bytes, FiledRecord, **query)
 
 
-def deposit(
+def upload_new_record(
     session: Session,
     file: IO[bytes],
     patient: str,
@@ -58,7 +58,7 @@ class NewRecord:
     receipt: Receipt
 
 
-def registered(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
+def new_record_from_receipt(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
     """Return the record that a receipt registers.
 
     Raises:
@@ -72,7 +72,7 @@ def registered(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
     return NewRecord(deposited.record, tuple(deposited.guesses), receipt)
 
 
-def follow_move(record: str, work: Callable[[str], T]) -> tuple[T, str]:
+def follow_moved_record(record: str, work: Callable[[str], T]) -> tuple[T, str]:
     """Run ``work`` on a record. If its custodian has ingested it again, use the new id, and return a notice too."""
     try:
         return work(record), ""

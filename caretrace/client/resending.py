@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from caretrace.answers.consent import Consent
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.lookup import status_of
-from caretrace.client.outbox import KeptCall, Outbox
+from caretrace.client.lookup import fetch_current_status
+from caretrace.client.outbox import Outbox, OutboxEntry
 from caretrace.client.receipts import fetch_receipt
-from caretrace.client.sending import LIFETIME_S, naming, send, sign
+from caretrace.client.sending import LIFETIME_S, errors_naming_transaction, send, sign
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key, Wallet
@@ -44,7 +44,7 @@ def is_refused(error: CareTraceError) -> bool:
     return is_about_call and error.code not in ("tx.not_committed", "tx.replayed")
 
 
-class Resending:
+class OutboxSender:
     """Retries the transactions in the outbox. Each method returns the entry as it is stored afterwards."""
 
     def __init__(self, session: Session, *, may_ask: bool) -> None:
@@ -53,7 +53,7 @@ class Resending:
         self._session = session
         self._may_ask = may_ask
 
-    def advance(self, kept: KeptCall, *, insisted: Value | None = None) -> KeptCall:
+    def advance(self, kept: OutboxEntry, *, insisted: Value | None = None) -> OutboxEntry:
         """Look a transaction up, send it if the ledger does not have it, and sign it again if it is a restriction.
 
         Other calls are signed again only if the user has asked for it: ``insisted`` has the arguments to sign then.
@@ -74,7 +74,7 @@ class Resending:
                 raise
             return self._after_refusal(kept, error, insisted)
 
-    def send(self, kept: KeptCall, lifetime_s: int = LASTING_S) -> KeptCall:
+    def send(self, kept: OutboxEntry, lifetime_s: int = LASTING_S) -> OutboxEntry:
         """Send a transaction. If this computer's clock is far ahead of the node's, sign it again with a shorter life.
 
         Raises:
@@ -87,9 +87,9 @@ class Resending:
                 return self._sign_again(kept, lifetime_s // 2)
             if error.code != "tx.replayed":
                 raise
-        return self._note(kept, "")
+        return self._mark_pending(kept, "")
 
-    def wait(self, kept: KeptCall, wait_s: float) -> KeptCall:
+    def wait(self, kept: OutboxEntry, wait_s: float) -> OutboxEntry:
         """Wait for the commit of a transaction that was sent.
 
         Raises:
@@ -100,9 +100,9 @@ class Resending:
 
     def is_ready(self) -> bool:
         """Return whether the node expects blocks, so that waiting makes sense."""
-        return status_of(self._session).ready
+        return fetch_current_status(self._session).ready
 
-    def still_counts(self, kept: KeptCall) -> bool:
+    def still_counts(self, kept: OutboxEntry) -> bool:
         """Return whether a committed transaction is still in effect, and has a receipt for a repeated command.
 
         Raises:
@@ -115,11 +115,13 @@ class Resending:
             return True
         return isinstance(kept.call, Revoke) and not kept.reason and self._proven(kept.id) is not None
 
-    def _after_refusal(self, kept: KeptCall, error: CareTraceError, insisted: Value | None) -> KeptCall:
+    def _after_refusal(self, kept: OutboxEntry, error: CareTraceError, insisted: Value | None) -> OutboxEntry:
         wants_again = insisted is not None or is_lasting(kept.call)
         if error.code != "tx.expired" and not self._has_new_key(kept):
             # A node that is behind may not know the signer yet.
-            return self._end(kept, "failed", error.message) if self.is_ready() else self._note(kept, error.message)
+            return (
+                self._end(kept, "failed", error.message) if self.is_ready() else self._mark_pending(kept, error.message)
+            )
         if wants_again and not isinstance(kept.call, Grant | Exclude):
             # If the first is committed after all, the ledger refuses the second, or it changes nothing.
             return self._sign_again(kept)
@@ -131,35 +133,35 @@ class Resending:
         if self._status_of_consent(kept):
             return self._end(kept, "done")
         if not is_over:
-            return self._note(
+            return self._mark_pending(
                 kept, f"{_EXPIRED}, and {self._session.node.name} cannot tell yet whether it was committed"
             )
         if wants_again:
             return self._sign_again(kept, call=insisted)
         return self._end(kept, "failed", f"{_EXPIRED}, and this node has not found it on the ledger")
 
-    def _has_passed(self, kept: KeptCall, *, makes_block: bool) -> bool:
+    def _has_passed(self, kept: OutboxEntry, *, makes_block: bool) -> bool:
         """Return whether the node has a block that is later than a transaction's expiry.
 
         An idle network makes no blocks. With ``makes_block``, the signer revokes a consent that does not exist: the
         ledger refuses that in a new block.
         """
-        head, not_after_s = status_of(self._session), kept.transaction.body.not_after_s
+        head, not_after_s = fetch_current_status(self._session), kept.transaction.body.not_after_s
         if head.time_ms // 1000 <= not_after_s and head.ready and makes_block and (key := self._opened_key(kept)):
             envelope = sign(self._session, key, Revoke(bytes(32)), sponsored=False, lifetime_s=LIFETIME_S)
             nothing = decode_transaction(envelope)
             send(self._session, nothing.body_bytes, nothing.signatures)
             self._proven(nothing.id.hex(), _BLOCK_WAIT_S)
-            head = status_of(self._session)
+            head = fetch_current_status(self._session)
         return head.time_ms // 1000 > not_after_s
 
-    def _sign_again(self, kept: KeptCall, lifetime_s: int | None = None, call: Value | None = None) -> KeptCall:
+    def _sign_again(self, kept: OutboxEntry, lifetime_s: int | None = None, call: Value | None = None) -> OutboxEntry:
         key = self._opened_key(kept) if kept.signer else None
         if kept.signer and key is None:
-            return self._note(kept, f"it must be signed again by {self._session.wallet.shown(kept.signer)}")
+            return self._mark_pending(kept, f"it must be signed again by {self._session.wallet.shown(kept.signer)}")
         payer = kept.transaction.body.payer
         if kept.is_sponsored and payer != self._session.status.member:
-            return self._note(kept, f"it must be signed again at the node of {payer}")
+            return self._mark_pending(kept, f"it must be signed again at the node of {payer}")
         envelope = sign(self._session, key, call or kept.call, sponsored=kept.is_sponsored, lifetime_s=lifetime_s)
         stored = self.outbox.change(kept, lambda old: replace(old, envelope=envelope, state="waiting", reason=""))
         if stored is None:
@@ -167,28 +169,28 @@ class Resending:
         # Another command may have been faster. Then its signature counts, and ours is never sent.
         return self.send(stored, lifetime_s or LASTING_S)
 
-    def _key(self, kept: KeptCall) -> Key | None:
+    def _key(self, kept: OutboxEntry) -> Key | None:
         with suppress(KeyFileError):
             return self._session.wallet.key(kept.signer) if kept.signer else None
         return None
 
-    def _opened_key(self, kept: KeptCall) -> Key | None:
+    def _opened_key(self, kept: OutboxEntry) -> Key | None:
         """Return the signer's key if it can sign now.
 
         Raises:
             KeyFileError: the user was asked, and the passphrase is wrong.
         """
         key = self._key(kept)
-        return key if key and (self._may_ask or self._session.opens_silently(key)) else None
+        return key if key and (self._may_ask or self._session.unlock_without_prompt(key)) else None
 
-    def _has_new_key(self, kept: KeptCall) -> bool:
+    def _has_new_key(self, kept: OutboxEntry) -> bool:
         """Return whether the signer of a restriction has replaced their key since."""
         key = self._key(kept) if is_lasting(kept.call) else None
         return key is not None and key.signing_key != kept.transaction.body.signers[0]
 
     def _proven(self, transaction: str, wait_s: float = 0) -> Proven | None:
         """Return the verified receipt of a transaction; None if this node knows of none."""
-        with naming(transaction):
+        with errors_naming_transaction(transaction):
             self._session.require_node()
             try:
                 return fetch_receipt(self._session, transaction, wait_s).proven
@@ -197,7 +199,7 @@ class Resending:
                     return None
                 raise
 
-    def _status_of_consent(self, kept: KeptCall) -> str:
+    def _status_of_consent(self, kept: OutboxEntry) -> str:
         """Return the status of the consent or exclusion that a transaction makes; empty if there is none."""
         try:
             made = _made_by(kept)
@@ -207,11 +209,11 @@ class Resending:
                 raise
             return ""
 
-    def _decide(self, kept: KeptCall, proven: Proven) -> KeptCall:
+    def _decide(self, kept: OutboxEntry, proven: Proven) -> OutboxEntry:
         for stored in self.outbox.overtaken_by(kept):
             earlier = self.advance(stored) if stored.state == "waiting" else stored
             if earlier.state == "waiting" and self.wait(earlier, _BLOCK_WAIT_S).state == "waiting":
-                return self._note(kept, "your earlier delegation may still be committed and undo it")
+                return self._mark_pending(kept, "your earlier delegation may still be committed and undo it")
             landed = self._proven(earlier.id)
             if landed and landed.outcome.code == "ok" and landed.header.height >= proven.header.height:
                 return self._sign_again(kept)
@@ -225,21 +227,21 @@ class Resending:
             return self._end(kept, "done", explain(outcome)[1])
         return self._end(kept, "failed", f"the ledger refused it: {explain(outcome)[1]} ({outcome.code})")
 
-    def _end(self, kept: KeptCall, state: Literal["done", "failed"], reason: str = "") -> KeptCall:
+    def _end(self, kept: OutboxEntry, state: Literal["done", "failed"], reason: str = "") -> OutboxEntry:
         return self._change(kept, lambda old: replace(old, state=state, reason=reason, decided_s=int(time.time())))
 
-    def _note(self, kept: KeptCall, reason: str) -> KeptCall:
+    def _mark_pending(self, kept: OutboxEntry, reason: str) -> OutboxEntry:
         if (kept.state, kept.reason) == ("waiting", reason):
             return kept
         return self._change(
             kept, lambda old: old if old.state == "done" else replace(old, state="waiting", reason=reason)
         )
 
-    def _change(self, kept: KeptCall, changed: Callable[[KeptCall], KeptCall]) -> KeptCall:
+    def _change(self, kept: OutboxEntry, changed: Callable[[OutboxEntry], OutboxEntry]) -> OutboxEntry:
         return self.outbox.change(kept, changed) or changed(kept)
 
 
-def _made_by(kept: KeptCall) -> str:
+def _made_by(kept: OutboxEntry) -> str:
     """Return the id of the consent or exclusion that a transaction makes; empty for other transactions."""
     things: dict[type[Value], IdKind] = {Grant: IdKind.CONSENT, Exclude: IdKind.EXCLUSION}
     thing = things.get(type(kept.call))
@@ -260,7 +262,7 @@ _REMEMBERED_S = 7 * 86_400
 def send_before_command(session: Session) -> None:
     """Send the transactions that earlier commands have left, and tell the user what became of them."""
     outbox, now_s = Outbox(session.wallet.outbox), time.time()
-    calls = outbox.calls()
+    calls = outbox.entries()
     due = [kept for kept in calls if kept.state == "waiting" and kept.awaited_until_s < now_s]
     chosen = sorted(due, key=lambda kept: not is_lasting(kept.call))[:_CALLS_BEFORE_A_COMMAND]
     notes = [f"cannot read {path}: if it holds a transaction, that is not sent" for path in outbox.unreadable]
@@ -283,24 +285,26 @@ def send_before_command(session: Session) -> None:
         session.feedback.note(note)
 
 
-def look_up_recent(session: Session) -> None:
+def refresh_recent_entries(session: Session) -> None:
     """Check whether the transactions that ``send_before_command`` skips, as after --no-wait, are committed."""
-    recent = [kept for kept in open_calls(session.wallet) if kept.state == "waiting" and not kept.is_late]
+    recent = [
+        kept for kept in unfinished_outbox_entries(session.wallet) if kept.state == "waiting" and not kept.is_late
+    ]
     with session.view.lifted():
         send_all(session, recent, 0)
 
 
 def send_all(
-    session: Session, calls: Sequence[KeptCall], wait_s: float, *, may_ask: bool = False, insists: bool = False
-) -> list[KeptCall]:
+    session: Session, calls: Sequence[OutboxEntry], wait_s: float, *, may_ask: bool = False, insists: bool = False
+) -> list[OutboxEntry]:
     """Send transactions, wait for their commits if the node is ready, and return them. Pending ones have a ``reason``.
 
     Raises:
         CareTraceError: the user has interrupted it.
     """
-    resending = Resending(session, may_ask=may_ask)
+    resending = OutboxSender(session, may_ask=may_ask)
 
-    def tried(kept: KeptCall, wait_until: float | None = None) -> KeptCall:
+    def tried(kept: OutboxEntry, wait_until: float | None = None) -> OutboxEntry:
         try:
             # Attack, by mistake: a hospital learns that two DIDs are one patient, because one sends the other's
             # transaction.
@@ -317,7 +321,7 @@ def send_all(
         except CareTraceError as error:
             if error.exit_code is Exit.INTERRUPTED:
                 raise
-            session.note_unreachable(error)
+            session.mark_if_unreachable(error)
             return replace(kept, reason=error.message)
         except (KeyFileError, ReceiptError, EpochError) as error:
             return replace(kept, reason=str(error))
@@ -331,9 +335,9 @@ def send_all(
     return [tried(kept, wait_until) if kept.state == "waiting" and not kept.reason else kept for kept in sent]
 
 
-def _status_sentence(session: Session, kept: KeptCall) -> str:
+def _status_sentence(session: Session, kept: OutboxEntry) -> str:
     """Say whether a transaction is in force, and what the user can do if it is not."""
-    what, reason = describe_call(session.wallet, kept), f"; {kept.reason}" if kept.reason else ""
+    what, reason = describe_outbox_entry(session.wallet, kept), f"; {kept.reason}" if kept.reason else ""
     if kept.state == "done":
         return f"now in force: {what}{reason}"
     if kept.state == "failed":
@@ -342,7 +346,7 @@ def _status_sentence(session: Session, kept: KeptCall) -> str:
     return f"{NOT_YET}: {what}{reason}. To send it and wait: {outbox_command(session, words)}"
 
 
-def what_happens_next(kept: KeptCall) -> str:
+def format_retry_advice(kept: OutboxEntry) -> str:
     """Say what becomes of a transaction that was not committed in time."""
     until = rfc3339(kept.transaction.body.not_after_s * 1000)
     kept_here = "Your wallet keeps it, and your next command sends it again."
@@ -358,13 +362,13 @@ def outbox_command(session: Session, words: str) -> str:
     return " ".join([f"caretrace outbox {words}", *session.locator.options])
 
 
-def describe_call(wallet: Wallet, kept: KeptCall) -> str:
+def describe_outbox_entry(wallet: Wallet, kept: OutboxEntry) -> str:
     """Describe a transaction in a few words, with its signer."""
     signer = wallet.shown(kept.signer) if kept.signer else kept.transaction.body.payer
     return f"{_what(wallet, kept)}, signed by {signer}"
 
 
-def _what(wallet: Wallet, kept: KeptCall) -> str:
+def _what(wallet: Wallet, kept: OutboxEntry) -> str:
     def names(dids: Sequence[bytes]) -> list[str]:
         return [wallet.shown(encode_did(did)) for did in dids]
 
@@ -419,12 +423,12 @@ def _what(wallet: Wallet, kept: KeptCall) -> str:
     return words
 
 
-def open_calls(wallet: Wallet) -> list[KeptCall]:
+def unfinished_outbox_entries(wallet: Wallet) -> list[OutboxEntry]:
     """Return the transactions that wait or have failed."""
-    return [kept for kept in Outbox(wallet.outbox).calls() if kept.state != "done"]
+    return [kept for kept in Outbox(wallet.outbox).entries() if kept.state != "done"]
 
 
-def is_about(kept: KeptCall, patient: str, consents: Container[object]) -> bool:
+def is_about_patient(kept: OutboxEntry, patient: str, consents: Container[object]) -> bool:
     """Return whether a transaction is about a patient, or about one of the ids of their consents and exclusions."""
     match call := kept.call:
         case Revoke() if IdKind.CONSENT.id(call.consent) in consents:
@@ -435,7 +439,7 @@ def is_about(kept: KeptCall, patient: str, consents: Container[object]) -> bool:
     return patient == (encode_did(named) if isinstance(named, bytes) else kept.signer)
 
 
-def call_fields(wallet: Wallet, kept: KeptCall) -> dict[str, Any]:
+def outbox_entry_fields(wallet: Wallet, kept: OutboxEntry) -> dict[str, Any]:
     """Return the JSON fields of an outbox entry."""
     return {
         "transaction": kept.id,

@@ -18,7 +18,7 @@ from caretrace.answers.ledger import MemberSignature, Submission
 from caretrace.answers.status import ProtocolVersions, Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
-from caretrace.client.lookup import current_members, person_of, status_of
+from caretrace.client.lookup import current_members, fetch_current_status, fetch_person
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
@@ -112,7 +112,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
         CareTraceError: the node refused it; the code says why.
     """
     transaction = transaction_id(body).hex()
-    with naming(transaction):
+    with errors_naming_transaction(transaction):
         session.require_node()
         envelopes = [encode_envelope(body, signatures)]
         accepted = session.node.post_msgpack(SUBMIT.path(), envelopes, Submission).transactions
@@ -121,7 +121,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
 
 
 @contextmanager
-def naming(transaction: str) -> Iterator[None]:
+def errors_naming_transaction(transaction: str) -> Iterator[None]:
     """Name the transaction in every error from here on, because it may still be committed.
 
     Raises:
@@ -145,7 +145,7 @@ def naming(transaction: str) -> Iterator[None]:
 # --- Transactions that require a later protocol version ---------------------------------------------------------------
 
 
-class Programs:
+class ProtocolSupport:
     """The releases and protocol versions that a node and its peers support."""
 
     def __init__(self, status: Status) -> None:
@@ -184,13 +184,13 @@ def require_protocol(session: Session, version: int) -> None:
     Raises:
         CareTraceError: as for ``ProtocolSupport.require``.
     """
-    Programs(status_of(session)).require(version)
+    ProtocolSupport(fetch_current_status(session)).require(version)
 
 
 # --- Transactions with an encrypted text ------------------------------------------------------------------------------
 
 
-def seal_text(
+def encrypt_text_for_readers(
     session: Session,
     text: str,
     option: str,
@@ -212,7 +212,7 @@ def seal_text(
 
     if not text.strip():
         raise usage_error(f"{option} is empty", f"{option} TEXT")
-    keys = [person_of(session, did, only_keys=True).sealing_key for did in people]
+    keys = [fetch_person(session, did, only_keys=True).sealing_key for did in people]
     named = set(members)
     keys += [each.encryption_key for each in current_members(session) if each.name in named]
     words = Words(session.genesis.chain_id, patient, speaker)
@@ -238,7 +238,7 @@ class _Draft(msgspec.Struct, forbid_unknown_fields=True):
     signature: Hex
 
 
-def write_draft(file: Path, body: bytes, signature: bytes) -> None:
+def write_partly_signed(file: Path, body: bytes, signature: bytes) -> None:
     """Write a transaction with its first signature to a new file.
 
     Raises:
@@ -251,7 +251,9 @@ def write_draft(file: Path, body: bytes, signature: bytes) -> None:
         raise CareTraceError("second.exists", f"{file} exists", hint="choose another --for-second FILE") from None
 
 
-def read_draft(session: Session, file: Path, kind: type[Value], what: str, place: int = 0) -> tuple[Transaction, bytes]:
+def read_partly_signed(
+    session: Session, file: Path, kind: type[Value], what: str, place: int = 0
+) -> tuple[Transaction, bytes]:
     """Return the transaction in a file and its first signature. The second one is still missing.
 
     The file may contain any transaction, so it is checked before a key signs it. ``kind`` is the payload type that the

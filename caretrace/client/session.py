@@ -15,10 +15,10 @@ from caretrace.answers.people import Person
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.feedback import Feedback
-from caretrace.client.http import Address, DistantNode, Hex, Json, Node, View, from_hex
+from caretrace.client.http import Hex, Json, NodeClient, NodeUrl, RemoteNodeClient, ViewerScope, from_hex
 from caretrace.client.locator import Locator
-from caretrace.client.outbox import KeptCall
-from caretrace.client.wallet import Key, PassphraseSource, Wallet, next_file, require_person
+from caretrace.client.outbox import OutboxEntry
+from caretrace.client.wallet import Key, PassphraseSource, Wallet, next_key_path, require_person_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
@@ -32,7 +32,7 @@ from caretrace.protocol.receipt import Proven, ReceiptError, verify_receipt
 T = TypeVar("T")
 
 
-class Protocol(msgspec.Struct):
+class ProtocolVersion(msgspec.Struct):
     """The protocol version of the network; nodes of 0.1.0 do not name it."""
 
     version: int = 0
@@ -46,7 +46,7 @@ class NodeStatus(msgspec.Struct, kw_only=True):
     engine: str
     epoch: int
     service_key: Hex
-    protocol: Protocol = msgspec.field(default_factory=Protocol)
+    protocol: ProtocolVersion = msgspec.field(default_factory=ProtocolVersion)
     zone: str = ""
 
 
@@ -75,9 +75,9 @@ class Session:
         """Whether the wallet's cached responses are used when the node is not reachable."""
         self.has_signed = False
         """Whether a transaction of this command was sent, or waits in the outbox."""
-        self.committed: list[KeptCall] = []
+        self.committed: list[OutboxEntry] = []
         """The transactions of this command that are committed."""
-        self.view = View()
+        self.view = ViewerScope()
         """The limit of what a node on this machine shows to this command."""
         self._unreachable: CareTraceError | None = None
         self._opened: dict[str, dict[str, bytes]] = {}
@@ -92,11 +92,11 @@ class Session:
         return Wallet(self.locator.wallet)
 
     @cached_property
-    def node(self) -> Node:
+    def node(self) -> NodeClient:
         """The node that this command uses."""
-        node: Node
+        node: NodeClient
         if self._address:
-            node = DistantNode(self._address, self._asker, self._successor, self.timeout_s)
+            node = RemoteNodeClient(self._address, self._asker, self._successor, self.timeout_s)
         else:
             node = self.locator.connect(self.timeout_s, self._wallet_home())
             node.view = self.view
@@ -117,7 +117,7 @@ class Session:
         return Path(pin.home_node) if pin else None
 
     @cached_property
-    def _address(self) -> Address | None:
+    def _address(self) -> NodeUrl | None:
         pin = self.wallet.pin()
         return self.locator.address(pin.home_node if pin else "")
 
@@ -128,7 +128,7 @@ class Session:
 
     def _successor(self) -> tuple[bytes, bytes] | None:
         """Return the key that may have replaced it already, during ``caretrace key rotate``."""
-        path = next_file(self._asking.file.path)
+        path = next_key_path(self._asking.file.path)
         if not path.exists():
             return None
         key = Key(f"{self._asking.name}, the next", load_key_file(path))
@@ -143,14 +143,14 @@ class Session:
             scheme, _, place = self._address.url.partition("://")
             detail = f"{self.wallet.folder} has {len(keys)} keys; choose the one that signs requests"
             raise usage_error(detail, f"--node {scheme}://NAME@{place}").for_programs(hint="Client(..., signer=NAME)")
-        require_person(keys[0])
+        require_person_key(keys[0])
         return keys[0]
 
     def asking_as(self, did: str) -> "Session":
         """Return a session that asks the same node as another DID, if the wallet has its key. The node sees both."""
         keys, other = self.wallet.keys(), copy(self)
         if key := next((key for key in keys if encode_did(key.did) == did), None):
-            other.view = View(self.view.viewer and f"member {did}")
+            other.view = ViewerScope(self.view.viewer and f"member {did}")
             vars(other).pop("node", None)
             vars(other)["_asking"] = key
         return other
@@ -168,7 +168,7 @@ class Session:
             engine=found.engine,
             epoch=found.epoch,
             service_key=from_hex(found.service_key).hex(),
-            protocol=Protocol(found.protocol_version),
+            protocol=ProtocolVersion(found.protocol_version),
             zone=found.zone or "",
         )
 
@@ -180,7 +180,7 @@ class Session:
             self.require_node()
             return ask()
         except CareTraceError as error:
-            if self.signs_offline and self.note_unreachable(error):
+            if self.signs_offline and self.mark_if_unreachable(error):
                 with suppress(msgspec.DecodeError, UnicodeDecodeError):
                     return msgspec.json.decode(self.wallet.recall(subject), type=form)
             raise
@@ -190,7 +190,7 @@ class Session:
         self.wallet.remember(f"status of {self.node.name}", msgspec.json.encode(self.status))
         self.wallet.remember(signer, msgspec.json.encode(_Sponsor(payer)))
 
-    def note_unreachable(self, error: CareTraceError) -> bool:
+    def mark_if_unreachable(self, error: CareTraceError) -> bool:
         """Return whether an error says that the node is not reachable. Then the command does not wait for it again."""
         if error.exit_code is Exit.UNREACHABLE:
             self._unreachable = error
@@ -281,7 +281,7 @@ class Session:
             KeyFileError: there are none, or they cannot be used.
         """
         key = self.wallet.key(who, self.status.member)
-        require_person(key)
+        require_person_key(key)
         return key
 
     def only_key(self, who: str | None) -> Key:
@@ -296,7 +296,7 @@ class Session:
         if len(keys) != 1:
             error = usage_error(f"{self.wallet.folder} has {len(keys)} keys; choose one", "--as NAME")
             raise error.for_programs(hint="Client(..., signer=NAME), or client.signed_by(NAME)")
-        require_person(keys[0])
+        require_person_key(keys[0])
         return keys[0]
 
     def open(self, key: Key) -> dict[str, bytes]:
@@ -309,7 +309,7 @@ class Session:
             self._opened[key.name] = self.passphrases.open(key.file, key.name)
         return self._opened[key.name]
 
-    def opens_silently(self, key: Key) -> bool:
+    def unlock_without_prompt(self, key: Key) -> bool:
         """Decrypt keys if that needs no passphrase prompt; return whether they are decrypted."""
         if key.name not in self._opened and (not key.file.is_sealed or self.passphrases.is_given):
             # The passphrase may be meant for another key of the wallet.
@@ -337,7 +337,7 @@ class Session:
             self._sponsors[did] = self._ask_or_recall(lambda: self._ask_sponsor(did), _Sponsor, did).member
         return self._sponsors[did]
 
-    def note_member(self, did: str, member: str) -> None:
+    def set_member_of(self, did: str, member: str) -> None:
         """Record that a person has moved to another member, which pays for their transactions from now on."""
         self._sponsors[did] = member
 

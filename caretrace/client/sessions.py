@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from caretrace.client.errors import CareTraceError, Exit, coded_errors
+from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors
 from caretrace.client.feedback import Feedback
 from caretrace.client.locator import Locator
 from caretrace.client.resending import send_before_command
@@ -67,7 +67,7 @@ class KeyRing(PassphraseSource):
 
 
 @dataclass(frozen=True)
-class Sessions:
+class SessionFactory:
     """What all sessions of a client share. ``signer`` is the name of a key; None stands for the wallet's only one."""
 
     locator: Locator
@@ -86,7 +86,7 @@ class Sessions:
         session = Session(self.locator, self.keys, self.feedback, self.timeout_s, waits=True)
         session.asker = self.signer or ""
         try:
-            with coded_errors():
+            with converting_coded_errors():
                 send_before_command(session)
                 yield session
         except CareTraceError as error:

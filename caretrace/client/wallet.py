@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from caretrace.client.errors import CareTraceError, Exit, coded_errors, usage_error
+from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors, usage_error
 from caretrace.keys.did import DidError, encode_did, is_did, parse_did
 from caretrace.keys.keyfile import (
     KeyFile,
@@ -74,7 +74,7 @@ class Key:
         return public["signing"] if "signing" in public else public["organisation"]
 
 
-def organisation_key(path: Path) -> Key:
+def load_organisation_key(path: Path) -> Key:
     """Read the file of an organisation's key, which is not in a wallet.
 
     Raises:
@@ -112,7 +112,7 @@ class Wallet:
         if passphrase is not None and not passphrase:
             raise usage_error("the passphrase is empty", "for a test key, give None")
         self.make_folder()
-        with coded_errors():
+        with converting_coded_errors():
             secret = passphrase.encode() if isinstance(passphrase, str) else passphrase
             file = create_key_file(path, kind, new_secrets(kind), secret)
         vars(self).pop("names_by_did", None)
@@ -124,7 +124,7 @@ class Wallet:
         Raises:
             CareTraceError: the wallet does not have this name.
         """
-        with coded_errors():
+        with converting_coded_errors():
             return encode_did(self.did(name))
 
     def make_folder(self) -> None:
@@ -326,7 +326,7 @@ class Wallet:
         return pin
 
 
-def next_file(path: Path) -> Path:
+def next_key_path(path: Path) -> Path:
     """Return the file for the keys that are about to replace those in another file."""
     return path.with_suffix(".next")
 
@@ -344,7 +344,7 @@ def _require_name(text: str) -> None:
         raise usage_error(f"{text!r} is neither the name of a key nor a DID", hint)
 
 
-def require_person(key: Key) -> None:
+def require_person_key(key: Key) -> None:
     """Refuse keys that do not belong to a person.
 
     Raises:

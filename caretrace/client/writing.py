@@ -11,18 +11,18 @@ from typing import Generic, TypeVar
 from msgspec.structs import replace
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.outbox import KeptCall, Outbox, new_call_name
+from caretrace.client.outbox import Outbox, OutboxEntry, new_entry_name
 from caretrace.client.receipts import Receipt, fetch_receipt
 from caretrace.client.resending import (
     NOT_YET,
-    Resending,
-    call_fields,
+    OutboxSender,
+    format_retry_advice,
     is_refused,
     outbox_command,
+    outbox_entry_fields,
     send_all,
-    what_happens_next,
 )
-from caretrace.client.sending import make_body, naming, send, sign
+from caretrace.client.sending import errors_naming_transaction, make_body, send, sign
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Call(Generic[T]):
+class PreparedTransaction(Generic[T]):
     """A transaction that is ready to be signed, and how to read its result.
 
     Attributes:
@@ -59,14 +59,14 @@ class Call(Generic[T]):
     notes: tuple[str, ...] = ()
 
 
-def carry_out(session: Session, call: Call[T]) -> T:
+def commit_prepared(session: Session, call: PreparedTransaction[T]) -> T:
     """Sign a transaction, send it, wait for its commit, and return its result.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    with keeping_calls(session, call.key, [call.arguments], sponsored=call.is_sponsored) as (transaction,):
+    with sending_through_outbox(session, call.key, [call.arguments], sponsored=call.is_sponsored) as (transaction,):
         result = call.result(await_commit(session, transaction, time.monotonic()))
     for note in call.notes:
         session.feedback.note(note)
@@ -74,7 +74,7 @@ def carry_out(session: Session, call: Call[T]) -> T:
 
 
 @contextmanager
-def ending_a_right(session: Session) -> Iterator[None]:
+def allowing_offline_signing(session: Session) -> Iterator[None]:
     """Allow signing while the node is not reachable. If even that fails, say that the right has not ended."""
     session.signs_offline = True
     try:
@@ -86,7 +86,7 @@ def ending_a_right(session: Session) -> Iterator[None]:
 
 
 @contextmanager
-def keeping_calls(
+def sending_through_outbox(
     session: Session, key: Key | None, calls: Sequence[Value], *, sponsored: bool = False, waits: bool = True
 ) -> Iterator[list[str]]:
     """Sign, store and send transactions, and yield their ids. They stay in the outbox if the ``with`` block fails.
@@ -96,7 +96,7 @@ def keeping_calls(
     """
     if not all(map(is_lasting, calls)):
         session.require_node()
-    resending = Resending(session, may_ask=True)
+    resending = OutboxSender(session, may_ask=True)
     signed = [_sign(session, key, call, sponsored=sponsored) for call in calls]
     stored = _store(session, resending.outbox, signed)
     if key:
@@ -110,7 +110,7 @@ def keeping_calls(
     was_accepted = False
     try:
         for index, new in enumerate(signed):
-            stored[index] = _hand_in(session, resending, new, stored[index])
+            stored[index] = _send_or_resend(session, resending, new, stored[index])
         was_accepted = session.has_signed = True
         if waits and resending.outbox.overtaken_by(stored[0]):
             stored[0] = _await_end(session, stored[0])
@@ -128,16 +128,16 @@ def keeping_calls(
     session.committed += stored if waits else ()
 
 
-def _finished(kept: KeptCall) -> KeptCall | None:
+def _finished(kept: OutboxEntry) -> OutboxEntry | None:
     """Keep a committed transaction if it was late, because after an outage people repeat a command several times."""
     return replace(kept, state="done", decided_s=int(time.time())) if kept.is_late else None
 
 
-def _sign(session: Session, key: Key | None, call: Value, *, sponsored: bool) -> KeptCall:
+def _sign(session: Session, key: Key | None, call: Value, *, sponsored: bool) -> OutboxEntry:
     envelope, signer = sign(session, key, call, sponsored=sponsored), encode_did(key.did) if key else ""
     awaited_until_s = math.ceil(time.time() + session.timeout_s)
-    return KeptCall(
-        name=new_call_name(),
+    return OutboxEntry(
+        name=new_entry_name(),
         envelope=envelope,
         signer=signer,
         is_sponsored=sponsored,
@@ -146,7 +146,7 @@ def _sign(session: Session, key: Key | None, call: Value, *, sponsored: bool) ->
     )
 
 
-def _store(session: Session, outbox: Outbox, signed: list[KeptCall]) -> list[KeptCall] | None:
+def _store(session: Session, outbox: Outbox, signed: list[OutboxEntry]) -> list[OutboxEntry] | None:
     """Return the transactions as the outbox has them; None if it does not keep them."""
     if any(new.transaction.method.name in _NOT_KEPT for new in signed):
         return None
@@ -158,7 +158,7 @@ def _store(session: Session, outbox: Outbox, signed: list[KeptCall]) -> list[Kep
         return None
 
 
-def _hand_in(session: Session, resending: Resending, new: KeptCall, stored: KeptCall) -> KeptCall:
+def _send_or_resend(session: Session, resending: OutboxSender, new: OutboxEntry, stored: OutboxEntry) -> OutboxEntry:
     """Send a new transaction, or else the earlier one that it repeats. Return the one that was sent."""
     while stored is not new:
         earlier = resending.advance(stored, insisted=new.call) if stored.state == "waiting" else stored
@@ -173,7 +173,7 @@ def _hand_in(session: Session, resending: Resending, new: KeptCall, stored: Kept
     return resending.send(new)
 
 
-def _await_end(session: Session, end: KeptCall) -> KeptCall:
+def _await_end(session: Session, end: OutboxEntry) -> OutboxEntry:
     """Wait until the end of a delegation is committed after the delegation. That may need a second signature."""
     (kept,) = send_all(session, [end], session.timeout_s, may_ask=True)
     if kept.state == "waiting":
@@ -186,11 +186,11 @@ def _await_end(session: Session, end: KeptCall) -> KeptCall:
 
 
 def _leave_in_outbox(
-    session: Session, outbox: Outbox, stored: list[KeptCall], error: CareTraceError, *, was_accepted: bool
+    session: Session, outbox: Outbox, stored: list[OutboxEntry], error: CareTraceError, *, was_accepted: bool
 ) -> None:
     """Leave transactions to later commands, and say so in the error. A transaction that was refused is removed."""
     names, left = {kept.name for kept in stored}, []
-    for kept in (kept for kept in outbox.calls() if kept.name in names):
+    for kept in (kept for kept in outbox.entries() if kept.name in names):
         # A grant that a full node has refused must not be sent later. A restriction waits for room.
         is_rejected = is_refused(error) or (error.code == "mempool.full" and not is_lasting(kept.call))
         # A node that refuses a late transaction may only be behind, and another may have it.
@@ -204,11 +204,11 @@ def _leave_in_outbox(
         # If the command is repeated, its first transactions must not count twice either.
         for first in session.committed:
             outbox.add(replace(first, state="done", awaited_until_s=0, decided_s=int(time.time())))
-        error.message = f"{NOT_YET}: {error.message}\n{what_happens_next(left[0])}"
+        error.message = f"{NOT_YET}: {error.message}\n{format_retry_advice(left[0])}"
         when = "when the node is back, or with another hospital's node" if error.exit_code is Exit.UNREACHABLE else ""
         error.hint = f"{when or 'to send it and wait'}: {outbox_command(session, 'send')}"
         error.transaction = error.transaction or left[0].id
-        error.facts |= {"outbox": [call_fields(session.wallet, kept) for kept in left]}
+        error.facts |= {"outbox": [outbox_entry_fields(session.wallet, kept) for kept in left]}
 
 
 def commit(
@@ -245,7 +245,7 @@ def commit_each(
         ReceiptError: as for ``commit``.
     """
     if calls and all(map(is_lasting, calls)):
-        with keeping_calls(session, key, calls) as transactions:
+        with sending_through_outbox(session, key, calls) as transactions:
             started = time.monotonic()
             return [await_commit(session, transaction, started) for transaction in transactions]
     payer = session.member_of(encode_did(key.did)) if calls else ""
@@ -263,7 +263,7 @@ def await_commit(session: Session, transaction: str, started: float) -> Receipt:
         CareTraceError: the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    with naming(transaction):
+    with errors_naming_transaction(transaction):
         receipt = await_receipt(session, transaction, started)
         if session.keep_receipt:
             session.keep_receipt(transaction, receipt.data)

@@ -15,32 +15,32 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.keys.keyfile import KeyFile
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.home import as_owner, as_owner_of_backups, load_genesis
-from cli.layout import facts, table
-from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
-from cli.passphrases import Passphrases
+from cli.layout import format_fields, format_table
+from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
+from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import home_of
-from cli.summary import Mark, counted, size
+from cli.summary import StatusMark, format_count, format_size
 from cli.times import AGO
 from node.config import BucketSettings, Config, ConfigError
 from node.home import Home, load_config
 from node.hospital.backup import mirror
-from node.hospital.backup.backups import CreatedBackup, open_records
-from node.hospital.backup.backups import create as create_set
-from node.hospital.backup.backups import verify as verify_sets
-from node.hospital.backup.encryption import create_key, load_key, parse_recipient
-from node.hospital.backup.sets import BackupError, Backups, write_note
+from node.hospital.backup.backups import CreatedBackup, verify_decryption
+from node.hospital.backup.backups import create_backup as create_set
+from node.hospital.backup.backups import verify_backups as verify_sets
+from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
+from node.hospital.backup.sets import BackupError, BackupFolder, write_backup_status
 from node.hospital.vault.errors import VaultError
 
 if TYPE_CHECKING:
-    from node.hospital.vault.bucket import Bucket
+    from node.hospital.vault.bucket import S3Bucket
 
 # --- Backups and restoration ------------------------------------------------------------------------------------------
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def backup() -> None:
     """Encrypted backups of a node's records, keys and settings."""
 
@@ -51,19 +51,19 @@ def backup() -> None:
 )
 @click.argument("file", metavar="FILE", type=FILE)
 @click.option("--show", is_flag=True, help="Only show the public part of the key in FILE.")
-@new_passphrase
-def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -> Answer:
+@new_passphrase_options
+def key(file: Path, show: bool, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
     """Create the key that decrypts backups, and show its public key.
 
     Backups are encrypted to the public key, so the node needs no secret for them. Keep FILE offline with the
     organisation key. The tool age can also decrypt backups with it.
     """
     if show:
-        known = [str(each.to_public()) for each in load_key(file, lambda: passphrases.of(file.name))]
-        return Answer({"file": str(file), "recipient": known[0]}, known[0])
-    recipient = create_key(file, passphrases.choose("the key of backups", unprotected=no_passphrase))
+        known = [str(each.to_public()) for each in load_backup_key(file, lambda: passphrases.of(file.name))]
+        return CommandResult({"file": str(file), "recipient": known[0]}, known[0])
+    recipient = create_backup_key(file, passphrases.choose("the key of backups", unprotected=no_passphrase))
     fields = {"file": str(file), "recipient": recipient}
-    done = Answer(fields, facts(fields.items())).said(
+    done = CommandResult(fields, format_fields(fields.items())).with_sentence(
         f"{file} has a new key. Make backups for this recipient:", recipient
     )
     return done.followed_by(f"\n\nTAKE {file} OFFLINE: without it no backup can be decrypted.")
@@ -96,7 +96,7 @@ def create(
     thin: bool,
     upload: bool,
     home: Path | None,
-) -> Answer:
+) -> CommandResult:
     """Back up a running or stopped node.
 
     The command adds new encrypted records to FOLDER/vault, and encrypted keys and settings to FOLDER/datakeys and
@@ -119,9 +119,9 @@ def create(
         if upload:
             _upload(place, config.backup_bucket, folder)
     except Exception as error:
-        _note_attempt(place, None, getattr(error, "code", "system.error"))
+        _record_attempt(place, None, getattr(error, "code", "system.error"))
         raise
-    note = _note_attempt(place, int(now.timestamp() * 1000), "record.damaged" if made.damaged else "", made.slot)
+    note = _record_attempt(place, int(now.timestamp() * 1000), "record.damaged" if made.damaged else "", made.slot)
     fields = {
         "backup": made.name,
         "folder": str(folder),
@@ -136,15 +136,15 @@ def create(
         "Once lost records are sent again or given up, remove their remains: caretrace vault verify --discard"
     )
     return replace(
-        answer_with_damage("The backup is written.", fields, made.damaged, words if made.damaged else None), note=note
+        build_damage_report("The backup is written.", fields, made.damaged, words if made.damaged else None), note=note
     )
 
 
-def _note_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
+def _record_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
     """Record a backup's result for the node's status; returns a warning if that fails."""
     try:
         with as_owner(home.path):
-            write_note(home, made_ms, failure, slot)
+            write_backup_status(home, made_ms, failure, slot)
     except OSError as error:
         return f"The node's status will not show this backup, because {home.path} is not writable: {error.strerror}."
     return ""
@@ -168,7 +168,7 @@ def _create(
         raise usage_error("--keep is in the future, which would remove every older backup", "--keep 28d")
     known = [parse_recipient(each) for each in recipients]
     with Progress("checked", "records") as progress, as_owner_of_backups(place.path, folder):
-        told, backups = progress.tell, Backups(folder)
+        told, backups = progress.tell, BackupFolder(folder)
         try:
             return create_set(
                 place, config, genesis.chain_id, backups, known, now, oldest, told, makes_room=make_room, thins=thin
@@ -189,11 +189,11 @@ def _upload(home: Home, settings: str | BucketSettings, folder: Path) -> None:
         Progress("sent", "files") as progress,
         as_owner_of_backups(home.path, folder),
     ):
-        mirror.upload(Backups(folder), bucket, progress.tell)
+        mirror.upload_backups(BackupFolder(folder), bucket, progress.tell)
 
 
 @contextmanager
-def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["Bucket"]:
+def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["S3Bucket"]:
     """Open a bucket of backups. Errors name its settings with ``prefix``, in place of those of the vault."""
     try:
         from node.runtime import vaults
@@ -214,7 +214,7 @@ def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["Buck
 @click.option("--region", metavar="NAME", help="Region of the bucket.  [us-east-1]")
 @click.option("--credentials", metavar="FILE", type=FILE, help="TOML file with access_key_id and secret_access_key.")
 @click.option("--ca", metavar="FILE", type=FILE, help="Certificate of the store's private CA.")
-def download(folder: Path, **options: str | Path | None) -> Answer:
+def download(folder: Path, **options: str | Path | None) -> CommandResult:
     """Fetch the backups in a bucket into a folder, to verify or restore them.
 
     Without --credentials, the command reads AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. If it is interrupted, run it
@@ -227,12 +227,12 @@ def download(folder: Path, **options: str | Path | None) -> Answer:
         raise usage_error("the bucket, --endpoint or --region is invalid", example) from None
     if Home(folder).config_file.exists():
         raise usage_error(f"{folder} is the home of a node", "use a separate folder for backups")
-    backups = Backups(folder)
+    backups = BackupFolder(folder)
     with _bucket(Home(Path.cwd()), settings, "--") as bucket, Progress("fetched", "files") as progress:
-        fetched = mirror.download(bucket, backups, progress.tell)
+        fetched = mirror.download_backups(bucket, backups, progress.tell)
     fields = {"folder": str(folder), "newest": backups.newest(), "backups": len(backups.names()), "fetched": fetched}
-    done = Answer(fields, facts(fields.items())).said(
-        f"Fetched {counted(fetched, 'file')} to {folder}.", f"newest backup {backups.newest()}"
+    done = CommandResult(fields, format_fields(fields.items())).with_sentence(
+        f"Fetched {format_count(fetched, 'file')} to {folder}.", f"newest backup {backups.newest()}"
     )
     return done.followed_by(f"\n\nCheck them: caretrace backup verify {shlex.quote(str(folder))}")
 
@@ -245,28 +245,30 @@ def download(folder: Path, **options: str | Path | None) -> Answer:
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
 @click.option("--key", "key_file", metavar="FILE", type=FILE, help="Decrypt the newest backup and all its records.")
 @click.option("--node-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase of the node's keys.")
-@passphrase
-def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | None, passphrases: Passphrases) -> Answer:
+@passphrase_option
+def verify(
+    folder: Path, key_file: Path | None, node_passphrase_file: Path | None, passphrases: CliPassphraseSource
+) -> CommandResult:
     """Check a folder of backups completely, without the node, and list what is damaged or missing.
 
     With --key, the command also decrypts the newest backup as a restored node would, with all keys and records. Exit
     code 6 if anything is wrong.
     """
-    backups = Backups(folder)
+    backups = BackupFolder(folder)
     newest = backups.newest()
     with Progress("verified", "records") as progress:
         found = verify_sets(backups, progress.tell)
     fields: dict[str, Any] = {"newest": newest, "backups": found.sets, "ciphertexts": found.blobs}
     bad, words = found.bad, None
     if key_file:
-        node_passphrases = Passphrases(node_passphrase_file, "--node-passphrase-file")
+        node_passphrases = CliPassphraseSource(node_passphrase_file, "--node-passphrase-file")
 
         def open_keys(files: Sequence[KeyFile]) -> list[bytes]:
             return [each["encryption"] for each in node_passphrases.open_together(files, "the node's keys")[0]]
 
-        identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+        identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
         with Progress("decrypted", "records") as progress:
-            opened = open_records(backups, newest, identities, open_keys, progress.tell)
+            opened = verify_decryption(backups, newest, identities, open_keys, progress.tell)
         fields["records"] = opened.records
         bad = bad | opened.bad
         if opened.vault:
@@ -276,7 +278,7 @@ def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | Non
         words = (
             f"Remove damaged files from {folder / 'vault'}; the next backup copies them again, if the node has them."
         )
-    return answer_with_damage(
+    return build_damage_report(
         f"Checked the backups in {folder}." + " No damage was found." * (not bad), fields, bad, words
     )
 
@@ -294,15 +296,19 @@ def _check_no_home(folder: Path, home: Home, config: Config) -> None:
         )
 
 
-def answer_with_damage(sentence: str, fields: dict[str, Any], bad: dict[str, str], words: str | None) -> Answer:
+def build_damage_report(sentence: str, fields: dict[str, Any], bad: dict[str, str], words: str | None) -> CommandResult:
     """Build a command's output that lists damaged or missing items, and set the exit code."""
-    shown = facts((name, value) for name, value in fields.items() if name != "next")
-    damage = table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
+    shown = format_fields((name, value) for name, value in fields.items() if name != "next")
+    damage = format_table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
     listed = [{"name": name, "why": why} for name, why in bad.items()]
-    done = Answer({"ok": not bad, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if bad else Exit.OK)
+    done = CommandResult(
+        {"ok": not bad, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if bad else Exit.OK
+    )
     verdict = f" Damaged or missing: {len(bad):,}." if bad else ""
-    said = done.said(
-        sentence + verdict, *(_detail(*each) for each in fields.items()), mark=Mark.BAD if bad else Mark.GOOD
+    said = done.with_sentence(
+        sentence + verdict,
+        *(_detail(*each) for each in fields.items()),
+        mark=StatusMark.BAD if bad else StatusMark.GOOD,
     )
     return said.followed_by("".join(f"\n\n{part}" for part in (damage, words) if part))
 
@@ -312,5 +318,5 @@ def _detail(name: str, value: object) -> str:
     if name == "next" or value in (None, []):
         return ""
     if name.endswith("_bytes") and isinstance(value, int):
-        return f"{size(value)} {name.removesuffix('_bytes')}"
+        return f"{format_size(value)} {name.removesuffix('_bytes')}"
     return f"{name.replace('_', ' ')}: {', '.join(value) if isinstance(value, list) else value}"

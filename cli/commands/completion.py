@@ -2,14 +2,14 @@
 
 import click
 
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 
 _PROGRAM = "caretrace"
 _VARIABLE = "_CARETRACE_COMPLETE"
 
 
 @click.command(
-    cls=Verb,
+    cls=CliCommand,
     example=(
         'eval "$(caretrace completion bash)"          # in ~/.bashrc\n'
         'eval "$(caretrace completion zsh)"           # in ~/.zshrc\n'
@@ -18,7 +18,7 @@ _VARIABLE = "_CARETRACE_COMPLETE"
 )
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
-def completion(ctx: click.Context, shell: str) -> Answer:
+def completion(ctx: click.Context, shell: str) -> CommandResult:
     """Print the completion script for a shell."""
     from click.shell_completion import get_completion_class
 
@@ -26,4 +26,4 @@ def completion(ctx: click.Context, shell: str) -> Answer:
     assert kind is not None, "click completes all three shells"
     root = ctx.find_root().command
     script = kind(root, {}, _PROGRAM, _VARIABLE).source()
-    return Answer({"shell": shell, "script": script}, script)
+    return CommandResult({"shell": shell, "script": script}, script)

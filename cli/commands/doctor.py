@@ -21,7 +21,7 @@ import click
 
 from caretrace.answers.status import Peer, ProtocolVersions, Status
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, as_answer
+from caretrace.client.http import Json, convert_response
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
@@ -30,23 +30,23 @@ from caretrace.operations.node import STATUS
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.members import decode_addresses
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
-from cli.command import Answer, Verb, user
+from cli.command import CliCommand, CommandResult, user_name_of_uid
 from cli.home import RETENTION_UNSET, SET_RETENTION, home_option, load_genesis, running_pid
-from cli.layout import Verdict, table
-from cli.options import reading
-from cli.running import check_membership, last_ending
+from cli.layout import ColouredVerdict, format_table
+from cli.options import reading_command
+from cli.running import check_membership, last_node_failure
 from cli.session import home_of_node
-from cli.summary import Mark, counted
-from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, LogSource, parse_multiaddr
-from node.home import Home, certificate_of, load_config
+from cli.summary import StatusMark, format_count
+from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, LogSourceSettings, parse_multiaddr
+from node.home import Home, load_config, load_http_certificate
 from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
 from node.hospital.access_log.ingest import SOURCES
 from node.hospital.mail.messages import MailError, MailServer
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.folder import why_no_writes
-from node.hospital.vault.mounts import mounts_of, written_folders
-from node.hospital.vault.store_files import StoreFiles, StorePlace, is_unused, store_errors
-from node.proxy import Proxy, ProxyError, ProxyTargetError, Tunnel, proxy_of
+from node.hospital.vault.folder import why_not_writable
+from node.hospital.vault.mounts import mount_guards, written_folders
+from node.hospital.vault.store_files import StoreFiles, StorePaths, is_store_unused, translate_store_errors
+from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyTargetError, configured_proxy
 
 _FREE_BYTES_MIN = 1 << 30
 _FSYNC_MS_MAX = 50.0
@@ -65,7 +65,7 @@ _WARNING_ADVICE = {
     "if one more validator fails": "work continues; stop no other validator until all vote again",
 }
 _CORRECT_IN_TIME = "correct this before it stops the node or its users"
-_MENDS_ITSELF = "the node continues by itself once this is repaired"
+_RECOVERS_ITSELF = "the node continues by itself once this is repaired"
 _MOUNT_IT = (
     "mount it; the node then continues by itself. If it is lost: docs/operating/repair.md, A disk that is not mounted"
 )
@@ -89,7 +89,7 @@ _ADVICE = {
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class DoctorFinding:
     """The result of one check. The state "doubtful" is a warning; ``try_this`` says what the operator can do."""
 
     subject: str
@@ -98,38 +98,43 @@ class Finding:
     try_this: str = ""
 
 
-@click.command(cls=Verb, example="caretrace doctor --home /var/lib/caretrace\ncaretrace doctor --node north --json")
-@reading
-def doctor(session: Session) -> Answer:
+@click.command(
+    cls=CliCommand, example="caretrace doctor --home /var/lib/caretrace\ncaretrace doctor --node north --json"
+)
+@reading_command
+def doctor(session: Session) -> CommandResult:
     """Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.
 
     The command changes nothing, and the node need not be running. Exit code 8 if it finds a problem.
     """
     home = home_of_node(session)
-    findings = list(examine(home, lambda: session.node.get(STATUS.path(), Json)))
+    findings = list(diagnose_node(home, lambda: session.node.get(STATUS.path(), Json)))
     if any(each.subject == "node" and each.state == "good" for each in findings):
-        findings += (Finding("access log", *each) for each in silent_sources(session))
+        findings += (DoctorFinding("access log", *each) for each in diagnose_log_sources(session))
     is_well = all(finding.state != "bad" for finding in findings)
-    rows = [[each.subject, Verdict(each.state), each.detail, each.try_this] for each in findings]
-    text = table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
+    rows = [[each.subject, ColouredVerdict(each.state), each.detail, each.try_this] for each in findings]
+    text = format_table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"home": str(home.path), "well": is_well, "findings": [asdict(finding) for finding in findings]}
     faults, doubts = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
-    sentence = f"{counted(len(findings), 'check')} found {counted(faults, 'fault')} and {counted(doubts, 'warning')}."
-    return Answer(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).headed(
-        sentence, Mark.BAD if faults else Mark.WARNING if doubts else Mark.GOOD
+    sentence = (
+        f"{format_count(len(findings), 'check')} found {format_count(faults, 'fault')} "
+        f"and {format_count(doubts, 'warning')}."
+    )
+    return CommandResult(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).with_heading(
+        sentence, StatusMark.BAD if faults else StatusMark.WARNING if doubts else StatusMark.GOOD
     )
 
 
-def examine(home: Home, ask_status: Callable[[], Json]) -> Iterator[Finding]:
+def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[DoctorFinding]:
     """Yield the results of all checks of a home, in the order in which they depend on each other."""
     try:
         config = load_config(home, os.environ)
     except ConfigError as error:
-        yield Finding(
+        yield DoctorFinding(
             "settings", "bad", str(error), "caretrace init, or correct the file as in configs/example-config.toml"
         )
         return
-    yield Finding("settings", "good", f"{config.name}, in {home.path}")
+    yield DoctorFinding("settings", "good", f"{config.name}, in {home.path}")
     yield _retention(home, config)
     yield from _owners(home, config)
     yield _keys(home, config)
@@ -151,17 +156,19 @@ def examine(home: Home, ask_status: Callable[[], Json]) -> Iterator[Finding]:
         yield from _running(home, pid, ask_status)
 
 
-def _retention(home: Home, config: Config) -> Finding:
+def _retention(home: Home, config: Config) -> DoctorFinding:
     """Check that somebody has decided how long records are kept. An explicit 0 is a decision too."""
     if config.retain_years:
-        return Finding("retention", "good", f"records are kept for {config.retain_years} years ({config.retain_basis})")
+        return DoctorFinding(
+            "retention", "good", f"records are kept for {config.retain_years} years ({config.retain_basis})"
+        )
     stated = tomllib.loads(home.config_file.read_text("utf-8"))
     if "retain_years" in stated or f"{ENVIRONMENT_PREFIX}RETAIN_YEARS" in os.environ:
-        return Finding("retention", "good", "records are erased as soon as their patient asks")
-    return Finding("retention", "doubtful", RETENTION_UNSET, SET_RETENTION)
+        return DoctorFinding("retention", "good", "records are erased as soon as their patient asks")
+    return DoctorFinding("retention", "doubtful", RETENTION_UNSET, SET_RETENTION)
 
 
-def _owners(home: Home, config: Config) -> Iterator[Finding]:
+def _owners(home: Home, config: Config) -> Iterator[DoctorFinding]:
     """Look for files of another user, such as root, which the node cannot read."""
     data = home.resolve(config.data)
     folders = [home.path, home.key_file.parent, home.run_folder, data, *data.glob("*/"), home.resolve(config.trade)]
@@ -169,91 +176,97 @@ def _owners(home: Home, config: Config) -> Iterator[Finding]:
     for path in (path for folder in folders for path in folder.glob("*")):
         with suppress(FileNotFoundError):
             if (uid := path.lstat().st_uid) != owner:
-                found = f"{path} belongs to {user(uid)}, and the home to {user(owner)}"
-                yield Finding("owner", "bad", found, f"chown -R {user(owner)}: {shlex.quote(str(home.path))}")
+                found = f"{path} belongs to {user_name_of_uid(uid)}, and the home to {user_name_of_uid(owner)}"
+                yield DoctorFinding(
+                    "owner", "bad", found, f"chown -R {user_name_of_uid(owner)}: {shlex.quote(str(home.path))}"
+                )
                 return
 
 
-def _keys(home: Home, config: Config) -> Finding:
+def _keys(home: Home, config: Config) -> DoctorFinding:
     try:
         keys = load_key_file(home.key_file)
         check_membership(home, config, keys)
     except KeyFileNotPrivateError as error:
-        return Finding(
+        return DoctorFinding(
             "keys", "bad", str(error), "chmod 600 FILE; if somebody may have read it: caretrace members rekey"
         )
     except (KeyFileError, CareTraceError) as error:
         hint = error.hint if isinstance(error, CareTraceError) else None
-        return Finding("keys", "bad", str(error), hint or "restore the file from a backup, or: caretrace members rekey")
+        return DoctorFinding(
+            "keys", "bad", str(error), hint or "restore the file from a backup, or: caretrace members rekey"
+        )
     if home.next_key_file.exists():
         found = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
-        return Finding("keys", "doubtful", found, "run it again (after members send), then restart the node")
+        return DoctorFinding("keys", "doubtful", found, "run it again (after members send), then restart the node")
     if mode := rights_of_others(home.key_file.parent.stat()):
-        return Finding(
+        return DoctorFinding(
             "keys", "doubtful", f"other users can open their folder (mode {mode:03o})", "chmod 700 its folder"
         )
-    return Finding("keys", "good", "private, and they match the keys that the network knows")
+    return DoctorFinding("keys", "good", "private, and they match the keys that the network knows")
 
 
-def _certificate(home: Home, config: Config) -> Finding:
+def _certificate(home: Home, config: Config) -> DoctorFinding:
     try:
-        certificate = certificate_of(home, config)
+        certificate = load_http_certificate(home, config)
     except ConfigError as error:
-        return Finding("certificate", "bad", str(error), "a running node keeps the previous one, but would not start")
+        return DoctorFinding(
+            "certificate", "bad", str(error), "a running node keeps the previous one, but would not start"
+        )
     assert certificate is not None, "the settings name one"
     # Imported late: it loads the library that reads certificates.
     from caretrace.keys.certificate_check import check_certificate
 
     # People see the certificate of a load balancer, which may know the node by any name.
     host = None if config.http_proxies else urlsplit(config.http_url).hostname
-    return Finding("certificate", *check_certificate(certificate, host))
+    return DoctorFinding("certificate", *check_certificate(certificate, host))
 
 
-def _disk(home: Home, config: Config) -> Iterator[Finding]:
+def _disk(home: Home, config: Config) -> Iterator[DoctorFinding]:
     places = [("data", home.resolve(config.data))]
     if isinstance(config.vault, str):
         places.append(("vault", home.resolve(config.vault)))
     else:
         yield _object_store(home, config.vault)
-    missing = {name: mount.problem for name, mount in mounts_of(home, config).items() if mount.problem}
-    yield from (Finding(name, "bad", problem, _MOUNT_IT) for name, problem in missing.items())
+    missing = {name: mount.problem for name, mount in mount_guards(home, config).items() if mount.problem}
+    yield from (DoctorFinding(name, "bad", problem, _MOUNT_IT) for name, problem in missing.items())
     if not missing:
-        yield from _store(StorePlace.of(home, config))
+        yield from _store(StorePaths.of(home, config))
     folders = {name: path if path.is_dir() else home.path for name, path in places}
     unwritable = {
         name: problem
         for name, path in (written_folders(home, config) | folders).items()
-        if name not in missing and (problem := why_no_writes(path))
+        if name not in missing and (problem := why_not_writable(path))
     }
-    yield from (Finding(name, "bad", problem, _REPAIR_DISK) for name, problem in unwritable.items())
+    yield from (DoctorFinding(name, "bad", problem, _REPAIR_DISK) for name, problem in unwritable.items())
     for name, folder in folders.items():
         if name in missing or name in unwritable:
             continue
         free_bytes = shutil.disk_usage(folder).free
         if free_bytes < _FREE_BYTES_MIN:
-            yield Finding(
+            yield DoctorFinding(
                 name, "bad", f"{free_bytes >> 20} MiB are free", "free some space: a full disk stops the node"
             )
             continue
-        sync_ms = fsync_ms(folder)
+        sync_ms = measure_fsync_ms(folder)
         found = f"{free_bytes >> 30} GiB are free, an fsync takes {sync_ms:.1f} ms"
         if sync_ms > _FSYNC_MS_MAX:
-            yield Finding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
+            yield DoctorFinding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
         else:
-            yield Finding(name, "good", found)
+            yield DoctorFinding(name, "good", found)
 
 
-def _store(place: StorePlace) -> Iterator[Finding]:
+def _store(place: StorePaths) -> Iterator[DoctorFinding]:
     try:
-        with store_errors():
-            if not is_unused(place):
+        with translate_store_errors():
+            if not is_store_unused(place):
                 StoreFiles(place, writable=False).close()
-                yield Finding("store", "good", "its database and its key file belong together")
+                yield DoctorFinding("store", "good", "its database and its key file belong together")
     except VaultError as error:
-        yield Finding("store", "bad", str(error), "until then the node can neither add nor read records")
+        yield DoctorFinding("store", "bad", str(error), "until then the node can neither add nor read records")
 
 
-def fsync_ms(folder: Path) -> float:
+def measure_fsync_ms(folder: Path) -> float:
     """Return the median time to append 4 KiB and sync it."""
     path = folder / "sync.probe"
     times = []
@@ -270,71 +283,75 @@ def fsync_ms(folder: Path) -> float:
     return round(median(times) * 1000, 3)
 
 
-def _object_store(home: Home, settings: BucketSettings) -> Finding:
+def _object_store(home: Home, settings: BucketSettings) -> DoctorFinding:
     # Imported late: only this check needs the client for object stores.
     from node.runtime import vaults
 
     try:
         vaults.open_bucket(home, settings, os.environ).check()
     except ConfigError as error:
-        return Finding("vault", "bad", str(error), "see docs/operating/storage.md, Where records rest")
+        return DoctorFinding("vault", "bad", str(error), "see docs/operating/storage.md, Where records rest")
     except vaults.VaultError as error:
-        return Finding("vault", "bad", f"{settings.url}: {error}", "ask its operator; the ledger continues without it")
-    return Finding("vault", "good", f"{settings.url} answers")
+        return DoctorFinding(
+            "vault", "bad", f"{settings.url}: {error}", "ask its operator; the ledger continues without it"
+        )
+    return DoctorFinding("vault", "good", f"{settings.url} answers")
 
 
-def _gateway(home: Home, config: Config) -> Finding:
+def _gateway(home: Home, config: Config) -> DoctorFinding:
     # Imported late: only this check needs the library that reads tokens.
     from node.runtime import login_checks
 
-    return Finding(*login_checks.check_gateway(home, config))
+    return DoctorFinding(*login_checks.check_gateway(home, config))
 
 
-def _mail(home: Home, config: Config) -> Finding:
+def _mail(home: Home, config: Config) -> DoctorFinding:
     """Connect to the mail server and log in, without sending anything."""
     try:
         with MailServer(home, config.mail, _MAIL_S).connected():
             found = f"the node can connect to {config.mail.server}"
     except MailError as error:
-        return Finding("mail", "bad", str(error), "see docs/operating/mail.md; messages wait for seven days")
-    return Finding("mail", "good", found, "to try a delivery: caretrace mail test ADDRESS")
+        return DoctorFinding("mail", "bad", str(error), "see docs/operating/mail.md; messages wait for seven days")
+    return DoctorFinding("mail", "good", found, "to try a delivery: caretrace mail test ADDRESS")
 
 
-def _ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
+def _ports(config: Config, *, is_running: bool) -> Iterator[DoctorFinding]:
     for address in config.listen:
         host, port = parse_multiaddr(address)
         if ":" in host and not _has_ipv6():
             continue
-        answers = dials(host, port)
+        answers = is_port_open(host, port)
         if answers == is_running:
-            yield Finding("port", "good", f"{address} {'answers' if answers else 'is free'}")
+            yield DoctorFinding("port", "good", f"{address} {'answers' if answers else 'is free'}")
         elif answers:
-            yield Finding("port", "bad", f"another program uses {address}", "stop it, or change the setting listen")
+            yield DoctorFinding(
+                "port", "bad", f"another program uses {address}", "stop it, or change the setting listen"
+            )
         else:
-            yield Finding("port", "bad", f"the node runs, and {address} does not answer", "see the node's log")
+            yield DoctorFinding("port", "bad", f"the node runs, and {address} does not answer", "see the node's log")
 
 
 def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
     """Return what the node says about its connections to the other members; None if it does not say."""
     with suppress(CareTraceError):
-        return as_answer(ask_status(), Status).peers
+        return convert_response(ask_status(), Status).peers
     return None
 
 
-def _connection(peer: Peer) -> Finding:
+def _connection(peer: Peer) -> DoctorFinding:
     name, why = peer.name, peer.why or "not connected"
     if not peer.connected:
-        return Finding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
+        return DoctorFinding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
     if peer.via:
-        return Finding(name, "good", f"connected through {peer.via}, because the direct connection fails: {why}")
-    return Finding(name, "good", "connected")
+        return DoctorFinding(name, "good", f"connected through {peer.via}, because the direct connection fails: {why}")
+    return DoctorFinding(name, "good", "connected")
 
 
 def _advice(why: str) -> str:
     return _PROXY if "proxy" in why else _FIREWALLS
 
 
-def _founders(home: Home, config: Config) -> Iterator[Finding]:
+def _founders(home: Home, config: Config) -> Iterator[DoctorFinding]:
     """Connect to the founding members. Only a running node knows who has left, and who joined later."""
     try:
         genesis = load_genesis(home)
@@ -346,34 +363,34 @@ def _founders(home: Home, config: Config) -> Iterator[Finding]:
         for member in genesis.body.members
         if member.name != config.name
     }
-    proxy, addresses = proxy_of(home, config), [address for each in places.values() for address in each]
+    proxy, addresses = configured_proxy(home, config), [address for each in places.values() for address in each]
     try:
         # One trial first: a wrong password that is sent once for each member could lock the account.
         if proxy is not None and addresses:
             with suppress(ProxyTargetError):
                 _tunnels(proxy, *parse_multiaddr(addresses[0]))
     except ProxyError as error:
-        yield Finding("proxy", "bad", str(error), _PROXY)
+        yield DoctorFinding("proxy", "bad", str(error), _PROXY)
         return
     # All at once, because a firewall lets each connection wait until its timeout.
     with ThreadPoolExecutor(max_workers=len(places) or 1) as pool:
         yield from pool.map(partial(_port_of, proxy), places, places.values())
 
 
-def _port_of(proxy: Proxy | None, member: str, addresses: Sequence[str]) -> Finding:
+def _port_of(proxy: Proxy | None, member: str, addresses: Sequence[str]) -> DoctorFinding:
     found = f"nothing answers at {', '.join(addresses)}"
     for host, port in map(parse_multiaddr, addresses):
         try:
-            if dials(host, port) if proxy is None else _tunnels(proxy, host, port):
-                return Finding(member, "good", "its port answers")
+            if is_port_open(host, port) if proxy is None else _tunnels(proxy, host, port):
+                return DoctorFinding(member, "good", "its port answers")
         except ProxyError as error:
             found = str(error)
-    return Finding(member, "doubtful", found, _advice(found))
+    return DoctorFinding(member, "doubtful", found, _advice(found))
 
 
 def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
     """Return whether a port answers through the proxy in time; raises ProxyError if the proxy fails or refuses."""
-    tunnel = Tunnel(host, port, proxy.login())
+    tunnel = ConnectTunnel(host, port, proxy.login())
     try:
         connection = socket.create_connection((proxy.host, proxy.port), timeout=_DIAL_S)
     except OSError as error:
@@ -394,29 +411,29 @@ def _moved(home: Home) -> dict[str, tuple[str, ...]]:
     return {}
 
 
-def _stopped(home: Home) -> Finding:
+def _stopped(home: Home) -> DoctorFinding:
     start = f"caretrace start {home_option(home.path)}"
-    ending = last_ending(home)
+    ending = last_node_failure(home)
     if ending is None:
-        return Finding("node", "doubtful", "it does not run", start)
+        return DoctorFinding("node", "doubtful", "it does not run", start)
     found = f"it stopped at {rfc3339(ending.time_ms)}: {ending.code}: {ending.message}"
-    return Finding("node", "bad", found, ending.hint or start)
+    return DoctorFinding("node", "bad", found, ending.hint or start)
 
 
-def _missed_upgrade(home: Home, config: Config) -> Iterator[Finding]:
+def _missed_upgrade(home: Home, config: Config) -> Iterator[DoctorFinding]:
     """Look for the upgrade at which an older release has stopped: release 0.1.0 cannot name it."""
     # Imported late: it loads the contracts and LevelDB, which no other command needs.
     from node.runtime import ledger as stored_ledger
 
     try:
         upgrade = stored_ledger.missed_upgrade(home.resolve(config.data), round(time.time() * 1000))
-    except stored_ledger.InspectError as error:
-        yield Finding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
+    except stored_ledger.LedgerInspectionError as error:
+        yield DoctorFinding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
         return
     if upgrade is not None:
         since = f"the network follows protocol version {upgrade.version} since {rfc3339(upgrade.at_ms)}"
         found = f"{since}, and this node has no block of it: an older release stops there"
-        yield Finding("protocol", "doubtful", found, how_to_support(upgrade.version))
+        yield DoctorFinding("protocol", "doubtful", found, how_to_support(upgrade.version))
 
 
 def _uses_old_keys(home: Home, status: Status) -> bool:
@@ -427,49 +444,49 @@ def _uses_old_keys(home: Home, status: Status) -> bool:
     return False
 
 
-def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[Finding]:
+def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[DoctorFinding]:
     try:
-        status = as_answer(ask_status(), Status)
+        status = convert_response(ask_status(), Status)
     except CareTraceError as error:
-        yield Finding("node", "bad", f"process {pid} runs, and {error}", "see its log")
+        yield DoctorFinding("node", "bad", f"process {pid} runs, and {error}", "see its log")
         return
     release, installed = status.release or FIRST_PROGRAMS[0], version_of("caretrace")
     if release != installed:
         found = f"the node still runs CareTrace {release}, and {installed} is installed"
-        yield Finding("program", "doubtful", found, "restart the node")
+        yield DoctorFinding("program", "doubtful", found, "restart the node")
     reasons = status.why_not or []
     for reason in reasons:
-        advice = next((advice for part, advice in _ADVICE.items() if part in reason), _MENDS_ITSELF)
+        advice = next((advice for part, advice in _ADVICE.items() if part in reason), _RECOVERS_ITSELF)
         # The others may have dropped the node before it got the block with its new keys.
         if "members rekey" in advice and _uses_old_keys(home, status):
             advice = "restart it: its keys were replaced since it started"
         elif advice == _RESTART and home.next_key_file.exists():
             advice = "put the pending keys in place, then restart it: caretrace members rekey {home}"
         advice = advice.format(name=status.name, home=home_option(home.path))
-        yield Finding("node", "bad", reason, advice)
+        yield DoctorFinding("node", "bad", reason, advice)
     if not reasons:
-        yield Finding("node", "good", f"process {pid} is ready at height {status.height}")
+        yield DoctorFinding("node", "good", f"process {pid} is ready at height {status.height}")
     if unchecked := status.state_unchecked_percent:
-        yield Finding("ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining")
+        yield DoctorFinding("ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining")
     for warning in status.warnings or []:
         advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
-        yield Finding("node", "doubtful", warning, advice)
+        yield DoctorFinding("node", "doubtful", warning, advice)
     for duty in status.duties or []:
-        yield Finding("duty", "doubtful", duty.what, duty.do)
+        yield DoctorFinding("duty", "doubtful", duty.what, duty.do)
     yield from _upgrade(status.protocol) if status.protocol else ()
     behind_s = status.time_ms / 1000 - time.time()
     if behind_s > _CLOCK_BEHIND_S_MAX:
         found = f"this machine's clock is {behind_s:.0f} s behind the newest block"
-        yield Finding("clock", "bad", found, "synchronise it with NTP")
+        yield DoctorFinding("clock", "bad", found, "synchronise it with NTP")
 
 
-def _upgrade(protocol: ProtocolVersions) -> Iterator[Finding]:
+def _upgrade(protocol: ProtocolVersions) -> Iterator[DoctorFinding]:
     """Check whether the node supports an upgrade that the members have accepted."""
     upgrade = protocol.upgrade
     if upgrade and upgrade.version > protocol.newest:
         version = upgrade.version
         found = f"the network moves to protocol version {version} at {upgrade.at}, which this node does not support"
-        yield Finding("protocol", "bad", found, f"{how_to_support(version)}: docs/upgrading.md")
+        yield DoctorFinding("protocol", "bad", found, f"{how_to_support(version)}: docs/upgrading.md")
 
 
 def _has_ipv6() -> bool:
@@ -478,7 +495,7 @@ def _has_ipv6() -> bool:
     return False
 
 
-def dials(host: str, port: int) -> bool:
+def is_port_open(host: str, port: int) -> bool:
     """Return whether a TCP port accepts connections. A wildcard address is tried on loopback."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - it is read, not bound
     try:
@@ -496,11 +513,11 @@ _HOUR_MS = 3_600_000
 _GAPS_SHOWN = 3
 
 
-Check = tuple[Literal["good", "doubtful", "bad"], str, str]
+CheckResult = tuple[Literal["good", "doubtful", "bad"], str, str]
 """A state, what was found, and what to try."""
 
 
-def silent_sources(session: Session) -> Iterator[Check]:
+def diagnose_log_sources(session: Session) -> Iterator[CheckResult]:
     """Check that the configured log sources still deliver, and that the node accepts their events."""
     config = load_config(home_of_node(session), os.environ)
     try:
@@ -509,14 +526,14 @@ def silent_sources(session: Session) -> Iterator[Check]:
         if error.code != "http.no_such_path":  # The node still runs an earlier release.
             yield "bad", str(error), "see the node's log, and docs/operating/repair.md"
         return
-    yield from check_sources(config, states, round(time.time() * 1000))
+    yield from check_log_source_states(config, states, round(time.time() * 1000))
 
 
-def check_sources(config: Config, states: Sequence[SourceState], now_ms: int) -> Iterator[Check]:
+def check_log_source_states(config: Config, states: Sequence[SourceState], now_ms: int) -> Iterator[CheckResult]:
     """Check each configured log source, and each service client that has sent events."""
     known, page = {each.name: each for each in states}, "docs/operating/access-log.md"
     for name in sorted(config.log_sources.keys() | (config.gateway.programs.keys() & known.keys())):
-        settings, state = config.log_sources.get(name, LogSource()), known.get(name)
+        settings, state = config.log_sources.get(name, LogSourceSettings()), known.get(name)
         usual = SILENT_HOURS_OF_TABLES if settings.columns else SILENT_HOURS
         hours = usual if settings.silent_hours is None else settings.silent_hours
         if state and state.refused_ms and now_ms - state.refused_ms < 24 * _HOUR_MS:

@@ -2,37 +2,37 @@
 
 import click
 
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.members import EVIDENCE
 from caretrace.operations.operation import NoQuestion
-from cli.command import Answer, Noun
-from cli.layout import facts, short, table
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_fields, format_table, short_id
 from cli.lookup import find_evidence
-from cli.options import any_case, reading
-from cli.summary import Mark, Summary, counted, when
+from cli.options import normalise_case, reading_command
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def evidence() -> None:
     """Evidence of equivocation: contradicting votes signed by one member."""
 
 
 @evidence.command("list", example="caretrace evidence list --node north")
-@reading
-def list_evidence(session: Session) -> Answer:
+@reading_command
+def list_evidence(session: Session) -> CommandResult:
     """List members whose nodes signed contradicting votes, the newest first."""
-    page, fields = ask(session, EVIDENCE, NoQuestion())
+    page, fields = call_operation(session, EVIDENCE, NoQuestion())
     rows = [[each.evidence, each.member, each.view, each.height, each.reporter] for each in page.evidence]
-    return Answer(
-        fields, table(["EVIDENCE", "MEMBER", "VIEW", "HEIGHT", "REPORTED BY"], rows, "there is no evidence")
-    ).listing(rows, f"The ledger has {counted(len(rows), 'proof')} of contradicting votes.", Mark.WARNING)
+    return CommandResult(
+        fields, format_table(["EVIDENCE", "MEMBER", "VIEW", "HEIGHT", "REPORTED BY"], rows, "there is no evidence")
+    ).listing(rows, f"The ledger has {format_count(len(rows), 'proof')} of contradicting votes.", StatusMark.WARNING)
 
 
 @evidence.command("show", example="caretrace evidence show e-5f3a --node north")
-@click.argument("which", metavar="EVIDENCE", type=any_case)
-@reading
-def show_evidence(session: Session, which: str) -> Answer:
+@click.argument("which", metavar="EVIDENCE", type=normalise_case)
+@reading_command
+def show_evidence(session: Session, which: str) -> CommandResult:
     """Show the evidence against a member.
 
     EVIDENCE is its id, or that of its transaction. To prove it to others, use caretrace receipt get.
@@ -40,9 +40,11 @@ def show_evidence(session: Session, which: str) -> Answer:
     found, fields = find_evidence(session, which)
     sentence = f"The node of {found.member} signed contradicting votes for block {found.height:,}."
     details = [
-        short(found.evidence),
+        short_id(found.evidence),
         f"reported by {found.reporter}",
-        when(found.time),
-        f"tx {short(found.transaction)}",
+        format_local_time(found.time),
+        f"tx {short_id(found.transaction)}",
     ]
-    return Answer(fields, facts(fields.items())).summarised(lambda: Summary(sentence, details, mark=Mark.BAD))
+    return CommandResult(fields, format_fields(fields.items())).with_summary(
+        lambda: Summary(sentence, details, mark=StatusMark.BAD)
+    )

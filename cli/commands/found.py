@@ -11,7 +11,7 @@ import click
 from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.wallet import organisation_key
+from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import (
     EngineName,
@@ -21,36 +21,36 @@ from caretrace.protocol.genesis import (
     Member,
     Parameters,
 )
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.founding.ceremony import host_founding
 from cli.founding.draft import (
-    Draft,
+    GenesisDraft,
+    default_parameters,
     draft_fields,
     draft_genesis,
     draft_text,
-    founder_with,
+    find_founder_by_key,
     load_draft,
+    parameters_for_validator_count,
     save_draft,
     sign_draft,
-    usual_parameters,
-    with_few,
 )
 from cli.founding.first_vote import start_founder
-from cli.founding.new_member import HomeOptions, home_options, prepare
+from cli.founding.new_member import HomeOptions, home_options, prepare_member_home
 from cli.home import (
-    card_beside,
+    card_path_beside_key,
     load_card,
 )
 from cli.layout import printable
-from cli.options import FILE, allow_fewer, engine, passphrase, protocol
-from cli.passphrases import Passphrases
+from cli.options import FILE, allow_fewer, engine, passphrase_option, protocol
+from cli.passphrases import CliPassphraseSource
 from cli.session import home_of
-from cli.summary import Mark, counted
+from cli.summary import StatusMark, format_count
 
 _USUAL_DRAFT = Path("genesis.draft.json")
 
 
-class _FoundCommand(Noun):
+class _FoundCommand(CommandGroup):
     """``found --wait N`` means ``found online``, and ``found CARD...`` means ``found draft``."""
 
     @override
@@ -82,7 +82,7 @@ _limits = click.option(
 @allow_fewer
 def online(
     count: int, options: HomeOptions, network: str, changes: tuple[str, ...], engine: EngineName, allow_fewer: bool
-) -> Answer:
+) -> CommandResult:
     """Invite the other founders, found the network with them, and start this node.
 
     You can leave out the word `online`. The command creates the home, and prints an invitation for caretrace join. All
@@ -90,9 +90,9 @@ def online(
 
     The node gets a random passphrase: in the file that its service reads, or else in HOME.passphrase.
     """
-    parameters = _parameters(changes, usual_parameters(engine))
-    with_few(count, parameters, engine, allow_fewer=allow_fewer)
-    me = prepare(options, signs=True)
+    parameters = _parameters(changes, default_parameters(engine))
+    parameters_for_validator_count(count, parameters, engine, allow_fewer=allow_fewer)
+    me = prepare_member_home(options, signs=True)
     write = partial(draft_genesis, network, parameters=parameters, engine=engine, allow_fewer=allow_fewer)
     return start_founder(me, host_founding(me, count, write, yes=options.yes), starts=not options.no_start)
 
@@ -119,12 +119,12 @@ def draft(
     allow_fewer: bool,
     protocol: int,
     out: Path,
-) -> Answer:
+) -> CommandResult:
     """Write the draft of a genesis file from the founders' cards.
 
     You can leave out the word `draft`: caretrace found CARD...
     """
-    parameters = _parameters(changes, usual_parameters(engine))
+    parameters = _parameters(changes, default_parameters(engine))
     found_by = [load_card(path) for path in cards]
     made = draft_genesis(network, found_by, parameters, engine=engine, allow_fewer=allow_fewer, version=protocol)
     try:
@@ -143,16 +143,18 @@ def draft(
 )
 @click.option("--card", metavar="FILE", type=FILE, help="Your card.  [the home's, or the one beside the key]")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read the draft.")
-@passphrase
-def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, yes: bool, passphrases: Passphrases) -> Answer:
+@passphrase_option
+def sign_genesis(
+    draft_file: Path, key_file: Path, card: Path | None, yes: bool, passphrases: CliPassphraseSource
+) -> CommandResult:
     """Sign a draft as a founder, if it describes your organisation correctly.
 
     The command compares the draft with your card. In a terminal, it shows the draft and asks before it signs. The last
     signature turns the draft into genesis.json.
     """
     before = load_draft(draft_file)
-    key = organisation_key(key_file)
-    founder = founder_with(before, key.did)
+    key = load_organisation_key(key_file)
+    founder = find_founder_by_key(before, key.did)
     is_compared = _compare_with_card(founder, card, key_file)
     is_attended = sys.stdin.isatty() and sys.stderr.isatty() and not yes
     if is_attended:
@@ -175,7 +177,7 @@ def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, yes: bool,
 
 def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
     """Refuse a draft whose entry for a founder differs from their card. Return False if there is no card."""
-    of_home, beside = home_of(None).card_file, card_beside(key_file)
+    of_home, beside = home_of(None).card_file, card_path_beside_key(key_file)
     if card is None and of_home.exists() and load_card(of_home).name == founder.name:
         card = of_home
     if card is None and not beside.exists():
@@ -201,12 +203,12 @@ def _parameters(changes: Sequence[str], usual: Parameters) -> Parameters:
     return replace(usual, **wanted)
 
 
-def _draft_answer(draft: Draft, place: Path, advice: str) -> Answer:
-    return Answer(
+def _draft_answer(draft: GenesisDraft, place: Path, advice: str) -> CommandResult:
+    return CommandResult(
         draft_fields(draft) | {"file": str(place)}, f"{draft_text(draft, file=str(place))}\n\n{advice}"
-    ).headed(
-        f"{place} needs {counted(len(draft.missing), 'more signature')}."
+    ).with_heading(
+        f"{place} needs {format_count(len(draft.missing), 'more signature')}."
         if draft.missing
         else f"{place} has all signatures.",
-        None if draft.missing else Mark.GOOD,
+        None if draft.missing else StatusMark.GOOD,
     )

@@ -6,16 +6,16 @@ from typing import Any
 import click
 
 from caretrace.client.errors import CareTraceError, usage_error
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 from cli.commands.login import client_secret_option, read_client_secret
 from cli.options import FOLDER
-from node.config import ConfigError, is_network, parse_host_port
+from node.config import ConfigError, is_ip_network, parse_host_port
 
 _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command(
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace gateway --socket /run/caretrace-gateway/node.sock --data /var/lib/caretrace-gateway\n"
     "caretrace gateway --socket ~/.caretrace/run/gateway.sock --data ~/gateway --listen 127.0.0.1:8200",
 )
@@ -63,7 +63,7 @@ def gateway(
     log_level: str,
     log_format: str,
     **atna: Any,
-) -> Answer:
+) -> CommandResult:
     """Run a FHIR R4 server for the hospital's software, and the pages for its staff.
 
     It holds no keys: with each request it passes the node the caller's access token. Give it a certificate, or put a
@@ -76,14 +76,14 @@ def gateway(
         raise usage_error(f"{listen!r} is not of the form HOST:PORT", "--listen 127.0.0.1:8120")
     if key and not certificate:
         raise usage_error("--key requires --certificate", "--certificate FILE --key FILE")
-    if wrong := [each for each in proxies if not is_network(each)]:
+    if wrong := [each for each in proxies if not is_ip_network(each)]:
         raise usage_error(f"--proxy: {wrong[0]!r} is not an IP address or a network", "--proxy 10.0.0.0/28")
     secret = read_client_secret(secret_file)
     # Imported late: it loads the HTTP server, which no other command needs.
     from node.runtime import gateway as process
 
     try:
-        front = process.Front(certificate, key, proxies)
+        front = process.IngressOptions(certificate, key, proxies)
         process.run(
             socket, *place, data, log_level, log_format, client_secret=secret, atna=_atna_settings(**atna), front=front
         )
@@ -91,7 +91,7 @@ def gateway(
         # The gateway has options instead of config.toml.
         hint = "check the options: caretrace gateway --help" if error.code == "config.invalid" else None
         raise CareTraceError(error.code, str(error), hint=hint) from None
-    return Answer({"socket": str(socket), "data": str(data)})
+    return CommandResult({"socket": str(socket), "data": str(data)})
 
 
 def _atna_settings(

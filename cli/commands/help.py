@@ -2,13 +2,13 @@
 
 import click
 
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 
 
-@click.command("help", cls=Verb, example="caretrace help consent grant")
+@click.command("help", cls=CliCommand, example="caretrace help consent grant")
 @click.argument("words", metavar="[COMMAND]...", nargs=-1)
 @click.pass_context
-def help_(ctx: click.Context, words: tuple[str, ...]) -> Answer:
+def help_(ctx: click.Context, words: tuple[str, ...]) -> CommandResult:
     """Show the help of a command."""
     place = ctx.find_root()
     for word in words:
@@ -17,4 +17,4 @@ def help_(ctx: click.Context, words: tuple[str, ...]) -> Answer:
         name, command, _ = place.command.resolve_command(place, [word])
         assert command is not None, "an unknown word has raised an error"
         place = click.Context(command, parent=place, info_name=name)
-    return Answer({"command": place.command_path, "help": place.get_help()}, place.get_help())
+    return CommandResult({"command": place.command_path, "help": place.get_help()}, place.get_help())

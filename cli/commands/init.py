@@ -10,25 +10,25 @@ from typing import Literal
 import click
 
 from caretrace.client.errors import usage_error
-from cli.command import Answer, Verb, wants_json
+from cli.command import CliCommand, CommandResult, wants_json
 from cli.home import (
     ABOUT_RETENTION,
     RETENTION_UNSET,
     SET_RETENTION,
     USUAL_PORT,
     YEARS,
-    NewHome,
-    card_beside,
+    NewHomeSettings,
+    card_path_beside_key,
     create_home,
-    listening_at,
+    listen_addresses_for,
     require_member_name,
     set_retention,
 )
-from cli.layout import facts
-from cli.options import FILE, FOLDER, new_passphrase
-from cli.passphrases import Passphrases
+from cli.layout import format_fields
+from cli.options import FILE, FOLDER, new_passphrase_options
+from cli.passphrases import CliPassphraseSource
 from cli.session import home_of
-from node.config import multiaddr
+from node.config import format_multiaddr
 
 _ANSWER_S = 25
 """How long ``init`` waits for the retention period. It is below the 30 s after which pexpect gives up."""
@@ -39,7 +39,7 @@ _NOT_APART = (
 
 
 @click.command(
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace init --name north --home /var/lib/caretrace --host north.example --port 4101",
 )
 @click.option("--name", required=True, help="The member's name in the network: lower-case letters, digits, -.")
@@ -66,7 +66,7 @@ _NOT_APART = (
     envvar="CARETRACE_RETAIN_YEARS",
     help="How long your law requires you to keep a record that its patient wants erased.",
 )
-@new_passphrase
+@new_passphrase_options
 def init(
     name: str,
     home: Path | None,
@@ -78,9 +78,9 @@ def init(
     rejoin: Path | None,
     organisation_passphrase_file: Path | None,
     retain_years: int | None,
-    passphrases: Passphrases,
+    passphrases: CliPassphraseSource,
     no_passphrase: bool,
-) -> Answer:
+) -> CommandResult:
     """Create a node's home: its keys, its settings, and a card.
 
     Send the card to the other founders. The organisation key is written outside the home. It appoints and replaces all
@@ -96,12 +96,14 @@ def init(
         raise usage_error("use either --no-passphrase or --organisation-passphrase-file")
     place = home_of(home)
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
-    cold_passphrases = Passphrases(organisation_passphrase_file) if organisation_passphrase_file else passphrases
-    wanted = NewHome(
+    cold_passphrases = (
+        CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else passphrases
+    )
+    wanted = NewHomeSettings(
         home=place,
         name=name,
-        listen=listening_at(host, port),
-        advertise=multiaddr(host, port),
+        listen=listen_addresses_for(host, port),
+        advertise=format_multiaddr(host, port),
         organisation_key=cold,
         passphrase=passphrases.choose(f"the node {name}", unprotected=no_passphrase),
         organisation_passphrase=None
@@ -124,13 +126,13 @@ def init(
         warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
-    made = Answer(fields | {"retain_years": retain_years}, facts(fields.items()))
-    made = made.said(f"{name} has a home and keys in {place.path}.", f"its card: {place.card_file}")
+    made = CommandResult(fields | {"retain_years": retain_years}, format_fields(fields.items()))
+    made = made.with_sentence(f"{name} has a home and keys in {place.path}.", f"its card: {place.card_file}")
     return made.followed_by(f"\n\n{warning}")
 
 
 def _about_cold_key(file: Path, name: str, *, is_new: bool) -> str:
-    card = f"\nKeep {card_beside(file)} beside it: found sign compares the draft with it." if is_new else ""
+    card = f"\nKeep {card_path_beside_key(file)} beside it: found sign compares the draft with it." if is_new else ""
     return f"TAKE {file} OFFLINE: it replaces every other key of {name}, and a node never needs it.{card}"
 
 

@@ -17,23 +17,23 @@ from caretrace.protocol.invite import (
     load_invite,
 )
 from caretrace.protocol.versions import RELEASED
-from cli.command import Answer, Verb, read_input
-from cli.commands.members.invite import invite_fields, to_compare
+from cli.command import CliCommand, CommandResult, read_input
+from cli.commands.members.invite import format_invite_fingerprint, invite_fields
 from cli.founding.admission import await_invite
 from cli.founding.ceremony import join_founding
 from cli.founding.first_vote import start_founder
 from cli.founding.invitation import is_invitation, read_invitation
-from cli.founding.new_member import HomeOptions, home_options, prepare
-from cli.founding.spoken_words import card_words
+from cli.founding.new_member import HomeOptions, home_options, prepare_member_home
+from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import (
     as_owner,
     home_option,
     load_card,
 )
-from cli.layout import facts
+from cli.layout import format_fields
 from cli.options import FILE
-from cli.passphrases import Passphrases
-from cli.questions import say
+from cli.passphrases import CliPassphraseSource
+from cli.prompts import print_status
 from cli.running import run_node
 from cli.session import home_of
 from cli.settings_file import with_settings
@@ -43,13 +43,13 @@ from node.home import Home, load_config
 
 @click.command(
     "join",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace join ct1-mfrgg…\ncaretrace join --wait\ncaretrace join harbour.invite --home /var/lib/caretrace",
 )
 @click.argument("invite_file", metavar="[INVITATION|FILE]", type=FILE, required=False)
 @click.option("--wait", "waits", is_flag=True, help="Join a network that exists: wait for a member to connect.")
 @home_options
-def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> Answer:
+def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> CommandResult:
     """Join the founders of a new network, or a network that exists.
 
     With the INVITATION that found --wait has printed, the command creates the home, signs the founding, and starts the
@@ -67,32 +67,32 @@ def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> Answer:
     if not is_invitation(text := data.decode(errors="replace")):
         return _join_with_file(data, options)
     invitation = read_invitation(text, "founding")
-    me = prepare(options, signs=True)
+    me = prepare_member_home(options, signs=True)
     return start_founder(me, join_founding(me, invitation, yes=options.yes), starts=not options.no_start)
 
 
-def _join_later(options: HomeOptions) -> Answer:
-    me = prepare(options, signs=False)
+def _join_later(options: HomeOptions) -> CommandResult:
+    me = prepare_member_home(options, signs=False)
     data = await_invite(me, yes=options.yes)
     found = load_invite(data)
     _store_invite(me.home, data, found)
     _say_card(me.home)
     if found.genesis.body.version > RELEASED:
-        say("! This network follows a draft of the protocol. Use it only for tests.")
+        print_status("! This network follows a draft of the protocol. Use it only for tests.")
         settings = with_settings(me.home.config_file.read_text("utf-8"), {("draft_protocol",): True})
         with as_owner(me.home.path):
             write_private(me.home.config_file, settings.encode(), replace=True)
     if not options.no_start:
         me.start()
-        me.await_answer()
+        me.wait_until_responding()
     sentence = (
         f"{me.card.name} has the invite of {found.invite.inviter}. Its node connects once the members have voted."
     )
-    summary = Summary(sentence, body="\n".join(me.advice(has_started=not options.no_start)))
-    return Answer(invite_fields(found) | {"home": str(me.home.path)}, summary.text())
+    summary = Summary(sentence, body="\n".join(me.next_steps(has_started=not options.no_start)))
+    return CommandResult(invite_fields(found) | {"home": str(me.home.path)}, summary.text())
 
 
-def _join_with_file(data: bytes, options: HomeOptions) -> Answer:
+def _join_with_file(data: bytes, options: HomeOptions) -> CommandResult:
     used = ("home", "no_start", "passphrase_file")
     if unused := [name for name, value in asdict(options).items() if value not in (None, False) and name not in used]:
         raise usage_error(
@@ -105,22 +105,22 @@ def _join_with_file(data: bytes, options: HomeOptions) -> Answer:
     _store_invite(place, data, found)
     _say_card(place)
     if not options.no_start:
-        return run_node(place, Passphrases(options.passphrase_file))
+        return run_node(place, CliPassphraseSource(options.passphrase_file))
     fields = invite_fields(found) | {"home": str(place.path)}
     start = f"caretrace start {home_option(place.path)}"
     after = f"Compare chain_id and service_key with {found.invite.inviter} by telephone; then: {start}"
     sentence = f"{config.name} has the invite of {found.invite.inviter} to the network {found.genesis.body.name}."
     members = f"members: {', '.join(each.name for each in found.invite.members)}"
     return (
-        Answer(fields, facts(fields.items()))
-        .said(sentence, members, body=to_compare(found))
+        CommandResult(fields, format_fields(fields.items()))
+        .with_sentence(sentence, members, body=format_invite_fingerprint(found))
         .followed_by(f"\n\n{after}")
     )
 
 
 def _say_card(home: Home) -> None:
-    words = card_words(load_card(home.card_file).member())
-    say(f"Keep these words of your card. Each member compares them before it votes:\n  {words}")
+    words = card_fingerprint_words(load_card(home.card_file).member())
+    print_status(f"Keep these words of your card. Each member compares them before it votes:\n  {words}")
 
 
 def _check_invited(home: Home, name: str, found: Invitation) -> None:

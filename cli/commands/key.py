@@ -9,9 +9,9 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import person_of
+from caretrace.client.lookup import fetch_person
 from caretrace.client.session import Session
-from caretrace.client.wallet import Key, Wallet, next_file, organisation_key
+from caretrace.client.wallet import Key, Wallet, load_organisation_key, next_key_path
 from caretrace.client.writing import commit
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFile, Kind, copy_key_file, create_key_file, load_key_file, new_secrets
@@ -19,17 +19,17 @@ from caretrace.protocol.people import (
     KeyRotated,
     RotateKey,
 )
-from cli.command import Answer, Noun
-from cli.layout import facts, table
-from cli.lookup import with_who_still_acts
-from cli.options import FILE, keeping, new_passphrase, signing
-from cli.passphrases import Passphrases
-from cli.summary import counted
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_fields, format_table
+from cli.lookup import with_remaining_delegations
+from cli.options import FILE, new_passphrase_options, signing_command, wallet_command
+from cli.passphrases import CliPassphraseSource
+from cli.summary import format_count
 
 # --- caretrace key ----------------------------------------------------------------------------------------------------
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def key() -> None:
     """People's keys in a wallet, which sign transactions and decrypt records."""
 
@@ -43,9 +43,9 @@ def key() -> None:
     show_default=True,
     help="The person's role.",
 )
-@keeping
-@new_passphrase
-def new(wallet: Wallet, name: str, kind: Kind, passphrases: Passphrases, no_passphrase: bool) -> Answer:
+@wallet_command
+@new_passphrase_options
+def new(wallet: Wallet, name: str, kind: Kind, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
     """Create a person's keys: a signing key and an encryption key.
 
     Use NAME@MEMBER for a patient's second hospital. Others then cannot see that both DIDs belong to one person.
@@ -58,8 +58,8 @@ def new(wallet: Wallet, name: str, kind: Kind, passphrases: Passphrases, no_pass
 
 @key.command("officer", example="caretrace key officer ann.key")
 @click.argument("path", metavar="FILE", type=FILE)
-@new_passphrase
-def officer(path: Path, passphrases: Passphrases, no_passphrase: bool) -> Answer:
+@new_passphrase_options
+def officer(path: Path, passphrases: CliPassphraseSource, no_passphrase: bool) -> CommandResult:
     """Create the key of an officer, who signs for a member, and show its public key. This needs no network.
 
     If FILE exists, it is only shown. Keep the file away from the node's machine.
@@ -68,17 +68,17 @@ def officer(path: Path, passphrases: Passphrases, no_passphrase: bool) -> Answer
     if is_new:
         chosen = passphrases.choose(str(path), unprotected=no_passphrase)
         create_key_file(path, "organisation", new_secrets("organisation"), chosen)
-    found = organisation_key(path)
+    found = load_organisation_key(path)
     fields = {"file": str(path), "public_key": found.did.hex(), "created": is_new}
     note = "" if found.file.is_sealed else "This is a TEST KEY: its file has no passphrase."
-    return Answer(fields, facts(fields.items()), note).said(
+    return CommandResult(fields, format_fields(fields.items()), note).with_sentence(
         f"{path} has {'a new' if is_new else 'an'} officer's key. Its public part is:", found.did.hex()
     )
 
 
 @key.command("list", example="caretrace key list")
-@keeping
-def list_keys(wallet: Wallet) -> Answer:
+@wallet_command
+def list_keys(wallet: Wallet) -> CommandResult:
     """List the keys in the wallet, and the names it has for others."""
     rows: list[dict[str, str | None]] = []
     for name, entry in wallet.entries().items():
@@ -91,35 +91,36 @@ def list_keys(wallet: Wallet) -> Answer:
             rows.append({"name": name, "kind": "unusable", "did": None, "protection": None, "why": str(entry)})
     columns = [[row["name"], row["kind"], row["did"], row.get("why") or row["protection"]] for row in rows]
     empty = f"no keys in {wallet.folder}"
-    brief = table(["NAME", "KIND", "PROTECTION"], [[name, kind, seal] for name, kind, _, seal in columns], "")
-    return Answer(
-        {"wallet": str(wallet.folder), "keys": rows}, table(["NAME", "KIND", "DID", "PROTECTION"], columns, empty)
-    ).said(f"{wallet.folder} has {counted(len(rows), 'key')}.", body=brief, mark=None)
+    brief = format_table(["NAME", "KIND", "PROTECTION"], [[name, kind, seal] for name, kind, _, seal in columns], "")
+    return CommandResult(
+        {"wallet": str(wallet.folder), "keys": rows},
+        format_table(["NAME", "KIND", "DID", "PROTECTION"], columns, empty),
+    ).with_sentence(f"{wallet.folder} has {format_count(len(rows), 'key')}.", body=brief, mark=None)
 
 
 @key.command("show", example="caretrace key show pia")
 @click.argument("who", metavar="NAME")
-@keeping
-def show(wallet: Wallet, who: str) -> Answer:
+@wallet_command
+def show(wallet: Wallet, who: str) -> CommandResult:
     """Show the public part of a key, or the DID for a name."""
     if is_did(who) or wallet.knows_keys(who):
         return _key_answer(wallet.key(who))
     did = encode_did(wallet.did(who))
-    return Answer({"name": who, "kind": "petname", "did": did}, facts([("name", who), ("did", did)]))
+    return CommandResult({"name": who, "kind": "petname", "did": did}, format_fields([("name", who), ("did", did)]))
 
 
 @key.command("export", example="caretrace key export pia --out /media/stick/pia.key")
 @click.argument("who", metavar="NAME")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.key]")
-@keeping
-def export(wallet: Wallet, who: str, out: Path | None) -> Answer:
+@wallet_command
+def export(wallet: Wallet, who: str, out: Path | None) -> CommandResult:
     """Copy a key file out of the wallet. It stays encrypted."""
     found = wallet.key(who)
     place = out or Path(f"{found.name}.key")
     copy_key_file(found.file, place)
     warning = "" if found.file.is_sealed else "\nThis is a test key: anybody who can read the file can use it."
-    done = Answer({"name": found.name, "file": str(place)}, facts([("file", place)]))
-    return done.said(f"Copied the key {found.name} to {place}.").followed_by(warning)
+    done = CommandResult({"name": found.name, "file": str(place)}, format_fields([("file", place)]))
+    return done.with_sentence(f"Copied the key {found.name} to {place}.").followed_by(warning)
 
 
 @key.command(
@@ -127,14 +128,16 @@ def export(wallet: Wallet, who: str, out: Path | None) -> Answer:
 )
 @click.argument("source", metavar="FILE|DID")
 @click.option("--name", help="Its name in the wallet.  [the file's]")
-@keeping
-def import_key(wallet: Wallet, source: str, name: str | None) -> Answer:
+@wallet_command
+def import_key(wallet: Wallet, source: str, name: str | None) -> CommandResult:
     """Add a key file to the wallet, or a name for somebody's DID."""
     if is_did(source):
         if name is None:
             raise usage_error("a DID requires --name NAME")
         path = wallet.keep_petname(name, parse_did(source))
-        return Answer({"name": name, "kind": "petname", "did": source}, facts([("name", name), ("file", path)]))
+        return CommandResult(
+            {"name": name, "kind": "petname", "did": source}, format_fields([("name", name), ("file", path)])
+        )
     file = load_key_file(Path(source))
     if file.kind in ("node", "retired"):
         raise CareTraceError("keyfile.wrong_kind", f"{source} contains a node's keys, which belong in the node's home")
@@ -149,7 +152,7 @@ def _did(key: Key) -> str:
     return encode_did(key.did)
 
 
-def _key_answer(key: Key) -> Answer:
+def _key_answer(key: Key) -> CommandResult:
     sealing = key.file.public.get("sealing")
     fields = {
         "name": key.name,
@@ -161,9 +164,9 @@ def _key_answer(key: Key) -> Answer:
         "file": str(key.file.path),
     }
     note = "" if key.file.is_sealed else "\nThis is a TEST KEY: its file has no passphrase."
-    shown = Answer(fields, facts(fields.items()))
+    shown = CommandResult(fields, format_fields(fields.items()))
     sentence = f"The wallet has the {key.file.kind} key {key.name}{', under a passphrase' * key.file.is_sealed}."
-    return shown.said(sentence, _did(key) or key.signing_key.hex(), str(key.file.path)).followed_by(note)
+    return shown.with_sentence(sentence, _did(key) or key.signing_key.hex(), str(key.file.path)).followed_by(note)
 
 
 # --- Replacing keys ---------------------------------------------------------------------------------------------------
@@ -180,8 +183,8 @@ def _key_answer(key: Key) -> Answer:
 @click.option(
     "--new-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase for the new keys.  [as before]"
 )
-@signing
-def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answer:
+@signing_command
+def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> CommandResult:
     """Replace a person's keys. Do this immediately if somebody else may have the old ones.
 
     The DID and all its consents stay. The old key becomes invalid with the next block, and so do its unused permits.
@@ -191,9 +194,9 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
     key = session.key(who)
     (secrets,), passphrase = session.passphrases.open_together([key.file], key.name)
     if new_passphrase_file is not None:
-        passphrase = Passphrases(new_passphrase_file).choose(key.name)
+        passphrase = CliPassphraseSource(new_passphrase_file).choose(key.name)
     fresh = _fresh_keys(key, passphrase)
-    told = _have_named(session, key, fresh, secrets, passphrase)
+    told = _commit_rotation(session, key, fresh, secrets, passphrase)
     fields = {
         "name": key.name,
         "did": encode_did(key.did),
@@ -202,23 +205,23 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
         "retired": str(_retired_file(key)),
         **told,
     }
-    done = Answer(fields, facts(fields.items()))
-    said = done.said(f"{key.name} has new keys, and the same DID.", f"the old ones: {_retired_file(key)}")
+    done = CommandResult(fields, format_fields(fields.items()))
+    said = done.with_sentence(f"{key.name} has new keys, and the same DID.", f"the old ones: {_retired_file(key)}")
     # Requests to a node over the network are signed with the new keys, which are still in their own file.
-    whole = with_who_still_acts(session, said, key, key.did)
-    _take_place(key, fresh)
+    whole = with_remaining_delegations(session, said, key, key.did)
+    _install_new_key(key, fresh)
     return whole
 
 
 def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
     """Return the new keys: those of an interrupted command, or new ones."""
-    path = next_file(key.file.path)
+    path = next_key_path(key.file.path)
     if path.exists():
         return load_key_file(path)
     return create_key_file(path, key.file.kind, new_secrets(key.file.kind), passphrase, inception=key.did)
 
 
-def _have_named(
+def _commit_rotation(
     session: Session, key: Key, fresh: KeyFile, secrets: dict[str, bytes], passphrase: bytes | None
 ) -> dict[str, Any]:
     """Commit the key rotation unless the ledger already has the new key; returns fields for the output."""
@@ -251,10 +254,10 @@ def _have_named(
 def _is_in_force(session: Session, did: bytes, signing_key: bytes) -> bool:
     """Return whether the ledger has this key as a person's current one."""
     session.require_same_network()
-    return person_of(session, encode_did(did)).signing_key == signing_key.hex()
+    return fetch_person(session, encode_did(did)).signing_key == signing_key.hex()
 
 
-def _take_place(key: Key, fresh: KeyFile) -> None:
+def _install_new_key(key: Key, fresh: KeyFile) -> None:
     retired = _retired_file(key)
     retired.parent.mkdir(mode=0o700, exist_ok=True)
     if not retired.exists():
@@ -266,7 +269,7 @@ def _retired_file(key: Key) -> Path:
     return key.file.path.parent / "retired" / f"{key.name}-{key.signing_key.hex()[:16]}.key"
 
 
-def give_key(session: Session, key: Key, did: bytes, finish: Callable[[], Json]) -> Answer:
+def bind_key_to_patient(session: Session, key: Key, did: bytes, finish: Callable[[], Json]) -> CommandResult:
     """Bind a new key to a patient's DID, and write the DID to the key file.
 
     ``finish`` commits the transaction. It is skipped if the ledger already has the key.
@@ -279,5 +282,7 @@ def give_key(session: Session, key: Key, did: bytes, finish: Callable[[], Json])
         named.unlink(missing_ok=True)
         os.replace(create_key_file(named, key.file.kind, secrets, passphrase, inception=did).path, key.file.path)
     fields = {"name": key.name, "did": encode_did(did), "signing_key": key.signing_key.hex(), **told}
-    done = Answer(fields, facts(fields.items()))
-    return with_who_still_acts(session, done.said(f"{key.name} is now the patient's key.", encode_did(did)), key, did)
+    done = CommandResult(fields, format_fields(fields.items()))
+    return with_remaining_delegations(
+        session, done.with_sentence(f"{key.name} is now the patient's key.", encode_did(did)), key, did
+    )

@@ -12,32 +12,32 @@ from caretrace.answers.events import BlockEvents
 from caretrace.answers.ledger import LedgerDamage, LedgerReport, PruningReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.events import blocks_until_stop
-from caretrace.client.http import Json, as_answer, report_of
-from caretrace.client.lookup import ask, find_transaction
+from caretrace.client.http import Json, convert_response, run_node_job
+from caretrace.client.lookup import call_operation, find_transaction
 from caretrace.client.session import Session
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import BLOCK, PRUNE_LEDGER, TRANSACTION, VERIFY_LEDGER, OneBlock, OneTransaction
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
-from cli.command import Answer, Noun, read_input, show, wants_json
-from cli.layout import facts, is_brief, printable, short, table
-from cli.options import FILE, INPUT, INPUT_FOLDER, reading
+from cli.command import CommandGroup, CommandResult, print_result, read_input, wants_json
+from cli.layout import format_fields, format_table, is_brief, printable, short_id
+from cli.options import FILE, INPUT, INPUT_FOLDER, reading_command
 from cli.progress import Progress
-from cli.summary import Mark, Summary, counted, listed, when
+from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def ledger() -> None:
     """Blocks and transactions of the ledger, and its verification."""
 
 
 @ledger.command("status", example="caretrace ledger status --node north")
-@reading
-def status(session: Session) -> Answer:
+@reading_command
+def status(session: Session) -> CommandResult:
     """Show a node's newest block."""
-    node, _ = ask(session, STATUS, NoQuestion())
-    head, _ = ask(session, BLOCK, OneBlock("head"))
+    node, _ = call_operation(session, STATUS, NoQuestion())
+    head, _ = call_operation(session, BLOCK, OneBlock("head"))
     fields = {
         "network": node.network,
         "chain_id": node.chain_id,
@@ -47,60 +47,60 @@ def status(session: Session) -> Answer:
         "history_root": head.history_root,
         "time": head.time,
     }
-    return Answer(fields, facts(fields.items())).said(
+    return CommandResult(fields, format_fields(fields.items())).with_sentence(
         f"The ledger of {node.network} is at block {head.height:,}.",
-        when(head.time),
-        body=facts([("chain id", node.chain_id), ("block hash", head.hash)]),
+        format_local_time(head.time),
+        body=format_fields([("chain id", node.chain_id), ("block hash", head.hash)]),
         mark=None,
     )
 
 
 @ledger.command("block", example="caretrace ledger block 7 --node north\ncaretrace ledger block head")
 @click.argument("height", metavar="HEIGHT|head", default="head")
-@reading
-def block(session: Session, height: str) -> Answer:
+@reading_command
+def block(session: Session, height: str) -> CommandResult:
     """Show a block: its header, its signers, and its outcomes."""
     if height != "head" and not (height.isascii() and height.isdigit() and len(height) < 20):
         raise usage_error(f"{height!r} is not a block height; use a number or head")
     with _hint("history.incomplete", "later, if it is still being fetched; else ask another member's node: --node"):
-        found, fields = ask(session, BLOCK, OneBlock(height))
+        found, fields = call_operation(session, BLOCK, OneBlock(height))
     pairs = {name: value for name, value in fields.items() if name != "transactions"}
     rows = [[each.transaction, each.status] for each in found.transactions or ()]
-    calls = table(["TRANSACTION", "STATUS"], rows, "no transactions")
+    calls = format_table(["TRANSACTION", "STATUS"], rows, "no transactions")
     details = [
-        when(found.time),
+        format_local_time(found.time),
         f"proposed by {found.proposer}",
-        f"signed by {listed(found.signers)}" if found.signers else "",
+        f"signed by {format_list(found.signers)}" if found.signers else "",
     ]
-    sentence = f"Block {found.height:,} has {counted(found.tx_count, 'transaction')}."
-    return Answer(fields, f"{facts(pairs.items())}\n\n{calls}").said(
+    sentence = f"Block {found.height:,} has {format_count(found.tx_count, 'transaction')}."
+    return CommandResult(fields, f"{format_fields(pairs.items())}\n\n{calls}").with_sentence(
         sentence, *details, body=calls if rows else "", mark=None
     )
 
 
 @ledger.command("tx", example="caretrace ledger tx 5f3a9c --node north")
 @click.argument("transaction", metavar="TXID")
-@reading
-def tx(session: Session, transaction: str) -> Answer:
+@reading_command
+def tx(session: Session, transaction: str) -> CommandResult:
     """Show a transaction's block and outcome."""
-    found, fields = ask(session, TRANSACTION, OneTransaction(find_transaction(session, transaction)))
+    found, fields = call_operation(session, TRANSACTION, OneTransaction(find_transaction(session, transaction)))
     is_done = found.status == "ok"
     sentence = (
         f"{found.method} was executed." if is_done else f"{found.method} was refused: {found.message or found.status}"
     )
     details = [
-        f"tx {short(found.transaction)}",
+        f"tx {short_id(found.transaction)}",
         f"block {found.height:,}",
-        when(found.time),
+        format_local_time(found.time),
         "" if is_done else found.status,
         "some events are hidden from you" if found.withheld else "",
     ]
 
     def summary() -> Summary:
-        events = (facts(session.wallet.named(msgspec.to_builtins(each)).items()) for each in found.events)
-        return Summary(sentence, details, "\n\n".join(events), Mark.GOOD if is_done else Mark.BAD)
+        events = (format_fields(session.wallet.named(msgspec.to_builtins(each)).items()) for each in found.events)
+        return Summary(sentence, details, "\n\n".join(events), StatusMark.GOOD if is_done else StatusMark.BAD)
 
-    return Answer(fields, facts(fields.items())).summarised(summary)
+    return CommandResult(fields, format_fields(fields.items())).with_summary(summary)
 
 
 @ledger.command(
@@ -109,8 +109,8 @@ def tx(session: Session, transaction: str) -> Answer:
 )
 @click.option("--data", metavar="DIR", type=INPUT_FOLDER, help="Data folder of a stopped node, or a copy of it.")
 @click.option("--genesis", metavar="FILE", type=INPUT, help="With --data: the network's genesis file.")
-@reading
-def verify(session: Session, data: Path | None, genesis: Path | None) -> Answer:
+@reading_command
+def verify(session: Session, data: Path | None, genesis: Path | None) -> CommandResult:
     """Verify the whole ledger, from genesis to the newest block.
 
     The command checks certificates, signatures and trees, executes every block again, and compares the indexes with the
@@ -121,37 +121,37 @@ def verify(session: Session, data: Path | None, genesis: Path | None) -> Answer:
     """
     if (data is None) != (genesis is None):
         raise usage_error("--data and --genesis require each other")
-    report = verify_folder(data, genesis) if data and genesis else _verify_node(session)
+    report = verify_ledger_folder(data, genesis) if data and genesis else _verify_node(session)
     fields = msgspec.to_builtins(report)
-    shown = Answer(fields, facts(fields.items()), exit_code=Exit.OK if report.ok else Exit.UNVERIFIED)
+    shown = CommandResult(fields, format_fields(fields.items()), exit_code=Exit.OK if report.ok else Exit.UNVERIFIED)
     if bad := report.first_bad:
         where = "" if bad.height is None else f" at block {bad.height:,}"
-        return shown.said(f"The ledger is damaged{where}.", f"{bad.area}: {bad.why}", mark=Mark.BAD)
-    return shown.said(f"The ledger is intact from block {report.from_:,} to {report.to:,}.")
+        return shown.with_sentence(f"The ledger is damaged{where}.", f"{bad.area}: {bad.why}", mark=StatusMark.BAD)
+    return shown.with_sentence(f"The ledger is intact from block {report.from_:,} to {report.to:,}.")
 
 
 @ledger.command("prune", example="caretrace ledger prune --node north")
-@reading
-def prune(session: Session) -> Answer:
+@reading_command
+def prune(session: Session) -> CommandResult:
     """Remove blocks that are older than the setting history_days, to free disk space.
 
     Only blocks that enough other members have are removed. If you raise the setting, the node fetches them again. The
     state stays, and existing receipts stay valid. This node can no longer show older transactions; other nodes can.
     """
     with _hint("history.too_few_copies", "when more members are connected; some members must keep all blocks"):
-        report = report_of(session.node, PRUNE_LEDGER.path(), "removed", "blocks")
-    done = as_answer(report, PruningReport)
-    sentence = f"Removed {counted(done.blocks, 'block')}. This node's history begins at block {done.from_:,}."
-    return Answer(report, facts(report.items())).said(
-        sentence, f"kept by {listed(done.kept_by)}" if done.kept_by else ""
+        report = run_node_job(session.node, PRUNE_LEDGER.path(), "removed", "blocks")
+    done = convert_response(report, PruningReport)
+    sentence = f"Removed {format_count(done.blocks, 'block')}. This node's history begins at block {done.from_:,}."
+    return CommandResult(report, format_fields(report.items())).with_sentence(
+        sentence, f"kept by {format_list(done.kept_by)}" if done.kept_by else ""
     )
 
 
 @ledger.command("export", example="caretrace ledger export --epochs --out epochs.bin --node north")
 @click.option("--epochs", is_flag=True, required=True, help="The chain of epochs, for those who verify offline.")
 @click.option("--out", metavar="FILE", type=FILE, default=Path("epochs.bin"), show_default=True, help="Where to write.")
-@reading
-def export(session: Session, epochs: bool, out: Path) -> Answer:
+@reading_command
+def export(session: Session, epochs: bool, out: Path) -> CommandResult:
     """Write the proof of all later validator sets, which offline verifiers need in addition to genesis.
 
     The command first verifies it, starting from the wallet's genesis file.
@@ -166,9 +166,9 @@ def export(session: Session, epochs: bool, out: Path) -> Answer:
         "epoch": newest.epoch,
         "validators": [validator.name for validator in newest.validators],
     }
-    return Answer(fields, facts(fields.items())).said(
+    return CommandResult(fields, format_fields(fields.items())).with_sentence(
         f"Wrote the validators of each epoch to {out}.",
-        f"epoch {newest.epoch}: {listed([each.name for each in newest.validators])}",
+        f"epoch {newest.epoch}: {format_list([each.name for each in newest.validators])}",
     )
 
 
@@ -184,11 +184,11 @@ def _hint(code: str, hint: str) -> Iterator[None]:
 
 
 def _verify_node(session: Session) -> LedgerReport:
-    report = report_of(session.node, VERIFY_LEDGER.path(), "verified", "blocks")
-    return as_answer(report, LedgerReport)
+    report = run_node_job(session.node, VERIFY_LEDGER.path(), "verified", "blocks")
+    return convert_response(report, LedgerReport)
 
 
-def verify_folder(data: Path, genesis: Path) -> LedgerReport:
+def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
     """Verify the ledger in the data folder of a stopped node.
 
     Raises:
@@ -205,7 +205,7 @@ def verify_folder(data: Path, genesis: Path) -> LedgerReport:
     try:
         with Progress("verified", "blocks") as progress:
             found = stored_ledger.verify_folder(data, content, progress.tell)
-    except stored_ledger.InspectError as error:
+    except stored_ledger.LedgerInspectionError as error:
         hint = (
             "its node is running: use caretrace ledger verify without --data"
             if error.code == "database.locked"
@@ -241,8 +241,8 @@ class _Block(msgspec.Struct):
     "--from", "from_height", metavar="HEIGHT", type=click.IntRange(1), help="First block to show.  [the next block]"
 )
 @click.option("--count", type=click.IntRange(1), help="Stop after this number of blocks.")
-@reading
-def follow(session: Session, from_height: int | None, count: int | None) -> Answer:
+@reading_command
+def follow(session: Session, from_height: int | None, count: int | None) -> CommandResult:
     """Show each new block with the outcomes of its transactions, until interrupted.
 
     With --json, each line is one block. To continue later, use --from with the height after the last block.
@@ -250,10 +250,10 @@ def follow(session: Session, from_height: int | None, count: int | None) -> Answ
     height, after = None, None if from_height is None else from_height - 1
     for number, block in enumerate(blocks_until_stop(session.node, after, _Block), start=1):
         fields = msgspec.to_builtins(block)
-        answer = Answer(fields, _block_text(as_answer(fields, BlockEvents)))
+        answer = CommandResult(fields, _block_text(convert_response(fields, BlockEvents)))
         if number == count:
             return answer
-        show(answer, _FOLLOW_SCHEMA, as_json=wants_json())
+        print_result(answer, _FOLLOW_SCHEMA, as_json=wants_json())
         height = block.height
     hint = (
         f"start it, and continue: caretrace ledger follow --from {height + 1}" if height else "start it, and try again"
@@ -263,7 +263,12 @@ def follow(session: Session, from_height: int | None, count: int | None) -> Answ
 
 def _block_text(block: BlockEvents) -> str:
     if is_brief():
-        lines = [f"Block {block.height:,} of {when(block.time)} has {counted(len(block.outcomes), 'transaction')}."]
+        lines = [
+            (
+                f"Block {block.height:,} of {format_local_time(block.time)} "
+                f"has {format_count(len(block.outcomes), 'transaction')}."
+            )
+        ]
     else:
         lines = [f"{block.height}  {block.time}  {len(block.outcomes)} transactions"]
     for outcome in block.outcomes:

@@ -10,11 +10,11 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
-from cli.command import Answer, Noun
-from cli.layout import Verdict, facts, printable, table
-from cli.options import reading
+from cli.command import CommandGroup, CommandResult
+from cli.layout import ColouredVerdict, format_fields, format_table, printable
+from cli.options import reading_command
 from cli.session import home_of_node
-from cli.summary import Mark
+from cli.summary import StatusMark
 from node.home import load_config
 
 _PAGE = "see docs/operating/logins.md"
@@ -37,7 +37,7 @@ def read_client_secret(file: Path | None) -> str:
     return secret
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def login() -> None:
     """Single sign-on: logins of staff at the hospital's OpenID provider."""
 
@@ -55,8 +55,8 @@ def login() -> None:
     type=click.File(encoding="utf-8-sig", errors="replace"),
     help="Check this access token of the hospital's software instead; - reads it from standard input.",
 )
-@reading
-def try_login(session: Session, secret_file: Path | None, token_file: TextIO | None) -> Answer:
+@reading_command
+def try_login(session: Session, secret_file: Path | None, token_file: TextIO | None) -> CommandResult:
     """Log in as the pages for staff do, and show what is right or wrong with each claim.
 
     Open the address that it prints in any browser, log in, and paste the address at which the browser ends. The
@@ -75,20 +75,22 @@ def try_login(session: Session, secret_file: Path | None, token_file: TextIO | N
         token = "".join(token_file.read(_LINE_MAX).strip().removeprefix("Bearer ").split())
         report = login_checks.check_access_token(home, settings, token)
     else:
-        report = login_checks.check_pages_login(home, settings, read_client_secret(secret_file), visit)
+        report = login_checks.check_pages_login(home, settings, read_client_secret(secret_file), prompt_browser_login)
     works = all(each.state != "bad" for each in report.checks)
-    claims = facts((printable(name), _short(value)) for name, value in report.claims.items())
-    rows = [each._replace(state=Verdict(each.state)) for each in report.checks]
-    found = table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
+    claims = format_fields((printable(name), _short(value)) for name, value in report.claims.items())
+    rows = [(subject, ColouredVerdict(state), *rest) for subject, state, *rest in report.checks]
+    found = format_table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"works": works, "findings": [each._asdict() for each in report.checks], "claims": report.claims}
-    return Answer(fields, f"{claims}\n\n{found}".lstrip(), exit_code=Exit.OK if works else Exit.UNHEALTHY).said(
+    return CommandResult(
+        fields, f"{claims}\n\n{found}".lstrip(), exit_code=Exit.OK if works else Exit.UNHEALTHY
+    ).with_sentence(
         "The login works." if works else "The login has faults.",
         body=f"{found}\n\n{claims}".rstrip(),
-        mark=Mark.GOOD if works else Mark.BAD,
+        mark=StatusMark.GOOD if works else StatusMark.BAD,
     )
 
 
-def visit(address: str) -> str:
+def prompt_browser_login(address: str) -> str:
     """Let the person log in at an address, and return the address at which their browser has ended."""
     click.echo(f"Open this address in a browser, and log in:\n\n{printable(address)}\n", err=True)
     click.echo("Then paste the address at which the browser ends, even if it shows an error:", err=True)

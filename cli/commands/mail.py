@@ -9,23 +9,30 @@ import msgspec
 
 from caretrace.answers.people import MailAddresses
 from caretrace.client.errors import CareTraceError
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
 from caretrace.operations.mail import CHOOSE_MAIL, CONFIRM_MAIL, END_MAIL, MAIL, Language, MailChoice, MailCode
 from caretrace.operations.people import OfPerson
-from cli.command import Answer, Noun
-from cli.layout import facts, printable
-from cli.options import reading, signing
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_fields, printable
+from cli.options import reading_command, signing_command
 from cli.session import home_of_node
 from node.home import load_config
-from node.hospital.mail.messages import MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
+from node.hospital.mail.messages import (
+    MailError,
+    MailServer,
+    MessageRefusedError,
+    OutgoingMail,
+    format_code_or_test_mail,
+    parse_email_address,
+)
 
 _PAGE = "see docs/operating/mail.md"
 _who = click.option("--as", "who", metavar="NAME", help="Who gets the messages.  [the only key]")
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def mail() -> None:
     """E-mail notifications of emergencies, requests, new keys and new readers."""
 
@@ -39,46 +46,48 @@ def mail() -> None:
 )
 @click.option("--names/--no-names", default=None, help="Name the clinician in each message.  [as before, or no]")
 @_who
-@signing
-def turn_on(session: Session, address: str, language: Language | None, names: bool | None, who: str | None) -> Answer:
+@signing_command
+def turn_on(
+    session: Session, address: str, language: Language | None, names: bool | None, who: str | None
+) -> CommandResult:
     """Ask your own hospital for messages. It first sends a code to the address.
 
     You also get messages about the people for whom you act. No message says what was read. Run this again to change
     the address or an option.
     """
     session, did = _as_addressee(session, who)
-    before = ask(session, MAIL, OfPerson(did))[0].confirmed
+    before = call_operation(session, MAIL, OfPerson(did))[0].confirmed
     language = language or cast("Language", before.language if before else "en")
     names = bool(before and before.names) if names is None else names
-    return _shown(ask(session, CHOOSE_MAIL.at(did=did), MailChoice(address, language, names))[0])
+    return _shown(call_operation(session, CHOOSE_MAIL.at(did=did), MailChoice(address, language, names))[0])
 
 
 @mail.command("confirm", example="caretrace mail confirm 1234 5678 --as pia --node north")
 @click.argument("code", nargs=-1, required=True)
 @_who
-@signing
-def confirm(session: Session, code: tuple[str, ...], who: str | None) -> Answer:
+@signing_command
+def confirm(session: Session, code: tuple[str, ...], who: str | None) -> CommandResult:
     """Confirm your address with the code that it got. Your previous address is told."""
     session, did = _as_addressee(session, who)
-    return _shown(ask(session, CONFIRM_MAIL.at(did=did), MailCode(" ".join(code)))[0])
+    return _shown(call_operation(session, CONFIRM_MAIL.at(did=did), MailCode(" ".join(code)))[0])
 
 
 @mail.command("off", example="caretrace mail off --as pia --node north")
 @_who
-@signing
-def turn_off(session: Session, who: str | None) -> Answer:
+@signing_command
+def turn_off(session: Session, who: str | None) -> CommandResult:
     """Stop the messages, and remove your address. It gets a last message that says so."""
     session, did = _as_addressee(session, who)
-    return _shown(ask(session, END_MAIL, OfPerson(did))[0])
+    return _shown(call_operation(session, END_MAIL, OfPerson(did))[0])
 
 
 @mail.command("show", example="caretrace mail show --as pia --node north")
 @_who
-@signing
-def show(session: Session, who: str | None) -> Answer:
+@signing_command
+def show(session: Session, who: str | None) -> CommandResult:
     """Show where your messages go."""
     session, did = _as_addressee(session, who)
-    return _shown(ask(session, MAIL, OfPerson(did))[0])
+    return _shown(call_operation(session, MAIL, OfPerson(did))[0])
 
 
 def _as_addressee(session: Session, who: str | None) -> tuple[Session, str]:
@@ -86,7 +95,7 @@ def _as_addressee(session: Session, who: str | None) -> tuple[Session, str]:
     return session.asking_as(did), did
 
 
-def _shown(found: MailAddresses) -> Answer:
+def _shown(found: MailAddresses) -> CommandResult:
     now, pending = found.confirmed, found.pending
     rows: list[tuple[str, Any]] = [("messages go to", printable(now.address) if now else "nobody")]
     rows += [("language", now.language), ("names", now.names)] if now else []
@@ -100,25 +109,29 @@ def _shown(found: MailAddresses) -> Answer:
     sentence = f"Messages go to {now.address if now else 'nobody'}."
     if pending:
         sentence = f"{pending.address} is not confirmed yet. {sentence}"
-    return Answer(msgspec.to_builtins(found), facts(rows), "; ".join(text for applies, text in notes if applies)).said(
-        sentence, body=facts(rows[1 : -1 if pending else None]), mark=None
-    )
+    return CommandResult(
+        msgspec.to_builtins(found), format_fields(rows), "; ".join(text for applies, text in notes if applies)
+    ).with_sentence(sentence, body=format_fields(rows[1 : -1 if pending else None]), mark=None)
 
 
 @mail.command("test", example="caretrace mail test it@north.example --home /var/lib/caretrace")
 @click.argument("address")
-@reading
-def send_test(session: Session, address: str) -> Answer:
+@reading_command
+def send_test(session: Session, address: str) -> CommandResult:
     """Send a test message with the settings in a node's home. The node need not be running."""
     config = load_config(home_of_node(session), os.environ)
     server = MailServer(home_of_node(session), config.mail, session.timeout_s)
     try:
-        to = parse_address(address)
+        to = parse_email_address(address)
         with server.connected() as send:
-            send(Message(secrets.token_hex(16), to, "en", *single_text("en", "test", member=config.name)))
+            send(
+                OutgoingMail(
+                    secrets.token_hex(16), to, "en", *format_code_or_test_mail("en", "test", member=config.name)
+                )
+            )
     except MessageRefusedError as error:
         raise CareTraceError(error.code, f"{error}: {printable(error.answer)}", hint=_PAGE) from None
     except MailError as error:
         raise CareTraceError(error.code, str(error), hint=_PAGE) from None
     text = f"{server.name} has accepted a message for {to}"
-    return Answer({"to": to, "server": server.name}, text).said(f"{text}.")
+    return CommandResult({"to": to, "server": server.name}, text).with_sentence(f"{text}.")

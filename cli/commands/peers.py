@@ -3,18 +3,18 @@
 import click
 
 from caretrace.client.session import Session
-from cli.command import Answer, Verb
-from cli.commands.status import ask_status, peer_table
-from cli.options import reading
-from cli.summary import Mark, Summary, counted
+from cli.command import CliCommand, CommandResult
+from cli.commands.status import fetch_node_status, format_peer_table
+from cli.options import reading_command
+from cli.summary import StatusMark, Summary, format_count
 
 
-@click.command(cls=Verb, example="caretrace peers --node north")
-@reading
-def peers(session: Session) -> Answer:
+@click.command(cls=CliCommand, example="caretrace peers --node north")
+@reading_command
+def peers(session: Session) -> CommandResult:
     """List the other members' nodes and their connections."""
-    found, fields = ask_status(session)
-    count, text = sum(each.connected for each in found.peers), peer_table(found.peers)
-    sentence = f"{found.name} is connected to {count} of {counted(len(found.peers), 'other node')}."
-    mark = Mark.GOOD if count == len(found.peers) else Mark.WARNING
-    return Answer({"peers": fields["peers"]}, text).summarised(lambda: Summary(sentence, body=text, mark=mark))
+    found, fields = fetch_node_status(session)
+    count, text = sum(each.connected for each in found.peers), format_peer_table(found.peers)
+    sentence = f"{found.name} is connected to {count} of {format_count(len(found.peers), 'other node')}."
+    mark = StatusMark.GOOD if count == len(found.peers) else StatusMark.WARNING
+    return CommandResult({"peers": fields["peers"]}, text).with_summary(lambda: Summary(sentence, body=text, mark=mark))

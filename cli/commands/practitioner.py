@@ -4,8 +4,8 @@ import click
 
 from caretrace.answers.people import PractitionersPatient
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import ask, find_did
-from caretrace.client.people import enrolment_call
+from caretrace.client.lookup import call_operation, find_did
+from caretrace.client.people import prepare_enrolment
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
 from caretrace.operations.people import PATIENTS, PRACTITIONERS, OfMember, OfPerson, StaffChange
@@ -14,17 +14,17 @@ from caretrace.protocol.people import (
     PractitionerRevoked,
     RevokePractitioner,
 )
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.commands.patient.patient import show_person
 from cli.commands.staff import change_staff, check_staff_text
-from cli.layout import table
-from cli.options import any_case, concerned, reading, writing
-from cli.summary import counted
+from cli.layout import format_table
+from cli.options import normalise_case, reading_command, scoped_to_member, writing_command
+from cli.summary import format_count
 from cli.times import END, MOMENT
-from cli.writing import write, write_call
+from cli.writing import submit_payload, submit_prepared
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def practitioner() -> None:
     """Practitioners: enrolled by a member, in a role, for a time."""
 
@@ -35,8 +35,8 @@ def practitioner() -> None:
 @click.option("--from", "from_s", type=MOMENT, help="Start of the enrolment.  [now]")
 @click.option("--until", "until_s", type=END, default="365d", show_default=True, help="End of the enrolment.")
 @click.option("--name", metavar="TEXT", help="Their name in trails; see caretrace staff.")
-@writing
-def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: int, name: str | None) -> Answer:
+@writing_command
+def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: int, name: str | None) -> CommandResult:
     """Enrol a practitioner, for the node's member.
 
     The practitioner and the node's member both sign.
@@ -45,8 +45,8 @@ def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: in
         raise usage_error("--name cannot be combined with --no-wait", "name them later: caretrace staff name")
     if name is not None:
         check_staff_text(name)  # Before the enrolment, which would stay without the name.
-    call = enrolment_call(session, who, role, from_s, until_s)
-    enrolled = write_call(session, call, lambda made: {"practitioner": made.did})
+    call = prepare_enrolment(session, who, role, from_s, until_s)
+    enrolled = submit_prepared(session, call, lambda made: {"practitioner": made.did})
     if name is not None:
         change_staff(session, StaffChange(names={enrolled.fields["practitioner"]: name}))
     return enrolled
@@ -54,14 +54,14 @@ def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: in
 
 @practitioner.command("revoke", example="caretrace practitioner revoke ben --node south")
 @click.argument("who", metavar="PRACTITIONER")
-@writing
-def revoke(session: Session, who: str) -> Answer:
+@writing_command
+def revoke(session: Session, who: str) -> CommandResult:
     """End a practitioner's enrolment; their unused permits end too.
 
     Only the member that enrolled them can do this.
     """
     arguments = RevokePractitioner(session.wallet.did(who, session.status.member))
-    return write(
+    return submit_payload(
         session,
         None,
         "identity.revoke_practitioner",
@@ -72,38 +72,40 @@ def revoke(session: Session, who: str) -> Answer:
 
 
 @practitioner.command("list", example="caretrace practitioner list --node south")
-@click.option("--member", metavar="NAME", type=any_case, help="Who enrolled them.  [the node's member]")
-@reading
-def list_practitioners(session: Session, member: str | None) -> Answer:
+@click.option("--member", metavar="NAME", type=normalise_case, help="Who enrolled them.  [the node's member]")
+@reading_command
+def list_practitioners(session: Session, member: str | None) -> CommandResult:
     """List a member's practitioners, the newest first."""
-    page, fields = ask(session, PRACTITIONERS, OfMember(member))
+    page, fields = call_operation(session, PRACTITIONERS, OfMember(member))
     shown = session.wallet.shown
     rows = [[shown(p.did), p.role, p.status, p.valid_from, p.valid_until] for p in page.practitioners]
     nobody = f"{member or session.status.member} has no practitioners"
-    text = table(["PRACTITIONER", "ROLE", "STATUS", "FROM", "UNTIL"], rows, nobody)
-    sentence = f"{member or session.status.member} has enrolled {counted(len(rows), 'practitioner')}."
-    return Answer(fields, text).said(sentence, body=text if rows else "", mark=None)
+    text = format_table(["PRACTITIONER", "ROLE", "STATUS", "FROM", "UNTIL"], rows, nobody)
+    sentence = f"{member or session.status.member} has enrolled {format_count(len(rows), 'practitioner')}."
+    return CommandResult(fields, text).with_sentence(sentence, body=text if rows else "", mark=None)
 
 
 @practitioner.command("patients", example="caretrace practitioner patients ben --node south")
 @click.argument("who", metavar="PRACTITIONER")
-@reading
-@concerned
-def list_patients(session: Session, who: str) -> Answer:
+@reading_command
+@scoped_to_member
+def list_patients(session: Session, who: str) -> CommandResult:
     """List a practitioner's patients: those of the last 30 days, and those whose consents name the practitioner.
 
     Patients whose consents name a whole hospital are listed once the practitioner has requested their records.
     """
     did = find_did(session, who)
-    page, fields = ask(session, PATIENTS, OfPerson(did))
+    page, fields = call_operation(session, PATIENTS, OfPerson(did))
     recent, named = page.recent or [], page.patients
     known = {each.patient for each in recent}
     rows = [
         [session.wallet.shown(each.patient), each.member, _reading_right(each), each.last]
         for each in (*recent, *(each for each in named if each.patient not in known))
     ]
-    text = table(["PATIENT", "HOSPITAL", "MAY READ", "LAST ASKED FOR RECORDS"], rows, "no patients")
-    return Answer({"practitioner": did} | fields, text).listing(rows, f"{who} has {counted(len(rows), 'patient')}.")
+    text = format_table(["PATIENT", "HOSPITAL", "MAY READ", "LAST ASKED FOR RECORDS"], rows, "no patients")
+    return CommandResult({"practitioner": did} | fields, text).listing(
+        rows, f"{who} has {format_count(len(rows), 'patient')}."
+    )
 
 
 def _reading_right(each: PractitionersPatient) -> str:
@@ -115,8 +117,8 @@ def _reading_right(each: PractitionersPatient) -> str:
 
 @practitioner.command("show", example="caretrace practitioner show ben --node south")
 @click.argument("who", metavar="PRACTITIONER")
-@reading
-def show_practitioner(session: Session, who: str) -> Answer:
+@reading_command
+def show_practitioner(session: Session, who: str) -> CommandResult:
     """Show what the ledger says of a practitioner.
 
     Patients can check whose code they have before they consent. Over the network, they get 20 strangers' names a day.

@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import fetch_state_receipt, find_did, find_id, find_transaction, said_long_ago
+from caretrace.client.lookup import fetch_state_receipt, find_did, find_id, find_transaction, stale_proof_warning
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -33,11 +33,18 @@ from caretrace.protocol.receipt import (
     verify_state_receipt,
 )
 from caretrace.protocol.study import SEALED_SINCE
-from cli.command import Answer, Noun, read_input
-from cli.layout import facts, field_words, short
+from cli.command import CommandGroup, CommandResult, read_input
+from cli.layout import format_field_name, format_fields, short_id
 from cli.lookup import find_evidence
-from cli.options import FILE, INPUT, any_case, reading
-from node.hospital.access_log.entries import LINE_PROOF, Line, LogMismatchError, check_line, entry_of, is_line_proof
+from cli.options import FILE, INPUT, normalise_case, reading_command
+from node.hospital.access_log.entries import (
+    ENTRY_PROOF,
+    Line,
+    LogMismatchError,
+    is_entry_proof,
+    to_access_item,
+    verify_entry_proof,
+)
 
 _PERSON, _NAME = "PERSON", "NAME"
 _ID_BYTES = 32
@@ -64,16 +71,16 @@ STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {
 }
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def receipt() -> None:
     """Receipts prove transactions and ledger entries to anybody."""
 
 
 @receipt.command("get", example="caretrace receipt get 5f3a9c --out read.receipt --node north")
-@click.argument("transaction", metavar="TXID", type=any_case)
+@click.argument("transaction", metavar="TXID", type=normalise_case)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [TXID.receipt]")
-@reading
-def get(session: Session, transaction: str, out: Path | None) -> Answer:
+@reading_command
+def get(session: Session, transaction: str, out: Path | None) -> CommandResult:
     """Fetch a transaction's receipt, verify it, and store it in a file.
 
     For evidence, you can give its own id (e-...) instead of the transaction's.
@@ -90,28 +97,32 @@ def get(session: Session, transaction: str, out: Path | None) -> Answer:
 
 @receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")
 @click.argument("who", metavar="PATIENT")
-@click.argument("line", metavar="ENTRY", type=any_case)
+@click.argument("line", metavar="ENTRY", type=normalise_case)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [ENTRY.proof]")
-@reading
-def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answer:
+@reading_command
+def line_proof(session: Session, who: str, line: str, out: Path | None) -> CommandResult:
     """Fetch the inclusion proof of one entry in a hospital's access log, verify it, and store it in a file.
 
     ENTRY is its id, or a prefix of it, as caretrace audit patient --unfold shows it. The file reveals this entry and
     the patient's MRN, and no other entry.
     """
     # Imported late: no other kind of receipt needs the access log.
-    from cli.access_log import AccessHistory, id_of, look_in
+    from cli.access_log import AccessHistory, access_event_id, parse_access_event
 
     looks = AccessHistory(session, find_did(session, who), may_prompt=True)
     entries = looks.fetch({}, (), with_linked=False).entries
-    found = {(each.member, id_of(each)) for each in map(look_in, entries) if id_of(each).startswith(line)}
+    found = {
+        (each.member, access_event_id(each))
+        for each in map(parse_access_event, entries)
+        if access_event_id(each).startswith(line)
+    }
     if len(found) != 1:
         hint = f"caretrace audit patient {who} --looks --unfold shows the ids"
         code, exit_code = ("id.ambiguous", Exit.USAGE) if found else ("log.not_found", Exit.NOT_FOUND)
         raise CareTraceError(code, f"{len(found)} entries of {who} begin with {line}", hint=hint, exit_code=exit_code)
     member, whole = found.pop()
     data = looks.proof(member, whole)
-    fields = _proven_line(data, session.verify)
+    fields = _proven_log_entry(data, session.verify)
     if (fields["member"], fields["line"]) != (member, whole):
         raise CareTraceError("receipt.invalid", "the node gave the proof of another entry", exit_code=Exit.UNVERIFIED)
     place = out or Path(f"{whole}.proof")
@@ -128,8 +139,8 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
 @click.argument("what", type=click.Choice([*STATE_KEYS, "key"]))
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [WHAT-HEIGHT.receipt]")
-@reading
-def state(session: Session, what: str, names: tuple[str, ...], out: Path | None) -> Answer:
+@reading_command
+def state(session: Session, what: str, names: tuple[str, ...], out: Path | None) -> CommandResult:
     """Fetch a proof that the ledger has an entry, or does not have it.
 
     It proves the state after the newest block, not after later ones. NAME is an id, the name of a person or member, or
@@ -141,7 +152,7 @@ def state(session: Session, what: str, names: tuple[str, ...], out: Path | None)
     place = out or _place_for(data, f"{what}-{proven.header.height}")
     write_private(place, data, replace=True)
     fields = {**_proven_state(proven), "file": str(place), "bytes": len(data)}
-    notes = [said_long_ago(proven.header.time_ms, session.genesis)]
+    notes = [stale_proof_warning(proven.header.time_ms, session.genesis)]
     if what in ("participant", "research-rule") and proven.header.version >= SEALED_SINCE:
         notes.append("This entry is only about public research rules. The patient may take part by an encrypted one.")
     return _verified(fields, "\n".join(filter(None, notes)))
@@ -176,7 +187,7 @@ def _state_key(session: Session, what: str, names: Sequence[str]) -> bytes:
 def _key_part(session: Session, form: IdKind | str, name: str) -> bytes:
     if isinstance(form, IdKind):
         return form.parse(find_id(session, form, name))
-    return parse_did(find_did(session, name)) if form == _PERSON else any_case(name).encode()
+    return parse_did(find_did(session, name)) if form == _PERSON else normalise_case(name).encode()
 
 
 @receipt.command(
@@ -187,8 +198,8 @@ def _key_part(session: Session, form: IdKind | str, name: str) -> bytes:
 @click.argument("path", metavar="FILE", type=INPUT)
 @click.option("--genesis", metavar="FILE", type=INPUT, help="The network's genesis file.  [that of your wallet]")
 @click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, if the validators have changed.")
-@reading
-def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | None) -> Answer:
+@reading_command
+def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | None) -> CommandResult:
     """Verify a receipt with its network's genesis file.
 
     This works offline. A receipt from an epoch above 0 also needs the file from caretrace ledger export --epochs, which
@@ -204,16 +215,16 @@ def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | No
         data = read_input(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
         if is_erasure_certificate(data):
             # Imported late: only an erasure certificate needs it.
-            from cli.commands.record.erasure import answer_erasure, certified_fields, with_reader_names
+            from cli.commands.record.erasure import build_erasure_report, erasure_certificate_fields, with_reader_names
 
-            proven = certified_fields(verify_erasure(data, founded, known))
+            proven = erasure_certificate_fields(verify_erasure(data, founded, known))
             if session.locator.node_option:
                 proven = with_reader_names(session, proven)
-            return answer_erasure(session.wallet, proven)
+            return build_erasure_report(session.wallet, proven)
         if is_state_receipt(data):
             fields = _proven_state(verify_state_receipt(data, founded, known))
-        elif is_line_proof(data):
-            fields = _proven_line(data, lambda each: verify_receipt(each, founded, known))
+        elif is_entry_proof(data):
+            fields = _proven_log_entry(data, lambda each: verify_receipt(each, founded, known))
         elif is_product_proof(data):
             fields = _proven_pack(verify_product_proof(data, founded, known))
         else:
@@ -236,23 +247,23 @@ def _genesis_of(session: Session) -> bytes:
     return pin.genesis.encode()
 
 
-def _verified(fields: dict[str, Any], note: str = "") -> Answer:
+def _verified(fields: dict[str, Any], note: str = "") -> CommandResult:
     """Show what a valid receipt proves. People need neither its raw bytes nor its size."""
     left_out = {"valid", "file", "bytes", "value", "fields", "quorum", "epoch"}
     if fields.get("actor_name"):
         left_out.add("actor")
     sentence = f"Wrote a valid receipt to {fields['file']}." if "file" in fields else "The receipt is valid."
     shown = {name: _brief_value(name, value) for name, value in fields.items() if name not in left_out}
-    body = facts((field_words(name), value) for name, value in shown.items())
+    body = format_fields((format_field_name(name), value) for name, value in shown.items())
     if fields.get("fields") is not None:
         body += "\n\n--verbose shows the entry's fields."
-    return Answer(fields, facts(fields.items()), note).said(f"{sentence} It proves:", body=body)
+    return CommandResult(fields, format_fields(fields.items()), note).with_sentence(f"{sentence} It proves:", body=body)
 
 
 def _brief_value(name: str, value: Any) -> object:
     if name == "key":
-        return _key_words(bytes.fromhex(value))
-    return short(value) if name == "transaction" else value
+        return _format_state_key(bytes.fromhex(value))
+    return short_id(value) if name == "transaction" else value
 
 
 def _proven(proven: Proven) -> dict[str, Any]:
@@ -271,7 +282,7 @@ def _proven(proven: Proven) -> dict[str, Any]:
     }
 
 
-def _key_words(key: bytes) -> str:
+def _format_state_key(key: bytes) -> str:
     """Format a state key with the name of its table: ``member/north``. An id is written as commands take it."""
     parts = key.partition(b"/")
     table, _, name = parts
@@ -284,16 +295,16 @@ def _key_words(key: bytes) -> str:
     return "".join(each.decode() if each.isascii() and each.decode().isprintable() else each.hex() for each in parts)
 
 
-def _proven_line(data: bytes, verify: Callable[[bytes], Proven]) -> dict[str, Any]:
+def _proven_log_entry(data: bytes, verify: Callable[[bytes], Proven]) -> dict[str, Any]:
     """Check the proof of an entry in a hospital's access log, and return what it proves."""
     try:
-        proof = LINE_PROOF.decode(data)
-        sealed_ms = check_line(proof, verify)
+        proof = ENTRY_PROOF.decode(data)
+        sealed_ms = verify_entry_proof(proof, verify)
     except (DecodeError, LogMismatchError) as error:
         hint = "if the validators have changed, give --epochs FILE" if "epoch" in str(error) else None
         code = LogMismatchError.code
         raise CareTraceError(code, str(error), exit_code=Exit.UNVERIFIED, hint=hint, facts={"valid": False}) from None
-    entry = entry_of(Line.of_row(proof.line), proof.seal, proof.name.text if proof.name else None, "")
+    entry = to_access_item(Line.of_row(proof.line), proof.seal, proof.name.text if proof.name else None, "")
     entry.pop("actor_role", None)
     about = {"number": proof.patient.text if proof.patient else None, "sealed": rfc3339(sealed_ms)}
     return {"valid": True, "member": proof.member, **entry, **about}

@@ -23,7 +23,7 @@ from caretrace.answers.source import (
     SourceStatus,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import ask, find_id
+from caretrace.client.lookup import call_operation, find_id
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.source import (
@@ -39,19 +39,19 @@ from caretrace.operations.source import (
     ProblemsQuestion,
 )
 from caretrace.protocol.ids import IdKind
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.home import as_owner
-from cli.layout import facts, is_brief, printable, table
-from cli.options import reading
+from cli.layout import format_fields, format_table, is_brief, printable
+from cli.options import reading_command
 from cli.progress import Progress
 from cli.session import home_of_node
-from cli.summary import Mark, Summary, counted
-from node.config import SOURCE_SEARCHES, Config
+from cli.summary import StatusMark, Summary, format_count
+from node.config import EHR_SEARCHES, Config
 from node.home import Home, load_config
-from node.hospital.ehr.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
-from node.hospital.ehr.checks import check_emergency, check_file
-from node.hospital.ehr.ehr import Ehr, EhrError
-from node.hospital.ehr.patients import IdentityError, find_by_numbers, successor_of
+from node.hospital.ehr.bulk import JOB, MANIFEST, BulkExportRequest, ExportIndex, InvalidExportError, fetch_export
+from node.hospital.ehr.checks import check_chart_searches, check_emergency_search
+from node.hospital.ehr.client import EhrClient, EhrError
+from node.hospital.ehr.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
@@ -74,7 +74,7 @@ _MISSING = (
     "{} records of earlier exports are not in this one, and readers see a gap: caretrace source problems\n"
     "if the EHR has deleted them, import again with --missing withdraw; if not, with --missing keep"
 )
-_PASSING = {"http.busy", "mempool.full", "tx.not_committed", "labels.unreachable", "source.unreachable"}
+_TRANSIENT_CODES = {"http.busy", "mempool.full", "tx.not_committed", "labels.unreachable", "source.unreachable"}
 _EXPECTED = {
     "patient.protected",
     "patient.forgotten",
@@ -88,7 +88,7 @@ _EXPECTED = {
 T = TypeVar("T")
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def source() -> None:
     """Read the hospital's EHR: by FHIR, Bulk Data and HL7 v2."""
 
@@ -97,51 +97,51 @@ def source() -> None:
 
 
 @source.command("key", example="caretrace source key --home /var/lib/caretrace > caretrace-jwks.json")
-@reading
-def key(session: Session) -> Answer:
+@reading_command
+def key(session: Session) -> CommandResult:
     """Print the public keys that the EHR must know, as a JWK set. The first run creates the keys."""
     home = home_of_node(session)
     load_config(home, os.environ)
-    keys, created = source_keys(home)
+    keys, created = ensure_ehr_client_keys(home)
     note = f"created {created}. Register these keys at the EHR, and set source.client_id" if created else ""
-    return Answer(keys, json.dumps(keys, indent=2), note)
+    return CommandResult(keys, json.dumps(keys, indent=2), note)
 
 
-def source_keys(home: Home) -> tuple[dict[str, Any], str]:
+def ensure_ehr_client_keys(home: Home) -> tuple[dict[str, Any], str]:
     """Return the node's public keys for the EHR, and the files that had to be created."""
-    from node.hospital.ehr.smart import create_keys, load_keys, public_keys
+    from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
 
-    path = home.source_key_file
+    path = home.ehr_key_file
     with as_owner(home.path):
         created = " and ".join(map(str, create_keys(path)))
     try:
-        return public_keys(load_keys(path)), created
+        return public_jwks(load_keys(path)), created
     except ValueError as error:
         raise CareTraceError("source.key", f"{path.parent}: {error}", hint="remove it, and run this again") from None
 
 
 @source.command("test", example="caretrace source test 4711 --home /var/lib/caretrace")
 @click.argument("number", metavar="MRN")
-@reading
-def check(session: Session, number: str) -> Answer:
+@reading_command
+def check(session: Session, number: str) -> CommandResult:
     """Log in at the EHR, and try each search for the patient with this MRN. Nothing is stored.
 
     It uses the settings in a node's home. The node need not be running. Exits with 1 if a reader would miss something.
     """
     home = home_of_node(session)
-    return try_searches(home, load_config(home, os.environ), number)
+    return check_ehr_searches(home, load_config(home, os.environ), number)
 
 
-def try_searches(home: Home, config: Config, number: str) -> Answer:
+def check_ehr_searches(home: Home, config: Config, number: str) -> CommandResult:
     """Try each search of the EHR for one patient."""
     ehr, system = _ehr(home, config), config.patient_number_system
     with _ehr_errors():
-        person = find_by_numbers(ehr, [f"{system}|{number.strip().removeprefix(f'{system}|')}"])
-        checks = [*check_file(ehr, person)]
-        checks += [check_emergency(ehr, person.resources[0])] if config.register_without_key else []
+        person = find_person_by_mrns(ehr, [f"{system}|{number.strip().removeprefix(f'{system}|')}"])
+        checks = [*check_chart_searches(ehr, person)]
+        checks += [check_emergency_search(ehr, person.resources[0])] if config.register_without_key else []
     rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
     failed = sum(bool(each.problem) for each in checks)
-    left_out = [each for each in SOURCE_SEARCHES if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
+    left_out = [each for each in EHR_SEARCHES if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
     notes = [f"source.searches leaves out {', '.join(left_out)}; readers are told so"] if left_out else []
     if failed:
         setting = "change source.searches" if config.source.preset else "set source.preset"
@@ -149,23 +149,26 @@ def try_searches(home: Home, config: Config, number: str) -> Answer:
         what = "1 search fails or is incomplete. Permit it" if failed == 1 and is_brief() else what
         notes.append(f"{what} at the EHR, or {setting}; {_PAGE}")
     shown = [[each.search, each.found, each.problem or "ok"] for each in checks]
-    text, fields = table(["SEARCH", "FOUND", "RESULT"], shown, ""), {"searches": rows, "left_out": left_out}
-    return Answer({"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK).headed(
-        f"The EHR answers {len(checks) - failed} of {counted(len(checks), 'search', 'searches')} in full.", Mark.GOOD
+    text, fields = format_table(["SEARCH", "FOUND", "RESULT"], shown, ""), {"searches": rows, "left_out": left_out}
+    return CommandResult(
+        {"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK
+    ).with_heading(
+        f"The EHR answers {len(checks) - failed} of {format_count(len(checks), 'search', 'searches')} in full.",
+        StatusMark.GOOD,
     )
 
 
-def _ehr(home: Home, config: Config) -> Ehr:
+def _ehr(home: Home, config: Config) -> EhrClient:
     if not config.source.fhir:
         raise CareTraceError("source.off", f"source.fhir is not set in {home.config_file}", hint=_PAGE)
-    return Ehr(home, config.source, lambda: time.time_ns() // 1_000_000, time.sleep)
+    return EhrClient(home, config.source, lambda: time.time_ns() // 1_000_000, time.sleep)
 
 
 @contextmanager
 def _ehr_errors(hint: str = _PAGE) -> Iterator[None]:
     try:
         yield
-    except (EhrError, IdentityError) as error:
+    except (EhrError, PatientIdentityError) as error:
         raise CareTraceError(error.code, printable(str(error)), hint=hint) from None
 
 
@@ -173,10 +176,10 @@ def _ehr_errors(hint: str = _PAGE) -> Iterator[None]:
 
 
 @source.command("status", example="caretrace source status --node north")
-@reading
-def status(session: Session) -> Answer:
+@reading_command
+def status(session: Session) -> CommandResult:
     """Show whether the node reads the EHR, and how far behind it is. Exits with 1 if the EHR cannot be read."""
-    found, _ = ask(session, SOURCE, NoQuestion())
+    found, _ = call_operation(session, SOURCE, NoQuestion())
     waiting = f"{found.waiting}, the oldest for {found.delay_seconds} s" if found.waiting else 0
     pairs = (
         ("EHR", found.fhir or "off: source.fhir is not set"),
@@ -188,23 +191,23 @@ def status(session: Session) -> Answer:
         ("charts waiting", waiting),
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),
     )
-    waits = f"{counted(found.followed, 'chart is', 'charts are')} in sync with the EHR."
+    waits = f"{format_count(found.followed, 'chart is', 'charts are')} in sync with the EHR."
     sentence = "The EHR cannot be read." if found.outage else waits if found.fhir else "No EHR is connected by FHIR."
-    return Answer(msgspec.to_builtins(found), facts(pairs), "", Exit.ERROR if found.outage else Exit.OK).headed(
-        sentence, Mark.BAD if found.outage else Mark.WARNING if found.problems else None
-    )
+    return CommandResult(
+        msgspec.to_builtins(found), format_fields(pairs), "", Exit.ERROR if found.outage else Exit.OK
+    ).with_heading(sentence, StatusMark.BAD if found.outage else StatusMark.WARNING if found.problems else None)
 
 
 @source.command("problems", example="caretrace source problems --node north")
 @click.option("--limit", type=click.IntRange(1, 10_000), default=200, help="How many at most.  [200]")
-@reading
-def problems(session: Session, limit: int) -> Answer:
+@reading_command
+def problems(session: Session, limit: int) -> CommandResult:
     """List the entries of the EHR that were not ingested, and the refused messages, the newest first."""
-    found, _ = ask(session, PROBLEMS, ProblemsQuestion(limit))
+    found, _ = call_operation(session, PROBLEMS, ProblemsQuestion(limit))
     more = [f"{found.count - limit} more; use --limit"] if found.count > limit else []
-    return Answer(
+    return CommandResult(
         msgspec.to_builtins(found), _listed(found.problems), "\n".join((*_questions(found.problems), *more))
-    ).listing(found.problems, f"Copying from the EHR has {counted(found.count, 'problem')}.", Mark.WARNING)
+    ).listing(found.problems, f"Copying from the EHR has {format_count(found.count, 'problem')}.", StatusMark.WARNING)
 
 
 @source.command(
@@ -216,27 +219,29 @@ def problems(session: Session, limit: int) -> Answer:
 @click.argument("patient", metavar="MRN")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: r-… or new.")
 @click.option("--other-person", metavar="MRN", help="Remove a wrongly merged patient and their records.")
-@reading
-def pull(session: Session, patient: str, answers: tuple[str, ...], other_person: str | None) -> Answer:
+@reading_command
+def pull(session: Session, patient: str, answers: tuple[str, ...], other_person: str | None) -> CommandResult:
     """Sync one patient's chart with the EHR now, and wait for the result. Exits with 1 if something is missing.
 
     You can give the patient's DID instead of the MRN.
     """
     stated = dict(_parse_answer(session, each) for each in answers)
-    found, _ = ask(session, PULL_FILE, FileToPull(patient, stated, other_person or ""))
+    found, _ = call_operation(session, PULL_FILE, FileToPull(patient, stated, other_person or ""))
     with Progress("left to search:", "types") as progress:
         while found.left and not found.failure:
             progress.tell(len(found.left))
             time.sleep(POLL_S)
-            found, _ = ask(session, COPIED_FILE, OfPatient(found.patient))
+            found, _ = call_operation(session, COPIED_FILE, OfPatient(found.patient))
     if found.failure:
         raise CareTraceError("source.failed", printable(found.failure), hint="the node keeps trying")
     text = f"the chart of {printable(found.number)} has {found.copied} entries of the EHR"
     text += f"\n{_listed(found.problems)}" if found.problems else ""
     notes = _questions([each for each in found.problems if each.entry not in stated])
     notes += ["the next caretrace source import applies the answer"] * any(e.entry in stated for e in found.problems)
-    return Answer(msgspec.to_builtins(found), text, "\n".join(notes), Exit.ERROR if found.problems else Exit.OK).said(
-        f"The chart of {found.number} has {counted(found.copied, 'entry', 'entries')} of the EHR.",
+    return CommandResult(
+        msgspec.to_builtins(found), text, "\n".join(notes), Exit.ERROR if found.problems else Exit.OK
+    ).with_sentence(
+        f"The chart of {found.number} has {format_count(found.copied, 'entry', 'entries')} of the EHR.",
         body=_listed(found.problems) if found.problems else "",
     )
 
@@ -250,7 +255,7 @@ def _parse_answer(session: Session, text: str) -> tuple[str, str]:
 
 def _listed(found: Sequence[SourceProblem]) -> str:
     rows = [[each.since, each.number and printable(each.number), each.entry, each.detail] for each in found]
-    return table(["SINCE", "PATIENT", "ENTRY", "PROBLEM"], rows, "no problems")
+    return format_table(["SINCE", "PATIENT", "ENTRY", "PROBLEM"], rows, "no problems")
 
 
 def _questions(found: Sequence[SourceProblem]) -> list[str]:
@@ -272,8 +277,8 @@ def _questions(found: Sequence[SourceProblem]) -> list[str]:
 @click.argument("target", metavar="FOLDER", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--group", default="", metavar="ID", help="The EHR's Group of patients.  [all patients]")
 @click.option("--since", default="", metavar="TIME", help="Only changes since the time of an earlier export.")
-@reading
-def export(session: Session, target: Path, group: str, since: str) -> Answer:
+@reading_command
+def export(session: Session, target: Path, group: str, since: str) -> CommandResult:
     """Have the EHR make a Bulk Data export, and download it into a new FOLDER.
 
     The files are not encrypted: remove them after caretrace source import. After an interruption, run this again.
@@ -288,12 +293,12 @@ def export(session: Session, target: Path, group: str, since: str) -> Answer:
         is_done = (target / MANIFEST).exists()
         raise usage_error(f"{target} {'has a finished export' if is_done else 'is not empty'}", "name a new folder")
     with _ehr_errors(f"run this again to continue, or remove {target} to start a new export"):
-        moment, count = fetch_export(ehr, ExportWish(group, ehr.plan.exported(), since), target, time.sleep)
+        moment, count = fetch_export(ehr, BulkExportRequest(group, ehr.plan.export_types(), since), target, time.sleep)
     command = shlex.join(["caretrace", "source", "import", str(target)])
     note = f"next: {command}\nto export only later changes: --since {printable(moment)}"
-    return Answer({"folder": str(target), "files": count, "time": moment}, f"{count} files are in {target}", note).said(
-        f"Exported {counted(count, 'file')} to {target}."
-    )
+    return CommandResult(
+        {"folder": str(target), "files": count, "time": moment}, f"{count} files are in {target}", note
+    ).with_sentence(f"Exported {format_count(count, 'file')} to {target}.")
 
 
 def _is_instant(text: str) -> bool:
@@ -312,8 +317,8 @@ def _is_instant(text: str) -> bool:
     type=click.Choice(["report", "withdraw", "keep"]),
     help="What to do with records that a whole export no longer has.  [report]",
 )
-@reading
-def import_export(session: Session, path: Path, linked_only: bool, system: str, missing: str | None) -> Answer:
+@reading_command
+def import_export(session: Session, path: Path, linked_only: bool, system: str, missing: str | None) -> CommandResult:
     """Ingest a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
 
     EXPORT is a folder of NDJSON files, or one of them. Patients who have no chart here are counted and left out, unless
@@ -325,19 +330,19 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     with TemporaryDirectory() as scratch:
         try:
             index = ExportIndex(path, Path(scratch) / "index.db")
-        except ExportError as error:
+        except InvalidExportError as error:
             raise CareTraceError("input.no_bundle", str(error)) from None
         with closing(index):
-            if missing == "withdraw" and not index.may_be_whole():
+            if missing == "withdraw" and not index.may_be_full():
                 raise usage_error(f"--missing withdraw requires a whole export, and {path} is partial", "leave it out")
-            missing = missing or ("report" if index.may_be_whole() else "")
+            missing = missing or ("report" if index.may_be_full() else "")
             standings, results, refused = _import_patients(session, index, missing, registers=not linked_only)
             deleted = index.deleted()
     withdrawn = 0
     for first in range(0, len(deleted), DELETIONS_AT_ONCE):
         some = DeletedResources(deleted[first : first + DELETIONS_AT_ONCE], system)
-        withdrawn += _patiently(partial(ask, session, WITHDRAW_DELETED, some))[0].withdrawn
-    _patiently(partial(session.node.post, REPORT_EXPORT.path(), _report(index, missing), SourceStatus))
+        withdrawn += _retry_while_busy(partial(call_operation, session, WITHDRAW_DELETED, some))[0].withdrawn
+    _retry_while_busy(partial(session.node.post, REPORT_EXPORT.path(), _report(index, missing), SourceStatus))
     fields = {"patients": standings, "records": results, "problems": refused, "skipped": index.skipped}
     fields |= {
         "deleted": len(deleted),
@@ -354,14 +359,14 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     notes += [*map(printable, index.faults), *([f"{index.fault_count} lines were left out"] if index.faults else ())]
     if withdrawn < len(deleted) and not system:
         notes.append("to withdraw records that caretrace record import has added too, add --system import")
-    problems = counted(refused, "problem") if is_brief() else f"{refused} problems"
+    problems = format_count(refused, "problem") if is_brief() else f"{refused} problems"
     notes += [f"{problems}: caretrace source problems"] if refused else []
     absent = results["missing"]
     notes += [_MISSING.format(absent)] if absent else []
     is_short = absent and index.extent.since_ms == 0
     has_failed = refused or index.faults or is_short or standings.keys() - _EXPECTED
-    done = Answer(fields, "\n".join(lines + deletions), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
-    return done.summarised(lambda: _import_summary(standings, results, len(deleted), withdrawn))
+    done = CommandResult(fields, "\n".join(lines + deletions), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
+    return done.with_summary(lambda: _import_summary(standings, results, len(deleted), withdrawn))
 
 
 def _standing(name: str) -> str:
@@ -370,18 +375,21 @@ def _standing(name: str) -> str:
 
 def _import_summary(standings: Counter[str], results: Counter[str], deleted: int, withdrawn: int) -> Summary:
     tables = (
-        table(["PATIENTS", "WHO"], [[count, _standing(name)] for name, count in standings.items()], ""),
-        table(["RECORDS", "NOW"], [[count, name] for name, count in results.items()], ""),
+        format_table(["PATIENTS", "WHO"], [[count, _standing(name)] for name, count in standings.items()], ""),
+        format_table(["RECORDS", "NOW"], [[count, name] for name, count in results.items()], ""),
     )
-    sentence = f"Added {counted(results['added'], 'record')} from an export of {counted(standings.total(), 'patient')}."
-    deletions = [f"the EHR has deleted {counted(deleted, 'resource')}", f"{withdrawn:,} withdrawn here"]
+    sentence = (
+        f"Added {format_count(results['added'], 'record')} "
+        f"from an export of {format_count(standings.total(), 'patient')}."
+    )
+    deletions = [f"the EHR has deleted {format_count(deleted, 'resource')}", f"{withdrawn:,} withdrawn here"]
     return Summary(sentence, deletions if deleted else (), "\n\n".join(filter(None, tables)))
 
 
 def _report(index: ExportIndex, missing: str) -> dict[str, Any]:
     """Say what an export covers. If that is not known, it settles no earlier failure."""
     time_ms, since_ms, _, group = index.extent
-    is_known = since_ms is not None or (index.may_be_whole() and missing != "keep")
+    is_known = since_ms is not None or (index.may_be_full() and missing != "keep")
     covered = {"since_ms": since_ms or 0, "group": group, "kinds": index.kinds() if is_known else []}
     return {"time_ms": time_ms, "failures": index.failures, **covered}
 
@@ -395,7 +403,9 @@ def _import_patients(
         stated = {"name": name, "patient": index.content(name), "resources": resources, "registers": registers}
         stated |= {"survivor": survivor} if (survivor := _survivor(index, name)) else {}
         body = msgspec.msgpack.encode(stated | more)
-        return _patiently(lambda: session.node.upload(FILE_EXPORT.path(), BytesIO(body), len(body), ExportedPatient))
+        return _retry_while_busy(
+            lambda: session.node.upload(FILE_EXPORT.path(), BytesIO(body), len(body), ExportedPatient)
+        )
 
     def inventory(name: str) -> dict[str, Any]:
         stated = {"time_ms": index.extent.time_ms, "covered": index.kinds(), "failed": [*index.failures]}
@@ -413,7 +423,7 @@ def _import_patients(
             if found.patient is None:
                 results["left out"] += count
                 continue
-            for parcel in index.parcels(name):
+            for parcel in index.batches(name):
                 done = send(name, [*parcel.values()])
                 refused += done.problems
                 for result, each in done.results.items():
@@ -427,20 +437,20 @@ def _survivor(index: ExportIndex, name: str) -> bytes:
     """Return the Patient of an export that replaces one after all merges; empty if there is none."""
     seen, content, found = {name}, index.content(name), b""
     with suppress(ValueError, RecursionError):  # The node names a Patient that cannot be read.
-        while content and (name := successor_of(json.loads(content))) and name not in seen:
+        while content and (name := merge_survivor_of(json.loads(content))) and name not in seen:
             seen.add(name)
             content = index.content(name)
             found = content or found
     return found
 
 
-def _patiently(request: Callable[[], T]) -> T:
+def _retry_while_busy(request: Callable[[], T]) -> T:
     """Repeat a request while the node is busy. An import of hours must not end because of one busy minute."""
     for pause_s in BUSY_PAUSES_S:
         try:
             return request()
         except CareTraceError as error:
-            if error.code not in _PASSING:
+            if error.code not in _TRANSIENT_CODES:
                 raise
         time.sleep(pause_s)
     return request()

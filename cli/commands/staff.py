@@ -7,19 +7,19 @@ import click
 from caretrace.answers.people import StaffNames
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import ask, find_did
+from caretrace.client.lookup import call_operation, find_did
 from caretrace.client.session import Session
 from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
-from cli.command import Answer, Noun
-from cli.layout import facts, table
-from cli.options import any_case, concerned, reading
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_fields, format_table
+from cli.options import normalise_case, reading_command, scoped_to_member
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
 _STAFF_TEXT_MAX = 200
 _CONTROL = ("Cc", "Zl", "Zp")
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def staff() -> None:
     """Staff lists: names for trails. They are not on the ledger."""
 
@@ -27,15 +27,17 @@ def staff() -> None:
 @staff.command("name", example='caretrace staff name ben "Dr Ben Osei" --node south')
 @click.argument("who", metavar="PRACTITIONER")
 @click.argument("name")
-@reading
-def name_staff(session: Session, who: str, name: str) -> Answer:
+@reading_command
+def name_staff(session: Session, who: str, name: str) -> CommandResult:
     """Set a practitioner's name in trails, for the node's member; an empty NAME removes it.
 
     The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
     ask for the name that belongs to a practitioner's code.
     """
     done = change_staff(session, StaffChange(names={find_did(session, who): check_staff_text(name)}))
-    return done.said(f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}.")
+    return done.with_sentence(
+        f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}."
+    )
 
 
 @staff.command(
@@ -44,8 +46,8 @@ def name_staff(session: Session, who: str, name: str) -> Answer:
 )
 @click.argument("name", required=False)
 @click.option("--ask", "contact", metavar="TEXT", help="Contact for patients who have a question about their trail.")
-@reading
-def name_hospital(session: Session, name: str | None, contact: str | None) -> Answer:
+@reading_command
+def name_hospital(session: Session, name: str | None, contact: str | None) -> CommandResult:
     """Set the hospital's name in trails, and its contact for patients."""
     if name is None and contact is None:
         raise usage_error("there is nothing to set", "NAME, --ask TEXT, or both")
@@ -55,24 +57,24 @@ def name_hospital(session: Session, name: str | None, contact: str | None) -> An
 
 
 @staff.command("list", example="caretrace staff list --node south\ncaretrace staff list north --node south")
-@click.argument("member", type=any_case, required=False)
-@reading
-@concerned
-def list_staff(session: Session, member: str | None) -> Answer:
+@click.argument("member", type=normalise_case, required=False)
+@reading_command
+@scoped_to_member
+def list_staff(session: Session, member: str | None) -> CommandResult:
     """List the names of a member's people, as this node knows them.
 
     Without MEMBER it lists those of the node's member.
     """
-    return _staff_answer(session, *ask(session, STAFF, OfMember(member)))
+    return _staff_answer(session, *call_operation(session, STAFF, OfMember(member)))
 
 
-def change_staff(session: Session, change: StaffChange) -> Answer:
+def change_staff(session: Session, change: StaffChange) -> CommandResult:
     """Change the staff list of the node's member, and return the whole list.
 
     Raises:
         CareTraceError: the node is not reachable, or refused the change.
     """
-    return _staff_answer(session, *ask(session, CHANGE_STAFF, change))
+    return _staff_answer(session, *call_operation(session, CHANGE_STAFF, change))
 
 
 def check_staff_text(text: str) -> str:
@@ -86,11 +88,11 @@ def check_staff_text(text: str) -> str:
     return text
 
 
-def _staff_answer(session: Session, found: StaffNames, fields: Json) -> Answer:
+def _staff_answer(session: Session, found: StaffNames, fields: Json) -> CommandResult:
     rows = [[name, session.wallet.shown(did)] for did, name in found.names.items()]
-    about = facts([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
-    people = table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
+    about = format_fields([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
+    people = format_table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
     sentence = f"Patients see {found.member} as {found.hospital or found.member}."
-    return Answer(fields, f"{about}\n\n{people}").said(
+    return CommandResult(fields, f"{about}\n\n{people}").with_sentence(
         sentence, found.contact and f"they can ask: {found.contact}", body=people, mark=None
     )

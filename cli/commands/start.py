@@ -8,25 +8,25 @@ from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
-from cli.command import Answer, Verb, read_input
+from cli.command import CliCommand, CommandResult, read_input
 from cli.home import (
     as_owner,
 )
-from cli.options import FILE, FOLDER, passphrase
-from cli.passphrases import Passphrases
+from cli.options import FILE, FOLDER, passphrase_option
+from cli.passphrases import CliPassphraseSource
 from cli.running import run_node
 from cli.session import home_of
 from node.home import Home
 
 
 @click.command(
-    cls=Verb, example="caretrace start --home /var/lib/caretrace --passphrase-file /etc/caretrace/passphrase"
+    cls=CliCommand, example="caretrace start --home /var/lib/caretrace --passphrase-file /etc/caretrace/passphrase"
 )
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @click.option("--genesis", metavar="FILE", type=FILE, help="The network's genesis file, for the first start.")
 @click.option("--no-heal", "keeps", is_flag=True, help="Stop if the ledger is damaged, instead of fetching it again.")
-@passphrase
-def start(home: Path | None, genesis: Path | None, keeps: bool, passphrases: Passphrases) -> Answer:
+@passphrase_option
+def start(home: Path | None, genesis: Path | None, keeps: bool, passphrases: CliPassphraseSource) -> CommandResult:
     """Run a node in the foreground until it is stopped.
 
     If the ledger is damaged or missing, the node moves it to data/quarantine and fetches it from the other members.

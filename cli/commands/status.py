@@ -13,16 +13,16 @@ from caretrace.answers.network import BlockSummary
 from caretrace.answers.status import Duty, Peer, Status
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FOUNDING, RELEASED
-from cli.command import Answer, Verb, safe_text, show, text_of, wants_json
-from cli.layout import facts, field_words, is_brief, is_terminal, table
-from cli.options import reading
+from cli.command import CliCommand, CommandResult, escape_control_codes, print_result, render_result, wants_json
+from cli.layout import format_field_name, format_fields, format_table, is_brief, is_terminal
+from cli.options import reading_command
 from cli.session import home_of_node
-from cli.summary import Mark, Summary, ago, counted, listed, marked, when
+from cli.summary import StatusMark, Summary, format_age, format_count, format_list, format_local_time, format_with_mark
 
 LOSSES = ("records_missing", "files_damaged")
 _WATCH_S = 1.0
@@ -34,37 +34,39 @@ _SUMMARISED = {
 """The fields that the summary covers, or leaves to --verbose. It lists all others, so also those of a newer node."""
 
 
-@click.command(cls=Verb, example="caretrace status --node north\ncaretrace status --watch")
-@reading
+@click.command(cls=CliCommand, example="caretrace status --node north\ncaretrace status --watch")
+@reading_command
 @click.option("--watch", is_flag=True, help="Repeat every second. A terminal also shows members and the newest blocks.")
-def status(session: Session, watch: bool) -> Answer:
+def status(session: Session, watch: bool) -> CommandResult:
     """Show a node's state, and why it is not ready."""
     if watch and is_terminal() and not wants_json():
         _watch(session)
     while watch:
-        show(_answer(*ask_status(session)), "caretrace.status/1", as_json=wants_json())
+        print_result(_answer(*fetch_node_status(session)), "caretrace.status/1", as_json=wants_json())
         time.sleep(_WATCH_S)
-    found, fields = ask_status(session)
-    return _answer(found, fields).summarised(lambda: _summary(session, found, fields))
+    found, fields = fetch_node_status(session)
+    return _answer(found, fields).with_summary(lambda: _summary(session, found, fields))
 
 
-def ask_status(session: Session) -> tuple[Status, Json]:
+def fetch_node_status(session: Session) -> tuple[Status, Json]:
     """Return the node's status."""
-    return ask(session, STATUS, NoQuestion())
+    return call_operation(session, STATUS, NoQuestion())
 
 
-def _answer(found: Status, fields: Json) -> Answer:
+def _answer(found: Status, fields: Json) -> CommandResult:
     told = {name: value for name, value in fields.items() if name not in ("peers", "duties")}
     told["cannot_exchange_records_with"] = found.cannot_exchange_records_with or None
     if protocol := found.protocol:
         told["protocol"] = f"version {protocol.version}; this node supports up to version {protocol.newest}"
         if protocol.upgrade:
             told["protocol"] += f"; upgrade to version {protocol.upgrade.version} at {protocol.upgrade.at}"
-    due = table(["DUE", "DO"], [[each.what, each.do] for each in found.duties or ()], "")
-    return Answer(fields, "\n\n".join(filter(None, (facts(told.items()), peer_table(found.peers), due))))
+    due = format_table(["DUE", "DO"], [[each.what, each.do] for each in found.duties or ()], "")
+    return CommandResult(
+        fields, "\n\n".join(filter(None, (format_fields(told.items()), format_peer_table(found.peers), due)))
+    )
 
 
-def peer_table(peers: Sequence[Peer]) -> str:
+def format_peer_table(peers: Sequence[Peer]) -> str:
     """Format the connections to the other members as a table."""
     rows = [
         [
@@ -75,31 +77,31 @@ def peer_table(peers: Sequence[Peer]) -> str:
         for each in peers
     ]
     protocol = "MAX PROTOCOL" if is_brief() else "PROTOCOL"
-    return table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", protocol, "WHY NOT"], rows, "no peers")
+    return format_table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", protocol, "WHY NOT"], rows, "no peers")
 
 
 def _summary(session: Session, found: Status, fields: Json) -> Summary:
     upgrade = found.protocol and found.protocol.upgrade
     lines = [
-        *(marked(Mark.BAD, each) for each in found.why_not or ()),
-        *(marked(Mark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found.peers))),
-        *map(duty_text, found.duties or ()),
+        *(format_with_mark(StatusMark.BAD, each) for each in found.why_not or ()),
+        *(format_with_mark(StatusMark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found.peers))),
+        *map(format_operator_alert, found.duties or ()),
     ]
-    mark = Mark.BAD if not found.ready else Mark.WARNING if lines else Mark.GOOD
+    mark = StatusMark.BAD if not found.ready else StatusMark.WARNING if lines else StatusMark.GOOD
     if found.protocol and FOUNDING <= (version := found.protocol.version) < RELEASED and not upgrade:
         lines.append(f"The members can vote for newer rules: caretrace members propose upgrade {version + 1}")
     details = [
-        f"block {found.height:,}, {ago(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
+        f"block {found.height:,}, {format_age(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
         f"{found.primary} leads" if found.primary else "",
         "" if found.membership == "validator" else found.membership,
-        f"{counted(found.mempool, 'transaction')} pending" if found.mempool else "",
+        f"{format_count(found.mempool, 'transaction')} pending" if found.mempool else "",
         f"release {found.release}" if found.release else "",
         f"protocol {found.protocol.version}" if found.protocol else "",
-        f"protocol {upgrade.version} from {when(upgrade.at)}" if upgrade else "",
+        f"protocol {upgrade.version} from {format_local_time(upgrade.at)}" if upgrade else "",
         _last_backup(session),
     ]
-    rest = facts(
-        (field_words(name), value) for name, value in fields.items() if name not in _SUMMARISED and value != []
+    rest = format_fields(
+        (format_field_name(name), value) for name, value in fields.items() if name not in _SUMMARISED and value != []
     )
     sentence = f"{found.name} is {'ready' if found.ready else 'not ready'}. {_votes(found)}"
     return Summary(sentence, details, "\n\n".join(filter(None, ("\n".join(lines), rest))), mark)
@@ -108,27 +110,29 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
 def _last_backup(session: Session) -> str:
     """Say when the last backup was made, if this user can read the node's home. A missing backup is an alert."""
     # Imported late: only a terminal gets it.
-    from node.hospital.backup.sets import read_note
+    from node.hospital.backup.sets import read_backup_status
 
     try:
-        made_ms = read_note(home_of_node(session)).made_ms
+        made_ms = read_backup_status(home_of_node(session)).made_ms
     except CareTraceError:
         return ""  # The node is on another machine.
-    return f"last backup {ago(time.time() - made_ms / 1000)}" if made_ms else ""
+    return f"last backup {format_age(time.time() - made_ms / 1000)}" if made_ms else ""
 
 
 def _votes(found: Status) -> str:
     have, need = found.quorum.have, found.quorum.need
-    voting = f"{have} of {counted(len(found.validators), 'hospital')} {'votes' if have == 1 else 'vote'}"
+    voting = f"{have} of {format_count(len(found.validators), 'hospital')} {'votes' if have == 1 else 'vote'}"
     if have < need:
         return f"{voting}, and a block needs {need}."
     return f"{voting}, and {have - need or 'none'} may fail."
 
 
-def duty_text(duty: Duty) -> str:
+def format_operator_alert(duty: Duty) -> str:
     """Format an operator alert with the action to take."""
     # The second line is often a command, so it is not wrapped.
-    return f"{marked(Mark.BAD if duty.kind in LOSSES else Mark.WARNING, duty.what)}\n  do: {duty.do}"
+    return (
+        f"{format_with_mark(StatusMark.BAD if duty.kind in LOSSES else StatusMark.WARNING, duty.what)}\n  do: {duty.do}"
+    )
 
 
 def _unconnected(peers: Sequence[Peer]) -> list[str]:
@@ -151,7 +155,7 @@ def _watch(session: Session) -> NoReturn:
         columns, rows = shutil.get_terminal_size()
         # With NO_COLOR, echo would also remove the codes that move the cursor.
         text = click.unstyle(screen) if click.get_current_context().color is False else screen
-        lines = "".join(f"{_ERASE_LINE}{line}\n" for line in _fitting(safe_text(text), columns, rows - 1))
+        lines = "".join(f"{_ERASE_LINE}{line}\n" for line in _fitting(escape_control_codes(text), columns, rows - 1))
         click.echo(_HOME + lines + _ERASE_BELOW, nl=False, color=True)
         time.sleep(_WATCH_S)
         try:
@@ -159,7 +163,7 @@ def _watch(session: Session) -> NoReturn:
         except CareTraceError as error:
             if error.exit_code is not Exit.UNREACHABLE:
                 raise
-            screen = marked(Mark.BAD, f"{error.message}. Still trying; Ctrl-C ends this.")
+            screen = format_with_mark(StatusMark.BAD, f"{error.message}. Still trying; Ctrl-C ends this.")
 
 
 def _fitting(screen: str, columns: int, rows: int) -> Iterator[str]:
@@ -178,14 +182,14 @@ def _fitting(screen: str, columns: int, rows: int) -> Iterator[str]:
 
 
 def _screen(session: Session) -> str:
-    found, fields = ask_status(session)
+    found, fields = fetch_node_status(session)
     own = [found.name, "this node", _role(found, found.name), found.height, None, found.release or None]
     others = [
         [each.name, _link(each), _role(found, each.name), each.height, each.latency_ms, each.release or None]
         for each in found.peers
     ]
-    members = table(["MEMBER", "LINK", "ROLE", "BLOCK", "LATENCY MS", "RELEASE"], [own, *others], "")
-    head = text_of(_answer(found, fields).summarised(lambda: _summary(session, found, fields)))
+    members = format_table(["MEMBER", "LINK", "ROLE", "BLOCK", "LATENCY MS", "RELEASE"], [own, *others], "")
+    head = render_result(_answer(found, fields).with_summary(lambda: _summary(session, found, fields)))
     return f"{head}\n\n{members}\n\n{_newest_blocks(session)}"
 
 
@@ -203,27 +207,27 @@ def _role(found: Status, name: str) -> str:
 
 def _newest_blocks(session: Session) -> str:
     try:
-        blocks = ask(session, BLOCKS, BlocksQuestion())[0].blocks
+        blocks = call_operation(session, BLOCKS, BlocksQuestion())[0].blocks
     except CareTraceError as error:
         if error.exit_code is Exit.UNREACHABLE:
             raise
         # Older nodes have no such list, and only the operator may request it.
-        return marked(None, f"No blocks are shown: {error.message}")
+        return format_with_mark(None, f"No blocks are shown: {error.message}")
     rows = [
         [
             each.height,
-            ago(time.time() - datetime.fromisoformat(each.time).timestamp()),
+            format_age(time.time() - datetime.fromisoformat(each.time).timestamp()),
             f"{len(each.signers)} of {each.validators}",
-            _calls(each),
+            _format_transactions(each),
         ]
         for each in blocks
     ]
-    return table(["BLOCK", "AGE", "SIGNED BY", "TRANSACTIONS"], rows, "no block yet")
+    return format_table(["BLOCK", "AGE", "SIGNED BY", "TRANSACTIONS"], rows, "no block yet")
 
 
-def _calls(block: BlockSummary) -> str:
+def _format_transactions(block: BlockSummary) -> str:
     kinds = [
         f"{count} {name}" for name, count in Counter(each.method.partition("/")[0] for each in block.calls).items()
     ]
     more = block.tx_count - len(block.calls)
-    return listed(kinds + [f"{more} {'more' if kinds else 'of other hospitals'}"] * (more > 0)) or "none"
+    return format_list(kinds + [f"{more} {'more' if kinds else 'of other hospitals'}"] * (more > 0)) or "none"

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 from cli.home import (
     running_pid,
 )
@@ -16,10 +16,10 @@ from cli.options import FOLDER
 from cli.session import home_of
 
 _STOP_S = 30.0
-_LOOK_FOR_END_S = 0.05
+_POLL_INTERVAL_S = 0.05
 
 
-@click.command(cls=Verb, example="caretrace stop --home /var/lib/caretrace")
+@click.command(cls=CliCommand, example="caretrace stop --home /var/lib/caretrace")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @click.option(
     "--timeout",
@@ -30,7 +30,7 @@ _LOOK_FOR_END_S = 0.05
     show_default=True,
     help="How long to wait until it has ended.",
 )
-def stop(home: Path | None, timeout_s: float) -> Answer:
+def stop(home: Path | None, timeout_s: float) -> CommandResult:
     """Stop a home's node, and wait until it has ended."""
     place = home_of(home)
     pid = running_pid(place)
@@ -43,7 +43,7 @@ def stop(home: Path | None, timeout_s: float) -> Answer:
             raise CareTraceError(
                 "node.still_running", f"process {pid} has not ended in {timeout_s:g} s", hint=f"kill {pid}"
             )
-        time.sleep(_LOOK_FOR_END_S)
-    return Answer({"home": str(place.path), "pid": pid}, f"stopped: process {pid}").said(
+        time.sleep(_POLL_INTERVAL_S)
+    return CommandResult({"home": str(place.path), "pid": pid}, f"stopped: process {pid}").with_sentence(
         f"The node in {place.path} has stopped."
     )

@@ -5,7 +5,7 @@ from typing import get_args
 
 import click
 
-from caretrace.client.lookup import ask, find_did, find_signer
+from caretrace.client.lookup import call_operation, find_did, find_signer
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import parse_did
@@ -20,17 +20,17 @@ from caretrace.operations.treatment import (
 from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
-from cli.command import Answer, Noun
-from cli.layout import facts, is_terminal, table
-from cli.options import OnePerson, any_case, concerned, reading, restricting
-from cli.summary import Mark, Summary, counted, when
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_fields, format_table, is_terminal
+from cli.options import SinglePatientOption, normalise_case, reading_command, revoking_command, scoped_to_member
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import END, MOMENT
-from cli.writing import write
+from cli.writing import submit_payload
 
 _patient = click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def treatment() -> None:
     """Treatments that let clinicians read without a consent."""
 
@@ -44,8 +44,8 @@ def treatment() -> None:
 )
 @click.option("--from", "from_s", type=MOMENT, help="The start.  [now, or that of a treatment under way]")
 @click.option("--until", "until_s", type=END, required=True, help=f"The end, at most {TREATMENT_DAYS_MAX} days ahead.")
-@reading
-def declare(session: Session, who: str, reason: Reason, from_s: int | None, until_s: int) -> Answer:
+@reading_command
+def declare(session: Session, who: str, reason: Reason, from_s: int | None, until_s: int) -> CommandResult:
     """Declare that the node's member treats a patient. To prolong the treatment, declare it again.
 
     The member's clinicians may then read the patient's records for treatment, except what the patient excludes. The
@@ -54,49 +54,51 @@ def declare(session: Session, who: str, reason: Reason, from_s: int | None, unti
     """
     start = None if from_s is None else rfc3339(from_s * 1000)
     wish = TreatmentToDeclare(find_did(session, who), reason, rfc3339(until_s * 1000), start)
-    done, fields = ask(session, DECLARE_TREATMENT, wish)
+    done, fields = call_operation(session, DECLARE_TREATMENT, wish)
 
     def summary() -> Summary:
-        period = f"from {when(done.start)} until {when(done.end)}"
+        period = f"from {format_local_time(done.start)} until {format_local_time(done.end)}"
         sentence = f"{done.member} treats {session.wallet.shown(done.patient)} {period}."
-        mark = Mark.WARNING if done.status == "excluded" else Mark.GOOD
+        mark = StatusMark.WARNING if done.status == "excluded" else StatusMark.GOOD
         return Summary(sentence, [done.reason, done.status, "" if done.changed else "declared before"], mark=mark)
 
-    return Answer(fields, facts(fields.items())).summarised(summary)
+    return CommandResult(fields, format_fields(fields.items())).with_summary(summary)
 
 
 @treatment.command("end", example="caretrace treatment end --patient pia --node south")
 @_patient
-@reading
-def end(session: Session, who: str) -> Answer:
+@reading_command
+def end(session: Session, who: str) -> CommandResult:
     """End the treatment of a patient at the node's member now, or cancel a planned one."""
-    done, fields = ask(session, END_TREATMENT, TreatmentToEnd(find_did(session, who)))
+    done, fields = call_operation(session, END_TREATMENT, TreatmentToEnd(find_did(session, who)))
     note = "" if done.changed else f"{done.member} had no treatment of this patient."
     sentence = f"{done.member} has no declared treatment of {session.wallet.shown(done.patient)} now."
-    return Answer(fields, facts(fields.items()), note).summarised(lambda: Summary(sentence))
+    return CommandResult(fields, format_fields(fields.items()), note).with_summary(lambda: Summary(sentence))
 
 
 @treatment.command("list", example="caretrace treatment list --patient pia --node north")
-@click.option("--patient", "--as", "who", cls=OnePerson, metavar="PATIENT", required=True, help="Name or DID.")
-@reading
-@concerned
-def list_treatments(session: Session, who: str) -> Answer:
+@click.option(
+    "--patient", "--as", "who", cls=SinglePatientOption, metavar="PATIENT", required=True, help="Name or DID."
+)
+@reading_command
+@scoped_to_member
+def list_treatments(session: Session, who: str) -> CommandResult:
     """List the hospitals whose clinicians may read a patient's records because of a treatment."""
-    found, fields = ask(session, TREATMENTS, OfPatient(find_did(session, who)))
+    found, fields = call_operation(session, TREATMENTS, OfPatient(find_did(session, who)))
     rows = [[each.member, each.status, each.reason, each.start, each.end] for each in found.treatments]
     empty = "no treatment is declared" if found.is_ground else "on this network, treatments permit no reads"
-    text = table(["MEMBER", "STATUS", "REASON", "START", "END"], rows, empty)
+    text = format_table(["MEMBER", "STATUS", "REASON", "START", "END"], rows, empty)
     may_read = any(each.status != "excluded" for each in found.treatments)
-    return Answer(
+    return CommandResult(
         fields, text, "The patient can object: caretrace treatment object MEMBER" if may_read else ""
-    ).listing(rows, f"{who} has {counted(len(rows), 'declared treatment')}.")
+    ).listing(rows, f"{who} has {format_count(len(rows), 'declared treatment')}.")
 
 
 @treatment.command("object", example="caretrace treatment object south --patient pia --node north")
-@click.argument("member", metavar="MEMBER", type=any_case)
+@click.argument("member", metavar="MEMBER", type=normalise_case)
 @_patient
-@restricting
-def object_to(session: Session, member: str, who: str) -> Answer:
+@revoking_command
+def object_to(session: Session, member: str, who: str) -> CommandResult:
     """Stop a hospital from reading your records, in this treatment and in later ones.
 
     This is an exclusion of everybody there, so it also overrides your consents for them. Emergencies stay possible. To
@@ -107,7 +109,7 @@ def object_to(session: Session, member: str, who: str) -> Answer:
     call = Exclude(
         Provision(effect="deny", members=(member,), actions=("read",)), False, None if patient == key.did else patient
     )
-    done = write(
+    done = submit_payload(
         session,
         key,
         "consent.exclude",

@@ -2,19 +2,19 @@
 
 import click
 
-from cli.command import Answer, Verb
-from cli.layout import facts
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_fields
 
 
-@click.command(cls=Verb, example="caretrace version --json")
-def version() -> Answer:
+@click.command(cls=CliCommand, example="caretrace version --json")
+def version() -> CommandResult:
     """Show the version of CareTrace, and whether its dependencies have the versions that it was tested with."""
     # Imported late, because every command loads this file.
     import platform
     from importlib.metadata import version as version_of
 
     from caretrace.merkle.list_tree import IS_COMPILED
-    from cli.dependencies import describe, untested
+    from cli.dependencies import describe_version_differences, find_untested_dependencies
 
     fields = {
         "version": version_of("caretrace"),
@@ -22,10 +22,13 @@ def version() -> Answer:
         "pynacl": version_of("pynacl"),
         "compiled": IS_COMPILED,
     }
-    others = untested()
-    text = facts([*fields.items(), ("dependencies", describe(others))])
+    others = find_untested_dependencies()
+    text = format_fields([*fields.items(), ("dependencies", describe_version_differences(others))])
     listed = None if others is None else [each._asdict() for each in others]
     about = [f"Python {platform.python_version()}", "compiled" if IS_COMPILED else "not compiled"]
-    return Answer({**fields, "untested": listed}, text).said(
-        f"This is CareTrace {version_of('caretrace')}.", *about, f"dependencies: {describe(others)}", mark=None
+    return CommandResult({**fields, "untested": listed}, text).with_sentence(
+        f"This is CareTrace {version_of('caretrace')}.",
+        *about,
+        f"dependencies: {describe_version_differences(others)}",
+        mark=None,
     )

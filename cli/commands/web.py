@@ -17,12 +17,12 @@ import msgspec
 from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import VIEWER_HEADER, Connection, Json, Node
+from caretrace.client.http import VIEWER_HEADER, Connection, Json, NodeClient
 from caretrace.client.session import Session
 from caretrace.operations.node import STATUS
 from caretrace.protocol.versions import PROTOCOL_HEADER
-from cli.command import Answer, Verb, show, wants_json
-from cli.options import reading
+from cli.command import CliCommand, CommandResult, print_result, wants_json
+from cli.options import reading_command
 from cli.session import home_of_node
 from node.home import Home
 
@@ -33,12 +33,12 @@ _PORT = 8790
 _SCHEMA = "caretrace.web/1"
 
 
-@click.command(cls=Verb, example="caretrace web --node north\ncaretrace web --home /var/lib/caretrace --port 0")
+@click.command(cls=CliCommand, example="caretrace web --node north\ncaretrace web --home /var/lib/caretrace --port 0")
 @click.option(
     "--port", type=click.IntRange(0, 65535), default=_PORT, show_default=True, help="Port on this machine; 0: any free."
 )
-@reading
-def web(session: Session, port: int) -> Answer:
+@reading_command
+def web(session: Session, port: int) -> CommandResult:
     """Open the pages for operators and privacy officers in a browser, until interrupted.
 
     The pages can do what the node's operator can do. They are only served to browsers on this machine, and the address
@@ -47,15 +47,15 @@ def web(session: Session, port: int) -> Answer:
     home = home_of_node(session)  # Refuses a node on another machine: these pages need its socket.
     session.node.why_not_ready()  # Fails now if no node answers, not in the browser.
     try:
-        relay = Relay(port, session.node.exchange, relayed_answers(home, session.node))
+        relay = LocalWebProxy(port, session.node.exchange, build_local_routes(home, session.node))
     except OSError as error:
         hint = "choose another port: --port NUMBER"
         raise CareTraceError(
             "web.cannot_listen", f"cannot listen on port {port}: {error.strerror}", hint=hint
         ) from None
-    answer = Answer({"address": relay.address, "home": str(home.path)}, f"Open {relay.address}\nCtrl-C ends it.")
+    answer = CommandResult({"address": relay.address, "home": str(home.path)}, f"Open {relay.address}\nCtrl-C ends it.")
     with relay:
-        show(answer, _SCHEMA, as_json=wants_json())
+        print_result(answer, _SCHEMA, as_json=wants_json())
         relay.serve_forever()
     return answer
 
@@ -72,7 +72,15 @@ _CODE_BYTES_MAX = 256
 _PIECE_BYTES = 64 * 1024
 _IDLE_S = 60.0
 _MANUAL = "/docs/"
-_SENT_ON = ("Accept", "Accept-Encoding", "CareTrace-Office", "Content-Type", "If-None-Match", "Last-Event-ID", "Range")
+_FORWARDED_HEADERS = (
+    "Accept",
+    "Accept-Encoding",
+    "CareTrace-Office",
+    "Content-Type",
+    "If-None-Match",
+    "Last-Event-ID",
+    "Range",
+)
 # These headers belong to one connection, or are replaced here.
 _NOT_RETURNED = {"connection", "keep-alive", "transfer-encoding", "server", "date"}
 _PAGE_HEAD = """<!doctype html>
@@ -97,30 +105,30 @@ _ENTRY_POLICY = "default-src 'none'; script-src 'self'; connect-src 'self'; fram
 
 Exchange = Callable[..., AbstractContextManager[tuple[Connection, HTTPResponse]]]
 """Sends one request to the node: method, target, body, headers, and the seconds to wait."""
-Answers = Mapping[str, Callable[[], Any]]
+LocalRoutes = Mapping[str, Callable[[], Any]]
 """The JSON routes that the proxy serves itself, by the path of a GET."""
 
 
-def relayed_answers(home: Home, node: Node) -> Answers:
+def build_local_routes(home: Home, node: NodeClient) -> LocalRoutes:
     """Return the routes that the pages need and the node cannot serve."""
 
     def doctor() -> Json:
         # Imported late: the gateway does not need it.
-        from cli.commands.doctor import examine
+        from cli.commands.doctor import diagnose_node
 
-        return {"findings": list(examine(home, lambda: node.get(STATUS.path(), Json)))}
+        return {"findings": list(diagnose_node(home, lambda: node.get(STATUS.path(), Json)))}
 
     return {"/doctor": doctor}
 
 
-def manual_page(name: str) -> bytes | None:
+def read_manual_page(name: str) -> bytes | None:
     """Return a page of the manual, such as ``operating/network.md``, from a checkout or from the installed package."""
     folders = (Path(__file__).resolve().parents[2] / "docs", Path(sys.prefix) / "share" / "doc" / "caretrace")
     pages = (page for folder in folders for page in folder.rglob("*.md") if page.relative_to(folder).as_posix() == name)
     return next(map(Path.read_bytes, pages), None)
 
 
-class Relay(ThreadingHTTPServer):
+class LocalWebProxy(ThreadingHTTPServer):
     """A reverse proxy that serves one node's pages and routes to browsers on this machine."""
 
     daemon_threads = True
@@ -131,13 +139,13 @@ class Relay(ThreadingHTTPServer):
         "prints."
     )
 
-    def __init__(self, port: int, exchange: Exchange, answers: Answers) -> None:
+    def __init__(self, port: int, exchange: Exchange, answers: LocalRoutes) -> None:
         """Listen on the loopback address; port 0 takes a free one.
 
         Raises:
             OSError: the port is in use.
         """
-        super().__init__(("127.0.0.1", port), RelayRequest)
+        super().__init__(("127.0.0.1", port), WebProxyHandler)
         self.exchange = exchange
         self.answers = answers
         self.port = self.server_address[1]
@@ -170,10 +178,10 @@ class Relay(ThreadingHTTPServer):
             super().handle_error(request, client_address)
 
 
-class RelayRequest(BaseHTTPRequestHandler):
+class WebProxyHandler(BaseHTTPRequestHandler):
     """One request to a relay. It reaches ``serve`` only from the relay's own pages, and with the session."""
 
-    server: Relay
+    server: LocalWebProxy
     protocol_version = "HTTP/1.1"
     timeout = _IDLE_S
     disable_nagle_algorithm = True  # Otherwise each body waits 40 ms for the acknowledgement of its headers.
@@ -214,18 +222,18 @@ class RelayRequest(BaseHTTPRequestHandler):
             self._pass_on()
 
     def _send_manual(self) -> None:
-        if page := manual_page(self.path.removeprefix(_MANUAL)):
+        if page := read_manual_page(self.path.removeprefix(_MANUAL)):
             self._send(200, "text/plain; charset=utf-8", page, {})
         else:
             self._refuse(404, "web.no_page", "This page of the manual is not installed on this machine.")
 
-    def sent_on(self) -> dict[str, str]:
+    def forwarded_headers(self) -> dict[str, str]:
         """Return those headers of the browser that the node gets unchanged."""
-        return {name: value for name in _SENT_ON if (value := self.headers.get(name))}
+        return {name: value for name in _FORWARDED_HEADERS if (value := self.headers.get(name))}
 
     def headers_for_node(self) -> dict[str, str]:
         """Return the headers with which the request is passed on."""
-        headers = self.sent_on()
+        headers = self.forwarded_headers()
         headers[VIEWER_HEADER] = "member"  # A browser cannot remove or change this.
         headers[PROTOCOL_HEADER] = self.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts, not the relay.
         return headers

@@ -11,73 +11,84 @@ import msgspec
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.protocol.invite import load_invite
 from cli.founding.invitation import Invitation
-from cli.founding.meeting import Consent, Hello, News, Numbers, Terms, compare_words, meeting_of, stopped
-from cli.founding.new_member import Newcomer
-from cli.founding.spoken_words import NUMBER_BYTES, promise_of, words_of
-from cli.home import Card
-from cli.questions import say
+from cli.founding.meeting import (
+    AttendanceUpdate,
+    Confirmation,
+    ContentToConfirm,
+    Hello,
+    RevealedNonces,
+    confirm_authentication_words,
+    founding_stopped_error,
+    open_founding_session,
+)
+from cli.founding.new_member import JoiningMember
+from cli.founding.spoken_words import NONCE_BYTES, authentication_words, commit_to_nonce
+from cli.home import MemberCard
+from cli.prompts import print_status
 from node.proxy import Proxy
 
 _HOSPITAL, _MEMBER = "hospital", "member"
 
 
-def await_invite(me: Newcomer, *, yes: bool) -> bytes:
+def await_invite(me: JoiningMember, *, yes: bool) -> bytes:
     """Wait for a member to connect, give it this hospital's card, and return its invite.
 
     Raises:
         CareTraceError: the member has left, or the words were not confirmed.
     """
     invitation = Invitation("admission", me.card.addresses[0], me.card.member().node_key)
-    number = secrets.token_bytes(NUMBER_BYTES)
-    with meeting_of(me.node_seed, invitation.secret) as meeting:
+    number = secrets.token_bytes(NONCE_BYTES)
+    with open_founding_session(me.node_seed, invitation.secret) as meeting:
         meeting.lines.listen(me.config.listen)
-        say(f"Send this to a member of the network, and call them:\n\n  caretrace members invite {invitation.text()}\n")
+        print_status(
+            f"Send this to a member of the network, and call them:\n\n  caretrace members invite {invitation.text()}\n"
+        )
         while not meeting.names:
             line, message = meeting.receive()
-            if isinstance(message, News):
+            if isinstance(message, AttendanceUpdate):
                 meeting.names[line] = "the member"
-        meeting.tell_all(Hello(me.card, promise_of(number)))
-        terms = meeting.expect(Terms)
+        meeting.broadcast(Hello(me.card, commit_to_nonce(number)))
+        terms = meeting.expect(ContentToConfirm)
         found = load_invite(terms.content)
-        if terms.promises.get(_HOSPITAL) != promise_of(number) or found.invite.name != me.card.name:
+        if terms.promises.get(_HOSPITAL) != commit_to_nonce(number) or found.invite.name != me.card.name:
             raise CareTraceError("founding.cheated", "the invite is for another hospital", exit_code=Exit.UNVERIFIED)
-        meeting.tell_all(Numbers({_HOSPITAL: number}))
-        words = words_of(_both(me.card, terms), terms.promises, meeting.expect(Numbers).numbers)
+        meeting.broadcast(RevealedNonces({_HOSPITAL: number}))
+        words = authentication_words(_both(me.card, terms), terms.promises, meeting.expect(RevealedNonces).numbers)
         members = ", ".join(each.name for each in found.invite.members)
-        say(f"{found.invite.inviter} invites you to the network {found.genesis.body.name} of {members}.")
-        compare_words(words, is_waived=yes)
-        meeting.tell_all(Consent())
-        meeting.expect(Consent)
+        print_status(f"{found.invite.inviter} invites you to the network {found.genesis.body.name} of {members}.")
+        confirm_authentication_words(words, is_waived=yes)
+        meeting.broadcast(Confirmation())
+        meeting.expect(Confirmation)
     return terms.content
 
 
 def deliver_invite(
     invitation: Invitation, node_seed: bytes, proxy: Proxy | None, write_invite: Callable[[str], bytes]
-) -> tuple[Card, bytes]:
+) -> tuple[MemberCard, bytes]:
     """Dial a hospital, and send it the invite for its name. Return its card and that invite.
 
     Raises:
         CareTraceError: the hospital cannot be reached or has left, or the words were not confirmed.
     """
-    number = secrets.token_bytes(NUMBER_BYTES)
-    with meeting_of(node_seed, invitation.secret) as meeting:
-        meeting.names[meeting.lines.call(invitation.address, invitation.node_key, proxy)] = "the hospital"
-        meeting.tell_all(News((), 2))
+    number = secrets.token_bytes(NONCE_BYTES)
+    with open_founding_session(node_seed, invitation.secret) as meeting:
+        meeting.names[meeting.lines.dial(invitation.address, invitation.node_key, proxy)] = "the hospital"
+        meeting.broadcast(AttendanceUpdate((), 2))
         hello = meeting.expect(Hello)
         card = hello.card
         if card.member().node_key != invitation.node_key:
-            raise stopped(f"the card of {card.name} has the key of another machine")
-        terms = Terms(write_invite(card.name), {_HOSPITAL: hello.promise, _MEMBER: promise_of(number)})
-        meeting.tell_all(terms)
-        numbers = meeting.expect(Numbers).numbers | {_MEMBER: number}
-        words = words_of(_both(card, terms), terms.promises, numbers)
-        meeting.tell_all(Numbers(numbers))
-        say(f"{card.name} at {', '.join(card.addresses)} wants to join.")
-        compare_words(words, is_waived=False)
-        meeting.tell_all(Consent())
-        meeting.expect(Consent)
+            raise founding_stopped_error(f"the card of {card.name} has the key of another machine")
+        terms = ContentToConfirm(write_invite(card.name), {_HOSPITAL: hello.promise, _MEMBER: commit_to_nonce(number)})
+        meeting.broadcast(terms)
+        numbers = meeting.expect(RevealedNonces).numbers | {_MEMBER: number}
+        words = authentication_words(_both(card, terms), terms.promises, numbers)
+        meeting.broadcast(RevealedNonces(numbers))
+        print_status(f"{card.name} at {', '.join(card.addresses)} wants to join.")
+        confirm_authentication_words(words, is_waived=False)
+        meeting.broadcast(Confirmation())
+        meeting.expect(Confirmation)
     return card, terms.content
 
 
-def _both(card: Card, terms: Terms) -> bytes:
+def _both(card: MemberCard, terms: ContentToConfirm) -> bytes:
     return msgspec.msgpack.encode([card, terms.content])

@@ -12,168 +12,172 @@ from pathlib import Path
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import GenesisError, check_body, load_file
-from cli.founding.draft import Draft, draft_summary, load_draft, sign_draft, with_signature
+from cli.founding.draft import GenesisDraft, draft_summary, load_draft, sign_draft, with_signature
 from cli.founding.invitation import Invitation
 from cli.founding.meeting import (
-    Consent,
-    Founded,
+    AttendanceUpdate,
+    Confirmation,
+    ContentToConfirm,
+    FoundingSession,
+    GenesisStored,
     Hello,
-    Meeting,
-    News,
-    Numbers,
-    Stored,
-    Terms,
-    compare_words,
-    meeting_of,
-    stopped,
+    RevealedNonces,
+    SignedGenesis,
+    confirm_authentication_words,
+    founding_stopped_error,
+    open_founding_session,
 )
-from cli.founding.new_member import Newcomer
-from cli.founding.spoken_words import NUMBER_BYTES, promise_of, words_of
-from cli.home import Card, as_owner
-from cli.questions import ask_until_valid, say
+from cli.founding.new_member import JoiningMember
+from cli.founding.spoken_words import NONCE_BYTES, authentication_words, commit_to_nonce
+from cli.home import MemberCard, as_owner
+from cli.prompts import ask_until_valid, print_status
 from node.config import is_multiaddr
-from node.proxy import proxy_of
+from node.proxy import configured_proxy
 
 _FETCH_S = 600.0
 """How long the inviting hospital keeps the genesis ready for a founder whose connection broke."""
 
 
-def host_founding(me: Newcomer, count: int, write_draft: Callable[[Sequence[Card]], Draft], *, yes: bool) -> Founded:
+def host_founding(
+    me: JoiningMember, count: int, write_draft: Callable[[Sequence[MemberCard]], GenesisDraft], *, yes: bool
+) -> SignedGenesis:
     """Invite the other founders, have all sign a draft of their cards, and store the genesis.
 
     Raises:
         CareTraceError: a founder has left or declined, so there is no network.
     """
     invitation, name = Invitation("founding", me.card.addresses[0], me.card.member().node_key), me.card.name
-    number = secrets.token_bytes(NUMBER_BYTES)
-    with meeting_of(me.node_seed, invitation.secret) as meeting:
+    number = secrets.token_bytes(NONCE_BYTES)
+    with open_founding_session(me.node_seed, invitation.secret) as meeting:
         meeting.lines.listen(me.config.listen)
-        say(f"Send this to the other founders, and call them:\n\n  caretrace join {invitation.text()}\n")
+        print_status(f"Send this to the other founders, and call them:\n\n  caretrace join {invitation.text()}\n")
         hellos = _gather(meeting, _hello(me, number), count)
         draft = write_draft([each.card for each in hellos])
-        terms = Terms(draft.body, {each.card.name: each.promise for each in hellos})
-        meeting.tell_all(terms)
-        numbers = {guest: each.numbers.get(guest, b"") for guest, each in meeting.collect(Numbers).items()}
+        terms = ContentToConfirm(draft.body, {each.card.name: each.promise for each in hellos})
+        meeting.broadcast(terms)
+        numbers = {guest: each.numbers.get(guest, b"") for guest, each in meeting.collect(RevealedNonces).items()}
         numbers[name] = number
-        words = words_of(terms.content, terms.promises, numbers)
-        meeting.tell_all(Numbers(numbers))
+        words = authentication_words(terms.content, terms.promises, numbers)
+        meeting.broadcast(RevealedNonces(numbers))
         draft = with_signature(draft, name, _signature(me, draft, words, yes=yes))
-        for guest, consent in meeting.collect(Consent, is_last=True).items():
+        for guest, consent in meeting.collect(Confirmation, is_last=True).items():
             draft = with_signature(draft, guest, consent.signature)
-        founded = Founded(draft.render(), tuple(each.card.name for each in hellos if each.votes))
+        founded = SignedGenesis(draft.render(), tuple(each.card.name for each in hellos if each.votes))
         _store(me, founded)
         _hand_out(meeting, founded, [each.card for each in hellos])
     return founded
 
 
-def join_founding(me: Newcomer, invitation: Invitation, *, yes: bool) -> Founded:
+def join_founding(me: JoiningMember, invitation: Invitation, *, yes: bool) -> SignedGenesis:
     """Take part in a founding, and store the genesis.
 
     Raises:
         CareTraceError: the draft is wrong about this hospital, or the founding was stopped.
     """
-    name, number = me.card.name, secrets.token_bytes(NUMBER_BYTES)
-    with meeting_of(me.node_seed, invitation.secret) as meeting:
-        line = meeting.lines.call(invitation.address, invitation.node_key, proxy_of(me.home, me.config))
+    name, number = me.card.name, secrets.token_bytes(NONCE_BYTES)
+    with open_founding_session(me.node_seed, invitation.secret) as meeting:
+        line = meeting.lines.dial(invitation.address, invitation.node_key, configured_proxy(me.home, me.config))
         meeting.names[line] = "the inviting hospital"
         meeting.send(line, _hello(me, number))
-        say("Connected. Waiting for the other founders.")
-        first: Terms | Founded = meeting.expect(Terms | Founded, _show_news)  # type: ignore[arg-type]
-        if isinstance(first, Terms):
-            draft = Draft(first.content, check_body(first.content), {})
+        print_status("Connected. Waiting for the other founders.")
+        first: ContentToConfirm | SignedGenesis = meeting.expect(ContentToConfirm | SignedGenesis, _show_news)  # type: ignore[arg-type]
+        if isinstance(first, ContentToConfirm):
+            draft = GenesisDraft(first.content, check_body(first.content), {})
             founders = {member.name for member in draft.genesis.body.members}
-            is_mine = draft.genesis.member(name) == me.card.member() and first.promises.get(name) == promise_of(number)
+            is_mine = draft.genesis.member(name) == me.card.member() and first.promises.get(name) == commit_to_nonce(
+                number
+            )
             if not is_mine or first.promises.keys() != founders:
                 detail = f"the draft is wrong about {name}'s keys or about the founders; nothing was signed"
                 raise CareTraceError("founding.card_differs", detail, exit_code=Exit.UNVERIFIED)
-            meeting.send(line, Numbers({name: number}))
-            words = words_of(first.content, first.promises, meeting.expect(Numbers).numbers)
-            meeting.send(line, Consent(_signature(me, draft, words, yes=yes)))
-        founded = first if isinstance(first, Founded) else meeting.expect(Founded)
+            meeting.send(line, RevealedNonces({name: number}))
+            words = authentication_words(first.content, first.promises, meeting.expect(RevealedNonces).numbers)
+            meeting.send(line, Confirmation(_signature(me, draft, words, yes=yes)))
+        founded = first if isinstance(first, SignedGenesis) else meeting.expect(SignedGenesis)
         _store(me, founded)
-        meeting.send(line, Stored())
+        meeting.send(line, GenesisStored())
     return founded
 
 
-def _hello(me: Newcomer, number: bytes) -> Hello:
-    return Hello(me.card, promise_of(number), me.organisation_seed is not None and "validator" in me.card.roles)
+def _hello(me: JoiningMember, number: bytes) -> Hello:
+    return Hello(me.card, commit_to_nonce(number), me.organisation_seed is not None and "validator" in me.card.roles)
 
 
-def _show_news(news: News) -> None:
-    say(f"Here so far: {', '.join(news.present)} ({len(news.present)} of {news.count}).")
+def _show_news(news: AttendanceUpdate) -> None:
+    print_status(f"Here so far: {', '.join(news.present)} ({len(news.present)} of {news.count}).")
 
 
-def _gather(meeting: Meeting, own: Hello, count: int) -> list[Hello]:
+def _gather(meeting: FoundingSession, own: Hello, count: int) -> list[Hello]:
     """Wait until all founders have connected. One who leaves frees their place."""
     hellos = {own.card.name: own}
     while len(hellos) < count:
         line, message = meeting.receive()
         if line in meeting.names:
             gone = hellos.pop(meeting.names.pop(line))
-            meeting.lines.hang_up(line)
-            say(f"{gone.card.name} has left ({len(hellos)} of {count}).")
+            meeting.lines.disconnect(line)
+            print_status(f"{gone.card.name} has left ({len(hellos)} of {count}).")
         elif not isinstance(message, Hello):
-            meeting.lines.hang_up(line)
+            meeting.lines.disconnect(line)
             continue
         elif objection := _objection(meeting, line, message.card, [each.card for each in hellos.values()]):
-            say(f"A connection was refused: {objection}.")
+            print_status(f"A connection was refused: {objection}.")
             meeting.refuse(line, objection)
             continue
         else:
             hellos[message.card.name], meeting.names[line] = message, message.card.name
-            say(f"{message.card.name} has come ({len(hellos)} of {count}).")
-        meeting.tell_all(News(tuple(hellos), count))
+            print_status(f"{message.card.name} has come ({len(hellos)} of {count}).")
+        meeting.broadcast(AttendanceUpdate(tuple(hellos), count))
     return list(hellos.values())
 
 
-def _objection(meeting: Meeting, line: int, card: Card, present: Sequence[Card]) -> str:
+def _objection(meeting: FoundingSession, line: int, card: MemberCard, present: Sequence[MemberCard]) -> str:
     if any(card.name == each.name for each in present):
         return f"the name {card.name} is taken"
     if not card.addresses or not all(map(is_multiaddr, card.addresses)) or len(card.roles) != 1:
         return f"the card of {card.name} has no valid address or role"
     if twin := next((each for each in present if _marks(each) & _marks(card)), None):
         return f"{card.name} has the address or a key of {twin.name}"
-    if not meeting.lines.leads_to(line, card.member().node_key):
+    if not meeting.lines.is_authenticated_as(line, card.member().node_key):
         return f"the card of {card.name} has the key of another machine"
     return ""
 
 
-def _marks(card: Card) -> set[str]:
+def _marks(card: MemberCard) -> set[str]:
     return {*card.addresses, card.organisation_key, card.node_key, card.service_key, card.encryption_key}
 
 
-def _signature(me: Newcomer, draft: Draft, words: str, *, yes: bool) -> bytes:
+def _signature(me: JoiningMember, draft: GenesisDraft, words: str, *, yes: bool) -> bytes:
     """Show the draft, have the words compared, and return this founder's signature."""
-    say(f"\n{draft_summary(draft)}\n")
-    compare_words(words, is_waived=yes)
+    print_status(f"\n{draft_summary(draft)}\n")
+    confirm_authentication_words(words, is_waived=yes)
     if me.organisation_seed is None:
         signed = _signed_offline(me, draft)
     else:
         signed, _ = sign_draft(draft, me.organisation_seed, me.card.member().organisation_key)
-    say("Signed. Waiting for the others.")
+    print_status("Signed. Waiting for the others.")
     return signed.signatures[me.card.name]
 
 
-def _signed_offline(me: Newcomer, draft: Draft) -> Draft:
+def _signed_offline(me: JoiningMember, draft: GenesisDraft) -> GenesisDraft:
     file = Path(f"{me.card.name}.draft.json")
     write_private(file, draft.render(), replace=True)
-    say(f"Take {file} to the machine with the organisation key, and type there:")
-    say(f"  caretrace found sign {file} --key {me.organisation_key.name}")
-    say(f"It must show the chain_id {draft.genesis.chain_id.hex()}.")
+    print_status(f"Take {file} to the machine with the organisation key, and type there:")
+    print_status(f"  caretrace found sign {file} --key {me.organisation_key.name}")
+    print_status(f"It must show the chain_id {draft.genesis.chain_id.hex()}.")
 
-    def read(answer: str) -> Draft:
+    def read(answer: str) -> GenesisDraft:
         try:
             signed = load_draft(Path(answer))
         except (GenesisError, OSError) as error:
-            raise stopped(str(error)) from None
+            raise founding_stopped_error(str(error)) from None
         if signed.body != draft.body or me.card.name not in signed.signatures:
-            raise stopped(f"{answer} is not this draft with the signature of {me.card.name}")
+            raise founding_stopped_error(f"{answer} is not this draft with the signature of {me.card.name}")
         return signed
 
     return ask_until_valid("The signed file", "no --offline", read, str(file))
 
 
-def _store(me: Newcomer, founded: Founded) -> None:
+def _store(me: JoiningMember, founded: SignedGenesis) -> None:
     # The file has a valid signature of each founder, so this hospital has confirmed exactly this genesis.
     if load_file(founded.genesis).member(me.card.name) != me.card.member():
         detail = f"the genesis file is wrong about {me.card.name}'s keys"
@@ -182,18 +186,20 @@ def _store(me: Newcomer, founded: Founded) -> None:
         write_private(me.home.genesis_file, founded.genesis, replace=False)
 
 
-def _hand_out(meeting: Meeting, founded: Founded, cards: Sequence[Card]) -> None:
+def _hand_out(meeting: FoundingSession, founded: SignedGenesis, cards: Sequence[MemberCard]) -> None:
     """Send the genesis to all founders, also to those whose connection broke and who reconnect."""
     lacking, meeting.deadline = set(meeting.names.values()), time.monotonic() + _FETCH_S
-    meeting.tell_all(founded)
+    meeting.broadcast(founded)
     try:
         while lacking:
             line, message = meeting.receive()
             name = meeting.names.pop(line, None)
-            if name and isinstance(message, Stored):
+            if name and isinstance(message, GenesisStored):
                 lacking.discard(name)
             elif name in lacking:
-                say(f"The connection to {name} has ended. It gets the genesis if it types the same command again.")
+                print_status(
+                    f"The connection to {name} has ended. It gets the genesis if it types the same command again."
+                )
             elif (
                 isinstance(message, Hello) and message.card in cards and not _objection(meeting, line, message.card, ())
             ):
@@ -202,4 +208,6 @@ def _hand_out(meeting: Meeting, founded: Founded, cards: Sequence[Card]) -> None
             elif message:
                 meeting.refuse(line, "the network is founded; join it with: caretrace join --wait")
     except (CareTraceError, KeyboardInterrupt):
-        say(f"Send genesis.json from this home to {', '.join(sorted(lacking))}, for: caretrace start --genesis FILE")
+        print_status(
+            f"Send genesis.json from this home to {', '.join(sorted(lacking))}, for: caretrace start --genesis FILE"
+        )

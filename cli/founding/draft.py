@@ -31,13 +31,13 @@ from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import read_input
 from cli.home import (
-    Card,
+    MemberCard,
 )
-from cli.layout import facts
+from cli.layout import format_fields
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class GenesisDraft:
     """A genesis body that founders are signing; the existing signatures are valid."""
 
     body: bytes
@@ -56,13 +56,13 @@ class Draft:
 
 def draft_genesis(
     network: str,
-    cards: Sequence[Card],
+    cards: Sequence[MemberCard],
     parameters: Parameters,
     *,
     engine: EngineName = "pbft",
     allow_fewer: bool = False,
     version: int = FOUNDING,
-) -> Draft:
+) -> GenesisDraft:
     """Create the genesis body that the founders sign.
 
     With ``allow_fewer``, fewer validators than ``validators_min`` are possible. Genesis then states their number, so
@@ -73,17 +73,19 @@ def draft_genesis(
         GenesisError: two cards have the same name or key, or a key is not secure.
     """
     voters = sum("validator" in card.roles for card in cards)
-    parameters = with_few(voters, parameters, engine, allow_fewer=allow_fewer)
+    parameters = parameters_for_validator_count(voters, parameters, engine, allow_fewer=allow_fewer)
     body = encode_body(network, parameters, tuple(card.member() for card in cards), engine=engine, version=version)
-    return Draft(body, check_body(body), {})
+    return GenesisDraft(body, check_body(body), {})
 
 
-def usual_parameters(engine: EngineName) -> Parameters:
+def default_parameters(engine: EngineName) -> Parameters:
     """Return the default parameters of a network with this engine."""
     return Parameters() if engine == "pbft" else Parameters(rotation_blocks=0, validators_min=RAFT_VALIDATORS_MIN)
 
 
-def with_few(voters: int, parameters: Parameters, engine: EngineName, *, allow_fewer: bool) -> Parameters:
+def parameters_for_validator_count(
+    voters: int, parameters: Parameters, engine: EngineName, *, allow_fewer: bool
+) -> Parameters:
     """Return the parameters for this number of validators.
 
     Raises:
@@ -95,22 +97,26 @@ def with_few(voters: int, parameters: Parameters, engine: EngineName, *, allow_f
         return replace(parameters, validators_min=voters)
     what = "Byzantine agreement" if engine == "pbft" else "raft, to continue after losing one,"
     detail = f"{voters} validators; {what} requires at least {parameters.validators_min}"
-    hint = f"to found it anyway: --allow-fewer-than-four; of {tolerance(voters, engine)}" if voters else None
+    hint = (
+        f"to found it anyway: --allow-fewer-than-four; of {describe_fault_tolerance(voters, engine)}"
+        if voters
+        else None
+    )
     raise CareTraceError("founding.too_few", detail, hint=hint)
 
 
-def sign_draft(draft: Draft, seed: bytes, public_key: bytes) -> tuple[Draft, str]:
+def sign_draft(draft: GenesisDraft, seed: bytes, public_key: bytes) -> tuple[GenesisDraft, str]:
     """Add the signature of the founder who owns this organisation key; also returns the founder's name.
 
     Raises:
         CareTraceError: no founder has this key.
     """
-    name = founder_with(draft, public_key).name
+    name = find_founder_by_key(draft, public_key).name
     signature = sign(seed, founding_preimage(draft.genesis.chain_id))
-    return Draft(draft.body, draft.genesis, {**draft.signatures, name: signature}), name
+    return GenesisDraft(draft.body, draft.genesis, {**draft.signatures, name: signature}), name
 
 
-def founder_with(draft: Draft, public_key: bytes) -> Member:
+def find_founder_by_key(draft: GenesisDraft, public_key: bytes) -> Member:
     """Return the founder who owns an organisation key.
 
     Raises:
@@ -122,7 +128,7 @@ def founder_with(draft: Draft, public_key: bytes) -> Member:
     raise CareTraceError("founding.no_founder", "this organisation key does not belong to a founder in the draft")
 
 
-def load_draft(path: Path) -> Draft:
+def load_draft(path: Path) -> GenesisDraft:
     """Read a draft and check its signatures.
 
     Raises:
@@ -136,7 +142,7 @@ def load_draft(path: Path) -> Draft:
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise GenesisError(f"{path} is not a draft of a genesis file") from None
     genesis = check_body(body)
-    draft = Draft(body, genesis, signatures)
+    draft = GenesisDraft(body, genesis, signatures)
     # Founders read the text and sign the bytes, so both must say the same.
     if draft.render() != as_rendered(data):
         raise GenesisError(f"{path}: its readable text differs from the bytes to be signed")
@@ -145,7 +151,7 @@ def load_draft(path: Path) -> Draft:
     return draft
 
 
-def with_signature(draft: Draft, name: str, signature: bytes) -> Draft:
+def with_signature(draft: GenesisDraft, name: str, signature: bytes) -> GenesisDraft:
     """Add the signature that a founder has sent.
 
     Raises:
@@ -165,7 +171,7 @@ def _check_signature(genesis: Genesis, name: str, signature: bytes) -> None:
         raise GenesisError(f"the signature of {name} is not valid") from None
 
 
-def save_draft(draft: Draft, path: Path) -> Path:
+def save_draft(draft: GenesisDraft, path: Path) -> Path:
     """Save a draft; when it is complete, write ``genesis.json`` beside it and remove the draft.
 
     Raises:
@@ -183,7 +189,7 @@ def save_draft(draft: Draft, path: Path) -> Path:
     return genesis
 
 
-def draft_fields(draft: Draft) -> dict[str, object]:
+def draft_fields(draft: GenesisDraft) -> dict[str, object]:
     """Return the state of a draft, for programs."""
     body = draft.genesis.body
     return {
@@ -193,27 +199,32 @@ def draft_fields(draft: Draft) -> dict[str, object]:
         "chain_id": draft.genesis.chain_id.hex(),
         "signed": sorted(draft.signatures),
         "missing": draft.missing,
-        "tolerance": tolerance(len(draft.genesis.validators.validators), body.engine),
+        "tolerance": describe_fault_tolerance(len(draft.genesis.validators.validators), body.engine),
     }
 
 
-def draft_text(draft: Draft, **more: str) -> str:
+def draft_text(draft: GenesisDraft, **more: str) -> str:
     """Return all that the founders sign: the network, its unusual limits, and each member with all keys."""
     body = draft.genesis.body
     members = [
-        facts(
+        format_fields(
             [("member", member.name), ("role", member.roles), ("addresses", member.addresses)]
             + [(f"{kind}_key", getattr(member, f"{kind}_key").hex()) for kind in KEY_KINDS]
         )
         for member in body.members
     ]
-    return "\n\n".join([facts((draft_fields(draft) | _unusual_limits(draft) | more).items()), *members])
+    return "\n\n".join([format_fields((draft_fields(draft) | _unusual_limits(draft) | more).items()), *members])
 
 
-def draft_summary(draft: Draft) -> str:
+def draft_summary(draft: GenesisDraft) -> str:
     """Return what people must read of a draft whose keys the authentication words confirm."""
     body = draft.genesis.body
-    lines = [f"The network {body.name} has {tolerance(len(draft.genesis.validators.validators), body.engine)}."]
+    lines = [
+        (
+            f"The network {body.name} has "
+            f"{describe_fault_tolerance(len(draft.genesis.validators.validators), body.engine)}."
+        )
+    ]
     lines += [f"  {each.name}: {', '.join((*each.roles, *each.addresses))}" for each in body.members]
     lines += [f"  unusual limit: {name} = {value}" for name, value in _unusual_limits(draft).items()]
     if body.version != FOUNDING:
@@ -223,12 +234,12 @@ def draft_summary(draft: Draft) -> str:
     return "\n".join(lines)
 
 
-def _unusual_limits(draft: Draft) -> dict[str, int]:
-    usual = asdict(usual_parameters(draft.genesis.body.engine))
+def _unusual_limits(draft: GenesisDraft) -> dict[str, int]:
+    usual = asdict(default_parameters(draft.genesis.body.engine))
     return {name: value for name, value in draft.genesis.body.parameters if value != usual.get(name)}
 
 
-def tolerance(count: int, engine: EngineName = "pbft") -> str:
+def describe_fault_tolerance(count: int, engine: EngineName = "pbft") -> str:
     """Say how many of ``count`` validators must agree, may be Byzantine, and may be offline."""
     if engine == "raft":
         needed = majority(count)

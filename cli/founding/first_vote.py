@@ -11,7 +11,7 @@ from datetime import datetime
 
 from caretrace.answers.members import Proposal
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.lookup import ask, status_of
+from caretrace.client.lookup import call_operation, fetch_current_status
 from caretrace.client.sending import make_body, send
 from caretrace.client.session import Session
 from caretrace.operations.members import PROPOSALS
@@ -21,31 +21,33 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.transaction import sign_body
 from caretrace.protocol.versions import FOUNDING, RELEASED
-from cli.command import Answer
-from cli.founding.meeting import Founded
-from cli.founding.new_member import Newcomer, await_readiness, session_with
+from cli.command import CommandResult
+from cli.founding.meeting import SignedGenesis
+from cli.founding.new_member import JoiningMember, await_readiness, session_for_home
 from cli.home import load_genesis
-from cli.questions import say
-from cli.summary import Mark, Summary, counted
+from cli.prompts import print_status
+from cli.summary import StatusMark, Summary, format_count
 
-_VOTING_S, _LOOK_S, _MINUTE_S = 45, 0.25, 60
+_VOTING_S, _POLL_S, _MINUTE_S = 45, 0.25, 60
 _PATIENCE_S = 180.0
 
 
-def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
+def start_founder(me: JoiningMember, founded: SignedGenesis, *, starts: bool) -> CommandResult:
     """Start a founder's node, take part in the first votes, and return the result of its command."""
     genesis, reasons = load_genesis(me.home), list[str]()
     body, in_force = genesis.body, genesis.body.version
     # Founders who have chosen another version than the usual one keep it.
     versions = range(FOUNDING + 1, RELEASED + 1) if body.version == FOUNDING else range(0)
     if starts:
-        say("All have signed. Starting the node.")
+        print_status("All have signed. Starting the node.")
         me.start()
         reasons = await_readiness(me.home)
         if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
             in_force = _vote(me, founded.voters, versions)
     state = "is not ready yet" if reasons else "is ready" if starts else "can start"
-    sentence = f"{me.card.name} has founded the network with {counted(len(body.members) - 1, 'other')}, and {state}."
+    sentence = (
+        f"{me.card.name} has founded the network with {format_count(len(body.members) - 1, 'other')}, and {state}."
+    )
     lines = [f"{reason}: caretrace doctor" for reason in reasons]
     if missing := [str(each) for each in versions if each > in_force]:
         lines.append(f"The founders must still vote for protocol version {', then '.join(missing)}. One proposes:")
@@ -53,7 +55,9 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
     elif versions:
         lines.append(f"The network follows protocol version {in_force}.")
     summary = Summary(
-        sentence, body="\n".join(lines + me.advice(has_started=starts)), mark=Mark.WARNING if reasons else Mark.GOOD
+        sentence,
+        body="\n".join(lines + me.next_steps(has_started=starts)),
+        mark=StatusMark.WARNING if reasons else StatusMark.GOOD,
     )
     fields = {
         "name": me.card.name,
@@ -65,15 +69,15 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
         "ready": starts and not reasons,
         "protocol": in_force,
     }
-    return Answer(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
+    return CommandResult(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
 
 
-def _vote(me: Newcomer, voters: Sequence[str], versions: Sequence[int]) -> int:
+def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> int:
     """Propose or approve the versions, wait for those that are accepted, and return the version in force.
 
     All are proposed for the same minute, so the founders wait once. They then begin in consecutive blocks.
     """
-    session, name = session_with(me.home), me.card.name
+    session, name = session_for_home(me.home), me.card.name
     votes = name in voters and me.organisation_seed is not None
     proposes, in_force = votes and name == voters[0], versions[0] - 1
     at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
@@ -97,27 +101,29 @@ def _reporting_failure() -> Iterator[None]:
     try:
         yield
     except CareTraceError as error:
-        say(f"The change of the protocol version has not finished: {error.message}")
+        print_status(f"The change of the protocol version has not finished: {error.message}")
 
 
-def _await_version(session: Session, me: Newcomer, accepted: Proposal, version: int, *, causes_block: bool) -> None:
+def _await_version(
+    session: Session, me: JoiningMember, accepted: Proposal, version: int, *, causes_block: bool
+) -> None:
     begins = datetime.fromisoformat(str(accepted.change.at)).astimezone()
-    say(f"The founders have voted. Protocol version {version} begins at {begins:%H:%M}; waiting for that.")
+    print_status(f"The founders have voted. Protocol version {version} begins at {begins:%H:%M}; waiting for that.")
     time.sleep(max(0, begins.timestamp() + 1 - time.time()))
     if causes_block:
         # An idle network would make its next block only after minutes. A second vote changes nothing.
         _send(session, me, VoteOn(IdKind.PROPOSAL.parse(accepted.proposal), True))
     deadline = time.monotonic() + _PATIENCE_S
-    while status_of(session).protocol_version < version:
+    while fetch_current_status(session).protocol_version < version:
         if time.monotonic() > deadline:
             raise CareTraceError("founding.no_upgrade", "it was accepted, and begins with the next block")
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
 
 
-def _await_decision(session: Session, me: Newcomer, version: int, *, votes: bool) -> Proposal:
+def _await_decision(session: Session, me: JoiningMember, version: int, *, votes: bool) -> Proposal:
     deadline, refusal = time.monotonic() + _PATIENCE_S, "too few founders have voted"
     while time.monotonic() < deadline:
-        proposals = ask(session, PROPOSALS, NoQuestion())[0].proposals
+        proposals = call_operation(session, PROPOSALS, NoQuestion())[0].proposals
         proposal = next((each for each in proposals if _is_upgrade(each, version)), None)
         # Attack: the proposer names a day in the far future, and the others approve it unseen.
         if proposal and datetime.fromisoformat(str(proposal.change.at)).timestamp() > time.time() + _PATIENCE_S:
@@ -132,7 +138,7 @@ def _await_decision(session: Session, me: Newcomer, version: int, *, votes: bool
                 _send(session, me, VoteOn(IdKind.PROPOSAL.parse(proposal.proposal), True))
             except CareTraceError as error:
                 refusal = error.message  # Harmless if the others' votes have just completed the quorum.
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
     raise CareTraceError("founding.no_upgrade", refusal)
 
 
@@ -140,7 +146,7 @@ def _is_upgrade(proposal: Proposal, version: int) -> bool:
     return (proposal.change.kind, proposal.change.version, proposal.change.holds) == ("upgrade", version, True)
 
 
-def _send(session: Session, me: Newcomer, call: Propose | VoteOn) -> None:
+def _send(session: Session, me: JoiningMember, call: Propose | VoteOn) -> None:
     assert me.organisation_seed is not None, "only founders with their key at hand vote"
     body = make_body(session, me.card.name, [me.card.member().organisation_key], DECLARED[type(call)].name, call)
     send(session, body, [sign_body(body, me.organisation_seed)])

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Literal
 
 from caretrace.client.errors import usage_error
-from node.config import is_multiaddr, multiaddr, parse_multiaddr
+from node.config import format_multiaddr, is_multiaddr, parse_multiaddr
 
 Purpose = Literal["founding", "admission"]
 _PREFIXES: dict[Purpose, str] = {"founding": "ct1-", "admission": "ct2-"}
@@ -54,7 +54,7 @@ def read_invitation(text: str, purpose: Purpose) -> Invitation:
         whole = b""
     data, port_at = whole[:-_CHECK_BYTES], _KEY_BYTES + _SECRET_BYTES
     host, port = data[port_at + _PORT_BYTES :].decode("ascii", "replace"), data[port_at : port_at + _PORT_BYTES]
-    address = multiaddr(host, int.from_bytes(port))
+    address = format_multiaddr(host, int.from_bytes(port))
     if whole[-_CHECK_BYTES:] != _check(purpose, data) or not is_multiaddr(address):
         raise usage_error(
             "the invitation is mistyped or cut off", "copy all of it; put it in quotes if it has line breaks"

@@ -11,8 +11,8 @@ from typing import Annotated, Protocol, TypeVar
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.home import Card
-from cli.questions import agrees, say
+from cli.home import MemberCard
+from cli.prompts import ask_yes_or_no, print_status
 from node.proxy import Proxy
 
 PATIENCE_S = 24 * 3600.0
@@ -28,86 +28,95 @@ class _Message(msgspec.Struct, frozen=True, tag=True):
 class Hello(_Message, frozen=True, tag="Hello"):
     """A hospital's card, and its commitment to a nonce. With ``votes``, its organisation key is at hand."""
 
-    card: Card
+    card: MemberCard
     promise: _Digest
     votes: bool = False
 
 
-class News(_Message, frozen=True, tag="News"):
+class AttendanceUpdate(_Message, frozen=True, tag="News"):
     """Who has connected so far, and how many founders there will be."""
 
     present: tuple[_Text, ...]
     count: int
 
 
-class Terms(_Message, frozen=True, tag="Terms"):
+class ContentToConfirm(_Message, frozen=True, tag="Terms"):
     """The content that the authentication words will confirm, and the nonce commitments of all sides."""
 
     content: bytes
     promises: dict[str, _Digest]
 
 
-class Numbers(_Message, frozen=True, tag="Numbers"):
+class RevealedNonces(_Message, frozen=True, tag="Numbers"):
     """The revealed nonces, by participant."""
 
     numbers: dict[str, _Digest]
 
 
-class Consent(_Message, frozen=True, tag="Consent"):
+class Confirmation(_Message, frozen=True, tag="Consent"):
     """The authentication words matched. A founder adds its signature of the genesis."""
 
     signature: bytes = b""
 
 
-class Founded(_Message, frozen=True, tag="Founded"):
+class SignedGenesis(_Message, frozen=True, tag="Founded"):
     """The complete genesis file, and the founders who can vote at once."""
 
     genesis: bytes
     voters: tuple[str, ...]
 
 
-class Stored(_Message, frozen=True, tag="Stored"):
+class GenesisStored(_Message, frozen=True, tag="Stored"):
     """A founder has stored the genesis file."""
 
 
-class Stop(_Message, frozen=True, tag="Stop"):
+class AbortSession(_Message, frozen=True, tag="Stop"):
     """The meeting ends without a result: for all, or with ``is_refusal`` only for the peer that gets this."""
 
     reason: _Text
     is_refusal: bool = False
 
 
-Message = Hello | News | Terms | Numbers | Consent | Founded | Stored | Stop
+Message = (
+    Hello
+    | AttendanceUpdate
+    | ContentToConfirm
+    | RevealedNonces
+    | Confirmation
+    | SignedGenesis
+    | GenesisStored
+    | AbortSession
+)
 M = TypeVar("M", bound=Message)
 _DECODER = msgspec.msgpack.Decoder(Message)
 
 
-class Lines(Protocol):
+class FoundingTransport(Protocol):
     """The interface of ``node.runtime.founding_connections``, which commands load only when they need it."""
 
     def listen(self, addresses: Sequence[str]) -> None:
         """Accept connections from peers that know the secret."""
 
-    def call(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
+    def dial(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
         """Connect to the owner of a node key, and return the connection's id."""
 
     def send(self, line: int, message: bytes) -> None:
         """Send a message."""
 
-    def hang_up(self, line: int) -> None:
+    def disconnect(self, line: int) -> None:
         """Close a connection."""
 
     def receive(self, timeout_s: float) -> tuple[int, bytes | None]:
         """Return (connection id, message). The message is None when the connection closes."""
 
-    def leads_to(self, line: int, node_key: bytes) -> bool:
+    def is_authenticated_as(self, line: int, node_key: bytes) -> bool:
         """Tell whether the other end holds a key."""
 
 
-class Meeting:
+class FoundingSession:
     """One side of a founding or an admission. ``names`` has the participants by connection id."""
 
-    def __init__(self, lines: Lines) -> None:
+    def __init__(self, lines: FoundingTransport) -> None:
         """Begin without participants."""
         self.lines = lines
         self.names: dict[int, str] = {}
@@ -118,15 +127,15 @@ class Meeting:
         """Send a message on one connection."""
         self.lines.send(line, msgspec.msgpack.encode(message))
 
-    def tell_all(self, message: Message) -> None:
+    def broadcast(self, message: Message) -> None:
         """Send a message to all participants."""
         for line in self.names:
             self.send(line, message)
 
     def refuse(self, line: int, reason: str) -> None:
         """Refuse a peer, and close its connection."""
-        self.send(line, Stop(reason, is_refusal=True))
-        self.lines.hang_up(line)
+        self.send(line, AbortSession(reason, is_refusal=True))
+        self.lines.disconnect(line)
 
     def receive(self) -> tuple[int, Message | None]:
         """Return (connection id, message). The message is None if it is unreadable, or the connection has closed.
@@ -139,7 +148,7 @@ class Meeting:
         try:
             line, data = self.lines.receive(self.deadline - time.monotonic())
         except TimeoutError:
-            raise stopped("the invitation has expired") from None
+            raise founding_stopped_error("the invitation has expired") from None
         try:
             return line, None if data is None else _DECODER.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -147,7 +156,7 @@ class Meeting:
             return line, None
 
     def collect(
-        self, kind: type[M], on_news: Callable[[News], None] = lambda _: None, *, is_last: bool = False
+        self, kind: type[M], on_news: Callable[[AttendanceUpdate], None] = lambda _: None, *, is_last: bool = False
     ) -> dict[str, M]:
         """Return the next message of each participant.
 
@@ -165,55 +174,57 @@ class Meeting:
                 postponed.append((line, message))
             elif line not in self.names:
                 if isinstance(message, Hello):
-                    say(f"{message.card.name} was refused: the list of participants is full.")
+                    print_status(f"{message.card.name} was refused: the list of participants is full.")
                 self.refuse(line, "the list of participants is full; ask who is on it")
             elif isinstance(message, kind):
                 collected[self.names[line]] = message
-            elif isinstance(message, News):
+            elif isinstance(message, AttendanceUpdate):
                 on_news(message)
-            elif isinstance(message, Stop):
-                raise stopped(
+            elif isinstance(message, AbortSession):
+                raise founding_stopped_error(
                     f"{self.names[line]} has {'refused' if message.is_refusal else 'stopped'}: {message.reason}"
                 )
             else:
-                raise stopped(f"the connection to {self.names[line]} has ended")
+                raise founding_stopped_error(f"the connection to {self.names[line]} has ended")
         self._postponed += postponed
         return collected
 
-    def expect(self, kind: type[M], on_news: Callable[[News], None] = lambda _: None) -> M:
+    def expect(self, kind: type[M], on_news: Callable[[AttendanceUpdate], None] = lambda _: None) -> M:
         """Return the next message of the only other participant."""
         (message,) = self.collect(kind, on_news).values()
         return message
 
 
 @contextmanager
-def meeting_of(node_seed: bytes, secret: bytes) -> Iterator[Meeting]:
+def open_founding_session(node_seed: bytes, secret: bytes) -> Iterator[FoundingSession]:
     """Open a session for a founding or an admission. If this side fails, the others learn why."""
     # Imported late: it loads libp2p, which takes a second that no other command should spend.
     from node.runtime import founding_connections
 
-    with founding_connections.Lines(node_seed, secret) as lines:
-        meeting = Meeting(lines)
+    with founding_connections.FoundingConnections(node_seed, secret) as lines:
+        meeting = FoundingSession(lines)
         try:
             yield meeting
         except CareTraceError as error:
-            meeting.tell_all(Stop(error.message[:1000]))
+            meeting.broadcast(AbortSession(error.message[:1000]))
             raise
 
 
-def compare_words(words: str, *, is_waived: bool) -> None:
+def confirm_authentication_words(words: str, *, is_waived: bool) -> None:
     """Let the people on the telephone compare the authentication words.
 
     Raises:
         CareTraceError: they differ.
     """
-    say(f"Read these words aloud:  {words}")
-    if not is_waived and not agrees("Do you know each name, and do all see the same words?", "yes or no in a terminal"):
+    print_status(f"Read these words aloud:  {words}")
+    if not is_waived and not ask_yes_or_no(
+        "Do you know each name, and do all see the same words?", "yes or no in a terminal"
+    ):
         hint = "if words or names were wrong, somebody has interfered. Begin again, and keep the new invitation private"
         raise CareTraceError("founding.not_confirmed", "the words were not confirmed", hint=hint)
 
 
-def stopped(reason: str) -> CareTraceError:
+def founding_stopped_error(reason: str) -> CareTraceError:
     """Return the error that ends a meeting. The homes stay, so the same commands can be typed again."""
     hint = "type the command again; if the side that invites has begun again, use its new invitation"
     return CareTraceError("founding.stopped", reason, exit_code=Exit.REFUSED, hint=hint)

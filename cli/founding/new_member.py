@@ -12,34 +12,34 @@ from typing import Any, Literal
 import click
 
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.locator import usual_home
+from caretrace.client.locator import default_node_home
 from caretrace.client.session import Session
-from caretrace.client.wallet import organisation_key
+from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
-from cli.command import Terminal
+from cli.command import TerminalFeedback
 from cli.home import (
     ABOUT_RETENTION,
     USUAL_PORT,
     YEARS,
-    Card,
-    NewHome,
+    MemberCard,
+    NewHomeSettings,
     create_home,
     home_option,
-    listening_at,
+    listen_addresses_for,
     load_card,
     require_member_name,
     running_pid,
 )
 from cli.options import FILE, FOLDER, Function, with_options
-from cli.passphrases import Passphrases
-from cli.questions import ask_until_valid, say
-from cli.service import Background, Service, home_and_service
-from cli.session import CommandLocator
-from node.config import Config, is_multiaddr, multiaddr, parse_multiaddr
+from cli.passphrases import CliPassphraseSource
+from cli.prompts import ask_until_valid, print_status
+from cli.service import BackgroundProcess, SystemdService, home_and_service
+from cli.session import CliNodeLocator
+from node.config import Config, format_multiaddr, is_multiaddr, parse_multiaddr
 from node.home import Home, load_config
 
-_READY_S, _LOOK_S, _ANSWER_S = 180.0, 0.25, 30.0
+_READY_S, _POLL_S, _ANSWER_S = 180.0, 0.25, 30.0
 _ORGANISATION_OPTION = "--organisation-passphrase-file"
 _OPTIONS = (
     click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node; it is created if necessary."),
@@ -88,13 +88,13 @@ def home_options(function: Function) -> Function:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Newcomer:
+class JoiningMember:
     """A home with its keys unlocked. ``organisation_seed`` is None if that key is offline, or not needed."""
 
     home: Home
     config: Config
-    card: Card
-    service: Service | None
+    card: MemberCard
+    service: SystemdService | None
     passphrase_file: Path | None
     organisation_key: Path
     node_seed: bytes = field(repr=False)
@@ -103,32 +103,34 @@ class Newcomer:
     def start(self) -> None:
         """Start the node: as the service if it has one, else in the background."""
         if self.service:
-            self.service.give(self.home.path)
+            self.service.chown_folder(self.home.path)
             self.service.restart()
             # So the operator's next commands find this node without --home.
-            if not os.path.lexists(link := usual_home()) and os.access(link.parent, os.W_OK):
+            if not os.path.lexists(link := default_node_home()) and os.access(link.parent, os.W_OK):
                 link.symlink_to(self.home.path)
             return
         unlock = ["--passphrase-file", str(self.passphrase_file)] if self.passphrase_file else []
-        Background.of_node(self.home).restart(["start", "--home", str(self.home.path), *unlock])
+        BackgroundProcess.of_node(self.home).restart(["start", "--home", str(self.home.path), *unlock])
 
-    def await_answer(self) -> None:
+    def wait_until_responding(self) -> None:
         """Wait until the node that was just started responds, ready or not.
 
         Raises:
             CareTraceError: it does not.
         """
-        deadline, session = time.monotonic() + _READY_S, session_with(self.home)
+        deadline, session = time.monotonic() + _READY_S, session_for_home(self.home)
         while time.monotonic() < deadline and (self.service or running_pid(self.home)):
             with suppress(CareTraceError):
                 session.node.why_not_ready()
                 return
-            time.sleep(_LOOK_S)
-        log = f"journalctl -u {self.service.name}" if self.service else f"tail {Background.of_node(self.home).log}"
+            time.sleep(_POLL_S)
+        log = (
+            f"journalctl -u {self.service.name}" if self.service else f"tail {BackgroundProcess.of_node(self.home).log}"
+        )
         detail = f"the home of {self.card.name} is complete, but its node has not started"
         raise CareTraceError("service.failed", detail, hint=log)
 
-    def advice(self, *, has_started: bool) -> list[str]:
+    def next_steps(self, *, has_started: bool) -> list[str]:
         """Return what the operator must still do or know."""
         start = f"caretrace start {home_option(self.home.path)}"
         start += f" --passphrase-file {self.passphrase_file}" if self.passphrase_file else ""
@@ -145,19 +147,21 @@ class Newcomer:
         return [*lines, "Next: caretrace setup" + ("" if is_found else f" {home_option(self.home.path)}")]
 
 
-def passphrase_file_of(home: Home, service: Service | None) -> Path:
+def passphrase_file_of(home: Home, service: SystemdService | None) -> Path:
     """Return where ``found`` and ``join`` store a node's passphrase, unless they are told another place."""
     return service.passphrase_file if service else home.path.with_name(f"{home.path.name}.passphrase")
 
 
-def session_with(home: Home) -> Session:
+def session_for_home(home: Home) -> Session:
     """Return a session with the node of a home."""
-    return Session(CommandLocator(home_option=home.path), Passphrases(), Terminal(), _ANSWER_S, waits=True)
+    return Session(
+        CliNodeLocator(home_option=home.path), CliPassphraseSource(), TerminalFeedback(), _ANSWER_S, waits=True
+    )
 
 
 def await_readiness(home: Home, patience_s: float = _READY_S) -> list[str]:
     """Wait until a node that was just started is ready. Return the reasons if it is not by then."""
-    deadline, session = time.monotonic() + patience_s, session_with(home)
+    deadline, session = time.monotonic() + patience_s, session_for_home(home)
     while True:
         try:
             reasons = session.node.why_not_ready()
@@ -165,10 +169,10 @@ def await_readiness(home: Home, patience_s: float = _READY_S) -> list[str]:
             reasons = [error.message]
         if not reasons or time.monotonic() > deadline:
             return reasons
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
 
 
-def prepare(options: HomeOptions, *, signs: bool) -> Newcomer:
+def prepare_member_home(options: HomeOptions, *, signs: bool) -> JoiningMember:
     """Create the home unless it exists, and unlock its keys: with ``signs``, also the organisation's.
 
     Raises:
@@ -187,43 +191,43 @@ def prepare(options: HomeOptions, *, signs: bool) -> Newcomer:
     _require_same(options, card, home)
     if node_keys.is_sealed and not passphrase_file.exists():
         # The home is from init. The node will start without a terminal.
-        passphrase = Passphrases().of(f"the node {card.name}")
+        passphrase = CliPassphraseSource().of(f"the node {card.name}")
         node_keys.open_secrets(passphrase)
         _store_passphrase(passphrase_file, passphrase)
     key_file = options.organisation_key or Path(f"{card.name}-organisation.key")
-    return Newcomer(
+    return JoiningMember(
         home=home,
         config=config,
         card=card,
         service=service,
         passphrase_file=passphrase_file if node_keys.is_sealed else None,
         organisation_key=key_file,
-        node_seed=Passphrases(passphrase_file).open(node_keys, f"the node {card.name}")["node"],
+        node_seed=CliPassphraseSource(passphrase_file).open(node_keys, f"the node {card.name}")["node"],
         organisation_seed=_open(key_file, card, options, created) if signs and not options.offline else None,
     )
 
 
-def _create(home: Home, options: HomeOptions, passphrase_file: Path) -> NewHome:
+def _create(home: Home, options: HomeOptions, passphrase_file: Path) -> NewHomeSettings:
     name = options.name or ask_until_valid("Short name of this hospital, such as north", "--name", _member_name)
     host = options.host or ask_until_valid("Name or IP address by which the others find this machine", "--host", _host)
     name, host, port, years = _member_name(name), _host(host), options.port or USUAL_PORT, options.retain_years
     if years is None:
-        say(ABOUT_RETENTION)
+        print_status(ABOUT_RETENTION)
         years = ask_until_valid("Years to keep records", "--retain-years", YEARS)
     key_file = options.organisation_key or Path(f"{name}-organisation.key")
-    source = Passphrases(options.organisation_passphrase_file, _ORGANISATION_OPTION)
+    source = CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION)
     of_organisation, of_node = source.choose(str(key_file), unprotected=options.no_passphrase), None
     if not options.no_passphrase:
         if not passphrase_file.exists():
             _store_passphrase(passphrase_file, secrets.token_urlsafe().encode())
-        of_node = Passphrases(passphrase_file).of(f"the node {name}")
+        of_node = CliPassphraseSource(passphrase_file).of(f"the node {name}")
         if of_node == of_organisation:
             raise usage_error("the organisation key must not have the node's passphrase, which stays on this server")
-    wanted = NewHome(
+    wanted = NewHomeSettings(
         home=home,
         name=name,
-        listen=listening_at(host, port),
-        advertise=multiaddr(host, port),
+        listen=listen_addresses_for(host, port),
+        advertise=format_multiaddr(host, port),
         organisation_key=key_file,
         passphrase=of_node,
         organisation_passphrase=of_organisation,
@@ -240,7 +244,7 @@ def _member_name(text: str) -> str:
 
 
 def _host(text: str) -> str:
-    if not is_multiaddr(multiaddr(text, USUAL_PORT)):
+    if not is_multiaddr(format_multiaddr(text, USUAL_PORT)):
         raise usage_error(f"{text!r} is not a host name or an IP address, such as north.example; a port goes to --port")
     return text
 
@@ -250,7 +254,7 @@ def _store_passphrase(file: Path, passphrase: bytes) -> None:
     write_private(file, passphrase + b"\n", replace=False)
 
 
-def _require_same(options: HomeOptions, card: Card, home: Home) -> None:
+def _require_same(options: HomeOptions, card: MemberCard, home: Home) -> None:
     host, port = parse_multiaddr(card.addresses[0])
     for option, stored in {"name": card.name, "host": host, "port": port, "role": card.roles[0]}.items():
         if str(getattr(options, option) or stored).lower() != str(stored).lower():
@@ -258,14 +262,14 @@ def _require_same(options: HomeOptions, card: Card, home: Home) -> None:
             raise usage_error(f"{home.path} was created with --{option} {stored}", hint)
 
 
-def _open(key_file: Path, card: Card, options: HomeOptions, created: NewHome | None) -> bytes:
+def _open(key_file: Path, card: MemberCard, options: HomeOptions, created: NewHomeSettings | None) -> bytes:
     if not key_file.exists():
         hint = "name it with --organisation-key FILE, or sign on another machine with --offline"
         raise CareTraceError("keyfile.not_found", f"there is no {key_file}", hint=hint)
-    key = organisation_key(key_file)
+    key = load_organisation_key(key_file)
     if key.did != card.member().organisation_key:
         raise usage_error(f"{key_file} is not the organisation key of {card.name}'s home", "--organisation-key FILE")
     if created:
         return key.file.open_secrets(created.organisation_passphrase)["organisation"]
-    source = Passphrases(options.organisation_passphrase_file, _ORGANISATION_OPTION)
+    source = CliPassphraseSource(options.organisation_passphrase_file, _ORGANISATION_OPTION)
     return source.open(key.file, str(key_file))["organisation"]

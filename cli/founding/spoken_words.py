@@ -13,7 +13,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.protocol.genesis import KEY_KINDS, Member
 from caretrace.protocol.members import Admit
 
-NUMBER_BYTES = 32
+NONCE_BYTES = 32
 _SPOKEN = 6
 WORDS = """
 acorn airport almond anchor apple apron arrow artist atlas autumn avocado badger bakery balcony balloon bamboo banana
@@ -36,25 +36,25 @@ waffle walnut waterfall whistle window wizard yellow yogurt zebra zipper
 """.split()  # noqa: SIM905 - one word a line would fill five screens
 
 
-def promise_of(number: bytes) -> bytes:
+def commit_to_nonce(number: bytes) -> bytes:
     """Return the hash commitment to a nonce."""
     return sha256(b"CARETRACE/promise/1" + number).digest()
 
 
-def words_of(content: bytes, promises: Mapping[str, bytes], numbers: Mapping[str, bytes]) -> str:
+def authentication_words(content: bytes, promises: Mapping[str, bytes], numbers: Mapping[str, bytes]) -> str:
     """Return the authentication words for a content, and for the nonces that all sides have revealed.
 
     Raises:
         CareTraceError: a nonce is missing, or does not match its commitment.
     """
-    if {name: promise_of(number) for name, number in numbers.items()} != promises:
+    if {name: commit_to_nonce(number) for name, number in numbers.items()} != promises:
         detail = "a participant's nonce does not match its commitment; nothing was signed"
         raise CareTraceError("founding.cheated", detail, exit_code=Exit.UNVERIFIED)
     digest = sha256(b"CARETRACE/words/1" + msgspec.msgpack.encode([content, sorted(numbers.items())])).digest()
     return " ".join(WORDS[byte] for byte in digest[:_SPOKEN])
 
 
-def card_words(card: Member | Admit) -> str:
+def card_fingerprint_words(card: Member | Admit) -> str:
     """Return the words for a card's name and keys. A forger has time to search for them, so there are twice as many."""
     keys = b"".join(getattr(card, f"{kind}_key") for kind in KEY_KINDS)
     digest = sha256(b"CARETRACE/card/1" + keys + card.name.encode()).digest()

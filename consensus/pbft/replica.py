@@ -1,7 +1,7 @@
 """The rules of PBFT: voting on a block, changing the view, timeouts, catching up and restarting (docs/spec/pbft.md).
 
-``Pbft`` passes each event to its rule, so start there to follow one. The rules are functions that change the ``State``
-of ``consensus.pbft.state``, and add effects to it.
+``PbftReplica`` passes each event to its rule, so start there to follow one. The rules are functions that change the
+``PbftState`` of ``consensus.pbft.state``, and add effects to it.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,21 +13,21 @@ from typing_extensions import override
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType, transactions_root
 from caretrace.protocol.codec import DecodeError, encode
 from consensus.engine import (
-    Accuse,
-    Advanced,
-    Check,
-    Checked,
-    Draft,
-    Drafted,
+    BlockChecked,
+    BlockDrafted,
+    BlockExecuted,
+    CaughtUp,
+    CheckBlock,
+    DraftBlock,
     Event,
-    Executed,
-    Fault,
-    Neglected,
-    OnDisk,
+    MessageReceived,
     PeerConnected,
-    Received,
+    PeerFault,
+    PersistedState,
+    ReportEquivocation,
     Signer,
     TimerFired,
+    TransactionsCensored,
     ViewEntered,
     ViewLeft,
     WorkWaiting,
@@ -37,23 +37,23 @@ from consensus.pbft.state import (
     MESSAGE,
     NO_SIGNATURE,
     RECORD,
-    Answer,
-    Change,
     Complaint,
+    HelloResponse,
     Message,
     NewView,
-    Prepared,
+    PbftState,
+    PreparedBlock,
     PreparedRecord,
     Record,
-    SignedChange,
-    State,
+    SignedViewChange,
     Status,
     ViewChange,
+    ViewChangeBody,
     ViewRecord,
-    ask_for_help,
     epoch_of,
+    make_status,
+    request_retransmission,
     send_missing,
-    status,
     view_and_height_of,
     votes_in_flight,
 )
@@ -67,25 +67,35 @@ from consensus.replica import (
     STATUS_BUSY_MS,
     STATUS_IDLE_MS,
     VOTE_MISSING,
-    Block,
     CommittedBlock,
     PendingCheck,
+    ProposedBlock,
     Replica,
+    broadcast_hello,
     deliver_decided,
-    execute,
-    header_objection,
+    find_header_error,
     on_drafted,
     on_executed,
     read_vote_log,
-    say_hello,
+    request_execution,
     set_block,
 )
-from consensus.votes import HEIGHTS_HELD, Ask, HaltRecord, Hello, Membership, Proposal, Vote, VoteRecord, proposal_vote
+from consensus.votes import (
+    HEIGHTS_HELD,
+    HaltRecord,
+    Hello,
+    Membership,
+    Proposal,
+    StatusResponders,
+    Vote,
+    VoteRecord,
+    proposal_vote,
+)
 
 # --- From an event to its rule ----------------------------------------------------------------------------------------
 
 
-class Pbft(Replica[State]):
+class PbftReplica(Replica[PbftState]):
     """One replica of PBFT, or an observer. See :class:`consensus.engine.Engine`."""
 
     def __init__(
@@ -109,31 +119,31 @@ class Pbft(Replica[State]):
         )
 
     @override
-    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
-        state = State(self._members, head, now_ms)
+    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: PersistedState) -> PbftState:
+        state = PbftState(self._members, head, now_ms)
         restore(state, on_disk)
         return state
 
     @override
     def _on_event(self, event: Event) -> None:
         match event:
-            case Received(peer, data):
+            case MessageReceived(peer, data):
                 self._on_received(peer, data)
             case TimerFired(name):
                 on_timer(self.state, name)
             case WorkWaiting(waiting):
                 self.state.work_waiting = waiting
-            case Neglected(primary):
+            case TransactionsCensored(primary):
                 if primary == self.primary:
-                    complain(self.state)
-            case Drafted():
+                    complain_about_primary(self.state)
+            case BlockDrafted():
                 on_drafted(self.state, event)
-            case Checked(digest, refusal):
+            case BlockChecked(digest, refusal):
                 on_checked(self.state, digest, refusal)
-            case Executed(digest, result):
+            case BlockExecuted(digest, result):
                 on_executed(self.state, digest, result)
-            case Advanced():
-                on_advanced(self.state, event)
+            case CaughtUp():
+                on_caught_up(self.state, event)
             case PeerConnected(peer):
                 position = self._members.positions.get(peer)
                 if position is not None and position != self._members.position:
@@ -141,20 +151,20 @@ class Pbft(Replica[State]):
 
     @override
     def _apply_rules(self) -> None:
-        advance(self.state)
+        apply_rules(self.state)
         update_timers(self.state)
 
     def _on_received(self, peer: str, data: bytes) -> None:
         try:
             message = MESSAGE.decode(data)
         except DecodeError as error:
-            self.state.effects.append(Fault(peer, f"a message that does not decode: {error.code}"))
+            self.state.effects.append(PeerFault(peer, f"a message that does not decode: {error.code}"))
             return
         epoch, (view, height) = epoch_of(message), view_and_height_of(message)
         ahead = max((epoch or 0) - self._members.epoch, view - self.state.view, height - self.state.height)
         if ahead > AHEAD_MAX:
             self.state.effects.append(
-                Fault(peer, "a message of an epoch, a view or a height that nobody can have reached")
+                PeerFault(peer, "a message of an epoch, a view or a height that nobody can have reached")
             )
             return
         position = self._sender(peer, epoch)
@@ -169,12 +179,12 @@ class Pbft(Replica[State]):
         state = self.state
         match message:
             case Vote():
-                state.note_height(position, message.height - 1)
+                state.record_height(position, message.height - 1)
                 self._on_vote(position, message)
             case Proposal():
                 self._on_proposal(position, message)
             case Status():
-                state.note_height(position, message.height)
+                state.record_height(position, message.height)
                 on_status(state, position, message)
             case ViewChange():
                 on_view_change(state, position, message)
@@ -182,8 +192,8 @@ class Pbft(Replica[State]):
                 on_new_view(state, position, message)
             case Hello():
                 on_hello(state, position, message)
-            case Answer():
-                on_answer(state, position, message)
+            case HelloResponse():
+                on_hello_response(state, position, message)
             case Complaint():
                 on_complaint(state, position, message)
 
@@ -201,7 +211,7 @@ class Pbft(Replica[State]):
         self.state.absent_since_ms.pop(vote.signer, None)
         contradicted = self.state.ballots.add(vote)
         if contradicted is not None:
-            accuse(self.state, contradicted, vote)
+            report_equivocation(self.state, contradicted, vote)
         ask_if_ahead(self.state, vote.signer, vote.view, vote.height)
 
     def _on_proposal(self, position: int, proposal: Proposal) -> None:
@@ -223,21 +233,21 @@ class Pbft(Replica[State]):
 # checks and executions may arrive in any order.
 
 
-def advance(state: State) -> None:
+def apply_rules(state: PbftState) -> None:
     """Apply the rules until nothing more is due."""
     while True:
-        review_changes(state)
-        adopt(state)
-        check(state)
+        review_view_changes(state)
+        choose_block(state)
+        request_block_check(state)
         prepare(state)
-        execute(state)
-        note_prepared(state)
+        request_execution(state)
+        record_prepared(state)
         commit(state)
         if not decide(state) and not (state.review_due and state.may_vote):
             return
 
 
-def adopt(state: State) -> None:
+def choose_block(state: PbftState) -> None:
     """Choose the block to vote on: the proposal of this view's primary, or our own if we are the primary."""
     slot = state.slot
     if slot.block is not None or not state.entered or state.head.height < state.base:
@@ -245,14 +255,14 @@ def adopt(state: State) -> None:
     if slot.prepared is not None and slot.prepared.certificate.view == state.view:
         set_block(state, slot.blocks[slot.prepared.certificate.digest])
     elif state.is_primary:
-        adopt_own(state)
+        choose_block_as_primary(state)
     else:
         held = state.proposals.get((state.height, state.primary))
         if held is not None and held[0].view == state.view:
-            adopt_proposal(state, *held)
+            accept_proposal(state, *held)
 
 
-def adopt_own(state: State) -> None:
+def choose_block_as_primary(state: PbftState) -> None:
     """As the primary: continue with our proposal, repeat the block that the view requires, or ask for a draft."""
     slot = state.slot
     own = state.own_vote(VoteType.PREPARE)
@@ -263,19 +273,19 @@ def adopt_own(state: State) -> None:
             set_block(state, block)
     elif state.may_vote and slot.drafting != (state.view, state.height):
         slot.drafting = (state.view, state.height)
-        state.effects.append(Draft(state.view, state.height))
+        state.effects.append(DraftBlock(state.view, state.height))
 
 
-def _block_from_changes(state: State, digest: bytes) -> Block | None:
+def _block_from_changes(state: PbftState, digest: bytes) -> ProposedBlock | None:
     """Return a block that a VIEW-CHANGE contains."""
     for _, message in sorted(state.changes.items()):
         prepared = message.signed.change.prepared
         if prepared is not None and prepared.certificate.digest == digest:
-            return Block(prepared.header, digest, message.leaves, b"")
+            return ProposedBlock(prepared.header, digest, message.leaves, b"")
     return None
 
 
-def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
+def accept_proposal(state: PbftState, proposal: Proposal, digest: bytes) -> None:
     """As a backup: accept a proposal that this view allows. An invalid proposal makes us leave the view."""
     primary, required, header = state.primary, state.required, proposal.header
     if required == ZERO_DIGEST and header.first_view != proposal.view:
@@ -286,20 +296,20 @@ def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
         del state.proposals[(state.height, primary)]
         return
     objection = "a proposal of another block than its view requires" if required not in (ZERO_DIGEST, digest) else None
-    objection = objection or header_objection(state, header, len(proposal.leaves))
+    objection = objection or find_header_error(state, header, len(proposal.leaves))
     if objection is not None:
         state.fault(primary, objection)
         del state.proposals[(state.height, primary)]
         if state.may_vote:
-            leave(state, state.view + 1, f"the primary sent {objection}")
+            start_view_change(state, state.view + 1, f"the primary sent {objection}")
         return
     block = state.slot.blocks.get(digest)
     if block is None:
-        block = Block(header, digest, proposal.leaves, proposal.bodies)
+        block = ProposedBlock(header, digest, proposal.leaves, proposal.bodies)
     set_block(state, block)
 
 
-def check(state: State) -> None:
+def request_block_check(state: PbftState) -> None:
     """Ask the host to check another member's block before we vote for it. Our own draft needs no check."""
     slot, block = state.slot, state.slot.block
     if block is None or block.checked or block.refused:
@@ -312,15 +322,15 @@ def check(state: State) -> None:
             voters += slot.prepared.certificate.signers
         holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
         holders.pop(state.members.name, None)
-        state.effects.append(Check(block.header, block.leaves, block.bodies, certified, tuple(holders)))
+        state.effects.append(CheckBlock(block.header, block.leaves, block.bodies, certified, tuple(holders)))
 
 
-def _is_certified(state: State, block: Block) -> bool:
+def _is_certified(state: PbftState, block: ProposedBlock) -> bool:
     prepared = state.slot.prepared
     return block.digest == state.required or (prepared is not None and prepared.certificate.digest == block.digest)
 
 
-def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
+def on_checked(state: PbftState, digest: bytes, refusal: str | None) -> None:
     """Store the host's verdict. If it refuses the block, leave the view."""
     slot = state.slot
     asked = slot.checking
@@ -339,10 +349,10 @@ def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
         # After each primary was refused once, only the timer ends a view. Otherwise, if clocks differ, views would
         # change at the speed of the network and fill the vote log.
         if state.may_vote and state.timeout.failed_views < len(state.members.names):
-            leave(state, state.view + 1, f"this node refused the proposed block: {refusal}")
+            start_view_change(state, state.view + 1, f"this node refused the proposed block: {refusal}")
 
 
-def prepare(state: State) -> None:
+def prepare(state: PbftState) -> None:
     """Vote once for each view and height: as the primary with the proposal, as a backup with PREPARE."""
     block = state.slot.block
     if block is None or not block.checked or not state.may_vote or state.own_vote(VoteType.PREPARE) is not None:
@@ -358,7 +368,7 @@ def prepare(state: State) -> None:
     state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
 
 
-def note_prepared(state: State) -> None:
+def record_prepared(state: PbftState) -> None:
     """Keep the prepared certificate once a quorum has voted for the block in this view."""
     slot, block = state.slot, state.slot.block
     if block is None or not block.checked:
@@ -366,11 +376,11 @@ def note_prepared(state: State) -> None:
     if slot.prepared is None or slot.prepared.certificate.view < state.view:
         certificate = state.ballots.prepared(state.view, block.digest)
         if certificate is not None:
-            slot.prepared = Prepared(certificate, block.header)
+            slot.prepared = PreparedBlock(certificate, block.header)
             slot.prepared_logged = False
 
 
-def commit(state: State) -> None:
+def commit(state: PbftState) -> None:
     """Vote to commit a block that is prepared in this view and executed. First log its certificate and bodies."""
     slot = state.slot
     if slot.prepared is None or slot.executed is None or not state.may_vote or not state.entered:
@@ -388,22 +398,22 @@ def commit(state: State) -> None:
     state.broadcast(vote, after=slot.commit_token)
 
 
-def decide(state: State) -> bool:
+def decide(state: PbftState) -> bool:
     """Commit the block that a quorum of COMMITs names, if our result is the same. Return True if it was committed."""
     delivered = deliver_decided(state)
     if delivered is None:
         return False
-    note_absent(state, delivered[0].digest)
+    record_absent_validators(state, delivered[0].digest)
     finish_height(state, *delivered)
     complain_if_absent(state)
     return True
 
 
-def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
+def finish_height(state: PbftState, certificate: Certificate, latency_ms: int | None = None) -> None:
     """Make a committed block the head. Either this replica has decided it, or the host has caught up."""
     state.enter_next_height(CommittedBlock(certificate.height, certificate.digest, certificate.result, certificate))
     state.timeout.committed(latency_ms)
-    enter_proven(state, certificate)
+    enter_certified_view(state, certificate)
     state.truncate()
     if state.timers.is_set(BLOCK):
         start_block_timer(state)
@@ -418,7 +428,7 @@ def finish_height(state: State, certificate: Certificate, latency_ms: int | None
 VIEW_MS_MIN = 10_000
 
 
-def leave(state: State, view: int, reason: str) -> None:
+def start_view_change(state: PbftState, view: int, reason: str) -> None:
     """Leave the current view and ask for a later one. The VIEW-CHANGE carries the prepared certificate."""
     assert state.may_vote, "a VIEW-CHANGE is a promise"
     assert view > state.view, "views only grow"
@@ -435,30 +445,30 @@ def leave(state: State, view: int, reason: str) -> None:
     send_view_change(state)
 
 
-def send_view_change(state: State) -> None:
+def send_view_change(state: PbftState) -> None:
     """Send our current VIEW-CHANGE to everybody. A timer repeats this after half the timeout."""
-    state.broadcast(own_change(state), after=state.last_token())
+    state.broadcast(own_view_change(state), after=state.last_token())
     state.timers.set(RESEND, state.now_ms + state.timeout.current_ms() // 2)
 
 
-def own_change(state: State) -> ViewChange:
+def own_view_change(state: PbftState) -> ViewChange:
     """Return our VIEW-CHANGE into the view that we wait for. It is rebuilt if a block was committed since."""
     assert state.may_vote, "a VIEW-CHANGE is a promise"
     assert not state.entered, "no VIEW-CHANGE for a view that was entered"
     members, head, prepared = state.members, state.head, state.slot.prepared
     assert members.position is not None, "an observer changes no view"
-    change = Change(members.epoch, members.position, state.view, head.height, head.certificate, prepared)
+    change = ViewChangeBody(members.epoch, members.position, state.view, head.height, head.certificate, prepared)
     held = state.changes.get(members.position)
     if held is None or held.signed.change != change:
-        preimage = SignedChange(change, NO_SIGNATURE).preimage(members.chain_id)
+        preimage = SignedViewChange(change, NO_SIGNATURE).preimage(members.chain_id)
         leaves = () if prepared is None else state.slot.blocks[prepared.certificate.digest].leaves
-        held = ViewChange(SignedChange(change, members.sign(preimage)), leaves)
+        held = ViewChange(SignedViewChange(change, members.sign(preimage)), leaves)
         state.changes[members.position] = held
         state.review_due = True
     return held
 
 
-def enter(state: State, view: int, base: int, selected: bytes, new_view: NewView | None) -> None:
+def enter_view(state: PbftState, view: int, base: int, selected: bytes, new_view: NewView | None) -> None:
     """Enter a view that a NEW-VIEW, or a commit certificate of this view, has opened."""
     state.view, state.entered, state.new_view = view, True, new_view
     state.base, state.selected = base, selected
@@ -471,7 +481,7 @@ def enter(state: State, view: int, base: int, selected: bytes, new_view: NewView
     state.effects.append(ViewEntered(view, state.members.names[state.primary]))
 
 
-def enter_proven(state: State, certificate: Certificate) -> bool:
+def enter_certified_view(state: PbftState, certificate: Certificate) -> bool:
     """Enter the view of our head's certificate unless we are in it. Return True if entered; then the caller logs it.
 
     A commit in a view proves that the view allowed this block. If an earlier view had committed a block at the next
@@ -482,34 +492,34 @@ def enter_proven(state: State, certificate: Certificate) -> bool:
         return False
     # Keep the certificate of the later view: it lets others enter that view too.
     state.head = replace(state.head, certificate=certificate)
-    enter(state, certificate.view, certificate.height, ZERO_DIGEST, None)
+    enter_view(state, certificate.view, certificate.height, ZERO_DIGEST, None)
     return True
 
 
-def check_votes_shown(state: State, certificate: Certificate, kind: VoteType) -> None:
+def cross_check_certificate(state: PbftState, certificate: Certificate, kind: VoteType) -> None:
     """Compare the votes in a valid certificate with those that we know.
 
     Halt if it contains a vote of ours that our log lacks. Accuse members that have sent us a different vote.
     """
     state.halt_if_vote_missing(certificate, kind)
     for held, shown in state.ballots.contradictions(certificate, kind):
-        accuse(state, held, shown)
+        report_equivocation(state, held, shown)
 
 
-def use_commit_certificate(state: State, certificate: Certificate, witness: int) -> None:
+def use_commit_certificate(state: PbftState, certificate: Certificate, witness: int) -> None:
     """Use a valid commit certificate that a validator has shown: to commit, to catch up, or to enter its view."""
-    check_votes_shown(state, certificate, VoteType.COMMIT)
-    state.note_certified(certificate, (witness,))
+    cross_check_certificate(state, certificate, VoteType.COMMIT)
+    state.record_certified(certificate, (witness,))
     if certificate.height > state.head.height:
         if certificate.height == state.height and state.slot.decided is None:
             state.slot.decided = certificate
         elif certificate.height > state.height:
             state.catch_up()
-    elif certificate.height == state.head.height and enter_proven(state, certificate):
+    elif certificate.height == state.head.height and enter_certified_view(state, certificate):
         state.persist(state.view_record())
 
 
-def on_view_change(state: State, position: int, message: ViewChange) -> None:
+def on_view_change(state: PbftState, position: int, message: ViewChange) -> None:
     """Keep the newest valid VIEW-CHANGE of each validator. Nothing in an invalid one is used."""
     change = message.signed.change
     if change.signer != position:
@@ -518,7 +528,7 @@ def on_view_change(state: State, position: int, message: ViewChange) -> None:
     held = state.changes.get(position)
     newest = (-1, -1) if held is None else (held.signed.change.view, held.signed.change.height)
     if (change.view, change.height) > newest:
-        objection = change_objection(state.members, message.signed) or _leaves_objection(message)
+        objection = find_view_change_error(state.members, message.signed) or _leaves_objection(message)
         if objection is not None:
             state.fault(position, objection)
             return
@@ -541,38 +551,38 @@ def _leaves_objection(message: ViewChange) -> str | None:
     return None
 
 
-def _learn_from(state: State, signed: SignedChange) -> None:
+def _learn_from(state: PbftState, signed: SignedViewChange) -> None:
     change = signed.change
     if change.prepared is not None:
-        check_votes_shown(state, change.prepared.certificate, VoteType.PREPARE)
+        cross_check_certificate(state, change.prepared.certificate, VoteType.PREPARE)
     if change.certificate is not None:
         use_commit_certificate(state, change.certificate, change.signer)
 
 
-def on_new_view(state: State, position: int, message: NewView) -> None:
+def on_new_view(state: PbftState, position: int, message: NewView) -> None:
     """Enter a view if its primary shows a quorum for it. Any member may pass a NEW-VIEW on."""
     if message.view < state.view or not message.changes:
         return
-    base, prepared = select(message.changes)
+    base, prepared = select_reproposal(message.changes)
     # A view can be opened by two quorums. The one with the higher base binds us, unless it is below our head.
     if message.view == state.view and state.entered and (base <= state.base or base < state.head.height):
         return
-    objection = new_view_objection(state.members, message, lambda signed: _is_known(state, signed))
+    objection = find_new_view_error(state.members, message, lambda signed: _is_known(state, signed))
     if objection is not None:
         state.fault(position, objection)
         return
-    enter(state, message.view, base, selected_digest(prepared), message)
+    enter_view(state, message.view, base, selected_digest(prepared), message)
     state.persist(state.view_record())
     for signed in message.changes:
         _learn_from(state, signed)
 
 
-def _is_known(state: State, signed: SignedChange) -> bool:
+def _is_known(state: PbftState, signed: SignedViewChange) -> bool:
     held = state.changes.get(signed.change.signer)
     return held is not None and held.signed == signed
 
 
-def review_changes(state: State) -> None:
+def review_view_changes(state: PbftState) -> None:
     """Check the VIEW-CHANGEs we hold: follow others to a later view, wait for it, or open it as its primary."""
     if not state.review_due or not state.may_vote:
         return
@@ -581,7 +591,7 @@ def review_changes(state: State) -> None:
     if len(ahead) > state.members.faults_tolerated:
         # Of f + 1 members one is honest and had a good reason to leave. We go to the highest view that f + 1 of them
         # have reached. Attack: a single Byzantine member names a huge view.
-        leave(state, ahead[state.members.faults_tolerated], "enough other members have left")
+        start_view_change(state, ahead[state.members.faults_tolerated], "enough other members have left")
     if state.entered:
         return
     if len(_views(state, at_least=state.view)) >= state.members.quorum and not state.timers.is_set(NEW_VIEW):
@@ -589,7 +599,7 @@ def review_changes(state: State) -> None:
     _open_view(state)
 
 
-def join_lone_member(state: State) -> None:
+def join_lone_member(state: PbftState) -> None:
     """Go to the next view if a member waits there. Called before each STATUS.
 
     That member cannot come back, because its VIEW-CHANGE binds it. It timed out too early, or its clock was wrong.
@@ -599,49 +609,49 @@ def join_lone_member(state: State) -> None:
     if not (state.entered and state.may_vote and state.is_awaited) or state.now_ms < state.stays_until_ms:
         return
     if not state.progress_due or state.has_committed_in_view:
-        leave(state, state.view + 1, "a member waits alone in the next view")
+        start_view_change(state, state.view + 1, "a member waits alone in the next view")
 
 
-def _views(state: State, at_least: int) -> list[int]:
+def _views(state: PbftState, at_least: int) -> list[int]:
     views = [message.signed.change.view for message in state.changes.values()]
     return [view for view in views if view >= at_least]
 
 
-def _open_view(state: State) -> None:
+def _open_view(state: PbftState) -> None:
     """Open the view that we wait for, if a quorum wants it and we are its primary."""
     members = state.members
     assert members.position is not None, "an observer changes no view"
-    own_change(state)
+    own_view_change(state)
     held = [message.signed for _, message in sorted(state.changes.items())]
     changes = tuple(signed for signed in held if signed.change.view == state.view)
     if len(changes) < members.quorum:
         return
-    base, prepared = select(changes)
+    base, prepared = select_reproposal(changes)
     if members.primary(state.view, base + 1) != members.position:
         return
     unsigned = NewView(members.epoch, members.position, state.view, changes, NO_SIGNATURE)
     signature = members.sign(unsigned.preimage(members.chain_id))
     new_view = NewView(members.epoch, members.position, state.view, changes, signature)
-    enter(state, state.view, base, selected_digest(prepared), new_view)
+    enter_view(state, state.view, base, selected_digest(prepared), new_view)
     token = state.persist(state.view_record())
     state.broadcast(new_view, after=token)
 
 
-def accuse(state: State, first: Vote, second: Vote) -> None:
+def report_equivocation(state: PbftState, first: Vote, second: Vote) -> None:
     """Report two votes that contradict each other. A primary that proposes two blocks loses its view."""
     if second.signer in state.slot.accused:
         return
     state.slot.accused.add(second.signer)
-    state.effects.append(Accuse(state.members.names[second.signer], encode(first), encode(second)))
+    state.effects.append(ReportEquivocation(state.members.names[second.signer], encode(first), encode(second)))
     in_view = state.entered and (second.view, second.height) == (state.view, state.height)
     if in_view and second.kind is VoteType.PROPOSAL and state.may_vote:
-        leave(state, state.view + 1, "the primary proposed two blocks")
+        start_view_change(state, state.view + 1, "the primary proposed two blocks")
 
 
-def ask_if_ahead(state: State, position: int, view: int, height: int) -> None:
+def ask_if_ahead(state: PbftState, position: int, view: int, height: int) -> None:
     """Ask a validator for help if it votes in a later view or at a later height."""
     if view > state.view or height > state.height + 1:
-        ask_for_help(state, position)
+        request_retransmission(state, position)
 
 
 # --- What a new view may propose, and whether it is valid -------------------------------------------------------------
@@ -650,7 +660,7 @@ def ask_if_ahead(state: State, position: int, view: int, height: int) -> None:
 # has prepared it in that view or a later one, or has committed it, and that says so.
 
 
-def select(changes: Iterable[SignedChange]) -> tuple[int, Prepared | None]:
+def select_reproposal(changes: Iterable[SignedViewChange]) -> tuple[int, PreparedBlock | None]:
     """Return the height on which the view opens, and the block that it must propose again above it, if any.
 
     Changes of members below that height say nothing about the next one.
@@ -663,12 +673,12 @@ def select(changes: Iterable[SignedChange]) -> tuple[int, Prepared | None]:
     return base, max(prepared, key=lambda candidate: (candidate.certificate.view, candidate.certificate.digest))
 
 
-def selected_digest(prepared: Prepared | None) -> bytes:
+def selected_digest(prepared: PreparedBlock | None) -> bytes:
     """Return the digest of the block that must be proposed again, or zero."""
     return ZERO_DIGEST if prepared is None else prepared.certificate.digest
 
 
-def change_objection(members: Membership, signed: SignedChange) -> str | None:
+def find_view_change_error(members: Membership, signed: SignedViewChange) -> str | None:
     """Return what is wrong with a VIEW-CHANGE, or None. Checks its signature and both certificates."""
     change = signed.change
     if change.epoch != members.epoch or change.view == 0:
@@ -683,7 +693,7 @@ def change_objection(members: Membership, signed: SignedChange) -> str | None:
     return None if change.prepared is None else _prepared_objection(members, signed, change.prepared)
 
 
-def _prepared_objection(members: Membership, signed: SignedChange, prepared: Prepared) -> str | None:
+def _prepared_objection(members: Membership, signed: SignedViewChange, prepared: PreparedBlock) -> str | None:
     certificate, header = prepared.certificate, prepared.header
     change = signed.change
     if certificate.height != change.height + 1 or certificate.view >= change.view:
@@ -695,21 +705,23 @@ def _prepared_objection(members: Membership, signed: SignedChange, prepared: Pre
     return None
 
 
-def new_view_objection(members: Membership, new_view: NewView, is_known: Callable[[SignedChange], bool]) -> str | None:
+def find_new_view_error(
+    members: Membership, new_view: NewView, is_known: Callable[[SignedViewChange], bool]
+) -> str | None:
     """Return what is wrong with a NEW-VIEW, or None. ``is_known`` tells which changes were already found valid."""
     signers = [signed.change.signer for signed in new_view.changes]
     if len(signers) < members.quorum or any(a >= b for a, b in pairwise(signers)):
         return "a NEW-VIEW without a quorum of distinct changes in order"
     if new_view.view == 0 or any(signed.change.view != new_view.view for signed in new_view.changes):
         return "a NEW-VIEW with changes into another view"
-    base, _ = select(new_view.changes)
+    base, _ = select_reproposal(new_view.changes)
     if new_view.signer != members.primary(new_view.view, base + 1):
         return "a NEW-VIEW from a member that is not its primary"
     if not members.has_signed(new_view.signer, new_view):
         return "a NEW-VIEW with a bad signature"
     for signed in new_view.changes:
         if not is_known(signed):
-            objection = change_objection(members, signed)
+            objection = find_view_change_error(members, signed)
             if objection is not None:
                 return objection
     return None
@@ -724,7 +736,7 @@ def new_view_objection(members: Membership, new_view: NewView, is_known: Callabl
 # Complaints also skip the turn of a validator that is down. Otherwise each of its turns would cost a timeout.
 
 
-def note_absent(state: State, digest: bytes) -> None:
+def record_absent_validators(state: PbftState, digest: bytes) -> None:
     """Record the validators whose votes have not arrived for the block that is being committed."""
     voters = state.ballots.voters(digest)
     for position in range(len(state.members.names)):
@@ -732,13 +744,13 @@ def note_absent(state: State, digest: bytes) -> None:
             state.absent_since_ms.setdefault(position, state.now_ms)
 
 
-def complain_if_absent(state: State) -> None:
+def complain_if_absent(state: PbftState) -> None:
     """Complain about the next block's primary if blocks have been committed without it for the timeout."""
     if state.now_ms - state.absent_since_ms.get(state.primary, state.now_ms) >= state.timeout.current_ms():
-        complain(state)
+        complain_about_primary(state)
 
 
-def complain(state: State) -> None:
+def complain_about_primary(state: PbftState) -> None:
     """Broadcast that the primary leaves out transactions, or is absent."""
     if state.members.position is None or state.is_primary or not state.entered or not state.may_vote:
         return
@@ -746,20 +758,20 @@ def complain(state: State) -> None:
     _count_complaint(state, state.members.position)
 
 
-def on_complaint(state: State, position: int, message: Complaint) -> None:
+def on_complaint(state: PbftState, position: int, message: Complaint) -> None:
     """Count a complaint about the current primary. Members repeat their complaint while the reason lasts."""
     if message.epoch != state.members.epoch:
         return
     if message.view > state.view:
-        ask_for_help(state, position)
+        request_retransmission(state, position)
     elif message.view == state.view and state.members.primary(message.view, message.height) == state.primary:
         _count_complaint(state, position)
 
 
-def _count_complaint(state: State, position: int) -> None:
+def _count_complaint(state: PbftState, position: int) -> None:
     state.complaints.add(position)
     if len(state.complaints) > state.members.faults_tolerated and state.entered and state.may_vote:
-        leave(state, state.view + 1, "the primary keeps leaving out transactions, or has stopped voting")
+        start_view_change(state, state.view + 1, "the primary keeps leaving out transactions, or has stopped voting")
 
 
 # --- Timeouts ---------------------------------------------------------------------------------------------------------
@@ -769,7 +781,7 @@ def _count_complaint(state: State, position: int) -> None:
 # than a silent one (``wait_ends_ms``).
 
 
-def update_timers(state: State) -> None:
+def update_timers(state: PbftState) -> None:
     """Start the timers that are needed and stop the others. Called after each event."""
     timers = state.timers
     if state.members.position is None:
@@ -781,19 +793,19 @@ def update_timers(state: State) -> None:
     timers.set_no_later(STATUS, state.now_ms + status_interval_ms(state))
 
 
-def start_block_timer(state: State) -> None:
+def start_block_timer(state: PbftState) -> None:
     """Begin to wait for a commit."""
     state.waiting_since_ms, state.asked_if_alive = state.now_ms, False
     state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
 
 
-def status_interval_ms(state: State) -> int:
+def status_interval_ms(state: PbftState) -> int:
     """Return how often to send a STATUS: seldom while there is no work and no problem."""
     calm = state.entered and state.may_vote and not state.progress_due and not state.is_behind
     return STATUS_IDLE_MS if calm and not state.is_awaited else STATUS_BUSY_MS
 
 
-def on_timer(state: State, name: str) -> None:
+def on_timer(state: PbftState, name: str) -> None:
     """Handle a timer that has fired, if it is due and still needed."""
     if not state.timers.is_due(name, state.now_ms):
         return
@@ -801,16 +813,16 @@ def on_timer(state: State, name: str) -> None:
         join_lone_member(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
-        say_hello(state)
+        broadcast_hello(state)
     elif name == BLOCK and state.entered and state.progress_due:
         on_block_timeout(state)
     elif name == NEW_VIEW and not state.entered and state.may_vote:
-        leave(state, state.view + 1, "the next primary did not open its view in time")
+        start_view_change(state, state.view + 1, "the next primary did not open its view in time")
     elif name == RESEND and not state.entered and state.may_vote:
         send_view_change(state)
 
 
-def on_block_timeout(state: State) -> None:
+def on_block_timeout(state: PbftState) -> None:
     """Ask who is alive half a timeout before the wait ends. Then leave, if a quorum answered and we lack no commit."""
     half_ms = state.timeout.current_ms() // 2
     left_ms = state.wait_ends_ms(state.waiting_since_ms) - state.now_ms
@@ -819,18 +831,18 @@ def on_block_timeout(state: State) -> None:
         state.asked_if_alive = False
         state.timers.set(BLOCK, state.now_ms + left_ms - half_ms)
     elif left_ms <= 0 and is_connected and not state.is_behind:
-        leave(state, state.view + 1, "no block was committed in time")
+        start_view_change(state, state.view + 1, "no block was committed in time")
     else:
         state.asked_if_alive = True
         state.heard.clear()
-        state.broadcast(status(state, Ask.EVERYBODY))
+        state.broadcast(make_status(state, StatusResponders.EVERYBODY))
         state.timers.set(BLOCK, state.now_ms + half_ms)
 
 
-def send_status(state: State) -> None:
+def send_status(state: PbftState) -> None:
     """Send our STATUS to everybody unless blocks are being committed, and fetch blocks that we miss."""
     if not state.progressed:
-        state.broadcast(status(state, Ask.HELPERS))
+        state.broadcast(make_status(state, StatusResponders.HELPERS))
         if state.is_behind:
             state.catch_up(again=True)
     state.progressed = False
@@ -839,7 +851,7 @@ def send_status(state: State) -> None:
 # --- Catching up, and helping replicas that are behind ----------------------------------------------------------------
 
 
-def on_status(state: State, position: int, message: Status) -> None:
+def on_status(state: PbftState, position: int, message: Status) -> None:
     """Learn from a sender that is ahead, and help one that is behind."""
     certificate = message.certificate
     if message.signer != position or not state.members.has_signed(position, message):
@@ -854,42 +866,42 @@ def on_status(state: State, position: int, message: Status) -> None:
             return
         use_commit_certificate(state, certificate, position)
     if message.view > state.view:
-        ask_for_help(state, position)
-    if message.ask is not Ask.NOBODY and state.members.position is not None:
+        request_retransmission(state, position)
+    if message.ask is not StatusResponders.NOBODY and state.members.position is not None:
         answer_status(state, position, message)
 
 
-def _is_news(state: State, message: Status) -> bool:
+def _is_news(state: PbftState, message: Status) -> bool:
     assert message.certificate is not None
     view = message.certificate.view
     is_later_view = view > state.view or (view == state.view and not state.entered)
     return message.height > state.head.height or (message.height == state.head.height and is_later_view)
 
 
-def answer_status(state: State, position: int, message: Status) -> None:
+def answer_status(state: PbftState, position: int, message: Status) -> None:
     """Send what the sender of a STATUS lacks, or just our STATUS if it asked whether we are alive."""
-    if message.height < state.head.height or message.ask is Ask.EVERYBODY:
-        state.send(position, status(state, Ask.NOBODY))
+    if message.height < state.head.height or message.ask is StatusResponders.EVERYBODY:
+        state.send(position, make_status(state, StatusResponders.NOBODY))
     if message.height == state.head.height and message.view <= state.view:
         send_missing(state, position, message.view, message.entered, message.proposal)
 
 
-def on_advanced(state: State, event: Advanced) -> None:
+def on_caught_up(state: PbftState, event: CaughtUp) -> None:
     """Continue from the block up to which the host has caught up."""
     certificate = event.certificate
     assert certificate.height == event.header.height, "the certificate must belong to the block"
     if certificate.height > state.head.height:
-        check_votes_shown(state, certificate, VoteType.COMMIT)
+        cross_check_certificate(state, certificate, VoteType.COMMIT)
         finish_height(state, certificate)
 
 
-def on_peer_connected(state: State, position: int) -> None:
+def on_peer_connected(state: PbftState, position: int) -> None:
     """Send a member that has reconnected what it may have missed."""
     if state.members.position is None:
         return
     if not state.started and not state.halted and position not in state.answers:
         state.send(position, Hello(state.members.epoch, state.start_number))
-    state.send(position, status(state, Ask.HELPERS))
+    state.send(position, make_status(state, StatusResponders.HELPERS))
     own = state.changes.get(state.members.position)
     if not state.entered and state.may_vote and own is not None:
         state.send(position, own, after=state.last_token())
@@ -901,7 +913,7 @@ def on_peer_connected(state: State, position: int) -> None:
 # (docs/spec/pbft.md, "Starting").
 
 
-def restore(state: State, on_disk: OnDisk) -> None:
+def restore(state: PbftState, on_disk: PersistedState) -> None:
     """Read our promises from the vote log. Records about committed heights are ignored."""
     records = read_vote_log(state, on_disk, RECORD)
     if records is None:
@@ -911,10 +923,10 @@ def restore(state: State, on_disk: OnDisk) -> None:
     own = state.own_vote(VoteType.PREPARE)
     state.slot.forget_proposals(None if own is None else own.digest)
     if state.head.certificate is not None:
-        enter_proven(state, state.head.certificate)
+        enter_certified_view(state, state.head.certificate)
 
 
-def _restore_record(state: State, record: Record) -> None:
+def _restore_record(state: PbftState, record: Record) -> None:
     slot = state.slot
     epoch = _epoch_of(record)
     if epoch is not None and epoch != state.members.epoch:
@@ -939,14 +951,14 @@ def _restore_record(state: State, record: Record) -> None:
         state.votes[(vote.kind is VoteType.COMMIT, vote.view, vote.height)] = vote
         state.ballots.add(vote, verified=True)
         if record.header is not None:
-            slot.blocks[vote.digest] = Block(record.header, vote.digest, record.leaves, b"")
+            slot.blocks[vote.digest] = ProposedBlock(record.header, vote.digest, record.leaves, b"")
             slot.bodies_logged.add(vote.digest)
     elif isinstance(record, PreparedRecord):
         digest = record.certificate.digest
-        slot.prepared = Prepared(record.certificate, record.header)
+        slot.prepared = PreparedBlock(record.certificate, record.header)
         slot.prepared_logged = True
         slot.bodies_logged.add(digest)
-        slot.blocks.setdefault(digest, Block(record.header, digest, record.leaves, b""))
+        slot.blocks.setdefault(digest, ProposedBlock(record.header, digest, record.leaves, b""))
 
 
 def _epoch_of(record: Record) -> int | None:
@@ -960,17 +972,18 @@ def _epoch_of(record: Record) -> int | None:
     return None
 
 
-def on_hello(state: State, position: int, message: Hello) -> None:
+def on_hello(state: PbftState, position: int, message: Hello) -> None:
     """Tell a replica that starts which of its statements we hold, and send our STATUS."""
     change = state.changes.get(position)
     state.send(
-        position, Answer(message.start, state.ballots.newest(position), None if change is None else change.signed)
+        position,
+        HelloResponse(message.start, state.ballots.newest(position), None if change is None else change.signed),
     )
     if state.members.position is not None:
-        state.send(position, status(state, Ask.NOBODY))
+        state.send(position, make_status(state, StatusResponders.NOBODY))
 
 
-def on_answer(state: State, position: int, message: Answer) -> None:
+def on_hello_response(state: PbftState, position: int, message: HelloResponse) -> None:
     """Count an answer to our HELLO. Halt if it shows a statement of ours that our log lacks."""
     if message.start != state.start_number or state.members.position is None:
         return
@@ -981,10 +994,10 @@ def on_answer(state: State, position: int, message: Answer) -> None:
     if not state.started and not state.halted and len(state.answers) >= state.members.quorum - 1:
         state.started = True
         state.timers.clear(HELLO)
-        resend_promises(state)
+        resend_logged_votes(state)
 
 
-def _is_forgotten(state: State, message: Answer) -> bool:
+def _is_forgotten(state: PbftState, message: HelloResponse) -> bool:
     members, vote = state.members, message.vote
     if vote is not None and vote.signer == members.position and vote.height > state.head.height:
         own = state.votes.get((vote.kind is VoteType.COMMIT, vote.view, vote.height))
@@ -996,11 +1009,11 @@ def _is_forgotten(state: State, message: Answer) -> bool:
     return False
 
 
-def resend_promises(state: State) -> None:
+def resend_logged_votes(state: PbftState) -> None:
     """Send our votes and our VIEW-CHANGE from before the start again, byte for byte."""
     state.review_due = True
     if not state.entered:
         send_view_change(state)
     for message in votes_in_flight(state):
         state.broadcast(message)
-    state.broadcast(status(state, Ask.HELPERS))
+    state.broadcast(make_status(state, StatusResponders.HELPERS))

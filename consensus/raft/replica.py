@@ -1,7 +1,7 @@
 """The rules of Raft: voting on a block, reads, elections, timeouts, catching up and restarting (docs/spec/raft.md).
 
-``Raft`` passes each event to its rule, so start there to follow one. The rules are functions that change the ``State``
-of ``consensus.raft.state``, and add effects to it.
+``RaftReplica`` passes each event to its rule, so start there to follow one. The rules are functions that change the
+``RaftState`` of ``consensus.raft.state``, and add effects to it.
 """
 
 from typing_extensions import override
@@ -9,21 +9,21 @@ from typing_extensions import override
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType
 from caretrace.protocol.codec import DecodeError, encode
 from consensus.engine import (
-    Accuse,
-    Advanced,
-    Check,
-    Checked,
-    Confirm,
-    Confirmed,
-    Draft,
-    Drafted,
+    BlockChecked,
+    BlockDrafted,
+    BlockExecuted,
+    CaughtUp,
+    CheckBlock,
+    ConfirmRead,
+    DraftBlock,
     Event,
-    Executed,
-    Fault,
-    Leaving,
-    OnDisk,
+    MessageReceived,
     PeerConnected,
-    Received,
+    PeerFault,
+    PersistedState,
+    ReadConfirmed,
+    ReportEquivocation,
+    ShuttingDown,
     Signer,
     TimerFired,
     WorkWaiting,
@@ -33,20 +33,20 @@ from consensus.raft.state import (
     READS_MAX,
     RECORD,
     TERMS_AHEAD_MAX,
-    Answer,
-    Candidacy,
+    HelloResponse,
     Message,
-    Read,
-    ReadAnswer,
+    RaftState,
+    ReadIndexRequest,
+    ReadIndexResponse,
     Record,
-    State,
+    RequestVote,
     Status,
-    Support,
     TakeOver,
     TermRecord,
-    ask_for_help,
+    VoteGranted,
     epoch_of,
-    status,
+    make_status,
+    request_retransmission,
     term_of,
     votes_in_flight,
 )
@@ -60,26 +60,36 @@ from consensus.replica import (
     STATUS_BUSY_MS,
     STATUS_IDLE_MS,
     VOTE_MISSING,
-    Block,
     CommittedBlock,
     PendingCheck,
+    ProposedBlock,
     Replica,
     Slot,
+    broadcast_hello,
     deliver_decided,
-    execute,
-    header_objection,
+    find_header_error,
     on_drafted,
     on_executed,
     read_vote_log,
-    say_hello,
+    request_execution,
     set_block,
 )
-from consensus.votes import HEIGHTS_HELD, Ask, HaltRecord, Hello, Membership, Proposal, Vote, VoteRecord, proposal_vote
+from consensus.votes import (
+    HEIGHTS_HELD,
+    HaltRecord,
+    Hello,
+    Membership,
+    Proposal,
+    StatusResponders,
+    Vote,
+    VoteRecord,
+    proposal_vote,
+)
 
 # --- From an event to its rule ----------------------------------------------------------------------------------------
 
 
-class Raft(Replica[State]):
+class RaftReplica(Replica[RaftState]):
     """One replica of Raft, or an observer. See :class:`consensus.engine.Engine`. A view is a term here."""
 
     def __init__(
@@ -101,8 +111,8 @@ class Raft(Replica[State]):
         super().__init__(Membership(name, chain_id, validators, signer, 0, handover_height, is_seated=is_seated))
 
     @override
-    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
-        state = State(self._members, head, now_ms)
+    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: PersistedState) -> RaftState:
+        state = RaftState(self._members, head, now_ms)
         restore(state, on_disk)
         return state
 
@@ -110,45 +120,45 @@ class Raft(Replica[State]):
     def _on_event(self, event: Event) -> None:
         state = self.state
         match event:
-            case Received(peer, data):
+            case MessageReceived(peer, data):
                 self._on_received(peer, data)
             case TimerFired(name):
                 on_timer(state, name)
             case WorkWaiting(waiting):
                 state.work_waiting = waiting
-            case Drafted():
+            case BlockDrafted():
                 on_drafted(state, event)
-            case Checked(digest, refusal):
+            case BlockChecked(digest, refusal):
                 on_checked(state, digest, refusal)
-            case Executed(digest, result):
+            case BlockExecuted(digest, result):
                 on_executed(state, digest, result)
-            case Advanced():
-                on_advanced(state, event)
+            case CaughtUp():
+                on_caught_up(state, event)
             case PeerConnected(peer):
                 position = self._members.positions.get(peer)
                 if position is not None and position != self._members.position:
                     on_peer_connected(state, position)
-            case Leaving():
+            case ShuttingDown():
                 state.leaving = True
                 state.slot.drafting = None  # Ignore the draft that the host may still be building.
-            case Confirm(number):
+            case ConfirmRead(number):
                 start_read(state, number)
             case _:
                 pass  # TransactionsCensored: under Raft nobody lies, so the leader leaves nothing out.
 
     @override
     def _apply_rules(self) -> None:
-        advance(self.state)
+        apply_rules(self.state)
         update_timers(self.state)
 
     def _on_received(self, peer: str, data: bytes) -> None:
         try:
             message = MESSAGE.decode(data)
         except DecodeError as error:
-            self.state.effects.append(Fault(peer, f"a message that does not decode: {error.code}"))
+            self.state.effects.append(PeerFault(peer, f"a message that does not decode: {error.code}"))
             return
         if term_of(message) > self.state.view + TERMS_AHEAD_MAX:
-            self.state.effects.append(Fault(peer, "a term that no election can have reached"))
+            self.state.effects.append(PeerFault(peer, "a term that no election can have reached"))
             return
         position = self._sender(peer, epoch_of(message))
         if position is None:
@@ -161,31 +171,31 @@ class Raft(Replica[State]):
     def _dispatch(self, position: int, message: Message) -> None:
         state = self.state
         # A pre-vote only asks about its term. Nobody is bound to it yet.
-        if not isinstance(message, Candidacy | Support) or message.binding:
+        if not isinstance(message, RequestVote | VoteGranted) or message.binding:
             state.highest_term = max(state.highest_term, term_of(message))
         match message:
             case Vote():
-                state.note_height(position, message.height - 1)
+                state.record_height(position, message.height - 1)
                 self._on_vote(position, message)
             case Proposal():
                 self._on_proposal(position, message)
             case Status():
-                state.note_height(position, message.height)
+                state.record_height(position, message.height)
                 on_status(state, position, message)
-            case Candidacy():
-                on_candidacy(state, position, message)
-            case Support():
-                on_support(state, position, message)
+            case RequestVote():
+                on_request_vote(state, position, message)
+            case VoteGranted():
+                on_vote_granted(state, position, message)
             case Hello():
                 on_hello(state, position, message)
-            case Answer():
-                on_answer(state, position, message)
+            case HelloResponse():
+                on_hello_response(state, position, message)
             case TakeOver():
                 on_take_over(state, position, message)
-            case Read():
+            case ReadIndexRequest():
                 on_read(state, position, message)
-            case ReadAnswer():
-                on_read_answer(state, position, message)
+            case ReadIndexResponse():
+                on_read_response(state, position, message)
 
     def _on_vote(self, position: int, vote: Vote) -> None:
         if vote.signer != position or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
@@ -199,9 +209,9 @@ class Raft(Replica[State]):
         if held is not None and vote.signer not in state.slot.accused:
             # Under Raft nobody lies, but two machines with the same key do this.
             state.slot.accused.add(vote.signer)
-            state.effects.append(Accuse(self._members.names[vote.signer], encode(held), encode(vote)))
+            state.effects.append(ReportEquivocation(self._members.names[vote.signer], encode(held), encode(vote)))
         if vote.view > state.view or vote.height > state.height + 1:
-            ask_for_help(state, vote.signer)
+            request_retransmission(state, vote.signer)
 
     def _on_proposal(self, position: int, proposal: Proposal) -> None:
         state, header = self.state, proposal.header
@@ -210,7 +220,7 @@ class Raft(Replica[State]):
             return
         if proposal.view < state.view:
             if self._members.position is not None:
-                state.send(position, status(state, Ask.NOBODY))
+                state.send(position, make_status(state, StatusResponders.NOBODY))
             return
         state.follow(proposal.view)
         digest = header.digest()
@@ -227,20 +237,20 @@ class Raft(Replica[State]):
 # counted together. So a block of an earlier leader is committed only after it was proposed again in a later term.
 
 
-def advance(state: State) -> None:
+def apply_rules(state: RaftState) -> None:
     """Apply the rules until nothing more is due."""
     while True:
-        adopt(state)
-        check(state)
+        choose_block(state)
+        request_block_check(state)
         propose(state)
-        execute(state)
+        request_execution(state)
         commit(state)
         if not decide(state):
             break
     transfer_leadership(state)
 
 
-def adopt(state: State) -> None:
+def choose_block(state: RaftState) -> None:
     """Choose the block to vote on. A leader takes the block that it has accepted before, or else drafts one."""
     slot = state.slot
     if slot.block is not None or not state.entered:
@@ -248,7 +258,7 @@ def adopt(state: State) -> None:
     if not state.is_primary:
         held = state.proposals.get((state.height, state.primary))
         if held is not None and held[0].view == state.view:
-            adopt_proposal(state, *held)
+            accept_proposal(state, *held)
         return
     accepted = state.accepted
     if accepted is not None:
@@ -256,14 +266,14 @@ def adopt(state: State) -> None:
         set_block(state, slot.blocks[accepted.digest])
     elif state.may_vote and not state.leaving and slot.drafting != (state.view, state.height):
         slot.drafting = (state.view, state.height)
-        state.effects.append(Draft(state.view, state.height))
+        state.effects.append(DraftBlock(state.view, state.height))
 
 
-def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
+def accept_proposal(state: RaftState, proposal: Proposal, digest: bytes) -> None:
     """As a follower: accept the proposal of this term's leader."""
     leader, header = state.primary, proposal.header
     ballot = state.ballots.ballot(leader, VoteType.PROPOSAL)
-    objection = header_objection(state, header, len(proposal.leaves))
+    objection = find_header_error(state, header, len(proposal.leaves))
     if header.first_view > proposal.view:
         objection = "a proposal that was first made in a later term"
     is_signed = ballot is not None and ballot.statement == (state.view, digest, ZERO_DIGEST)
@@ -273,10 +283,10 @@ def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
             state.fault(leader, objection)
         return
     block = state.slot.blocks.get(digest)
-    set_block(state, block or Block(header, digest, proposal.leaves, proposal.bodies))
+    set_block(state, block or ProposedBlock(header, digest, proposal.leaves, proposal.bodies))
 
 
-def check(state: State) -> None:
+def request_block_check(state: RaftState) -> None:
     """Ask the host to check the block before we vote for it."""
     slot, block = state.slot, state.slot.block
     if block is None or block.checked or block.refused:
@@ -291,11 +301,11 @@ def check(state: State) -> None:
         holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
         holders.pop(state.members.name, None)
         state.effects.append(
-            Check(block.header, block.leaves, block.bodies, slot.checking.certified, tuple(holders)),
+            CheckBlock(block.header, block.leaves, block.bodies, slot.checking.certified, tuple(holders)),
         )
 
 
-def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
+def on_checked(state: RaftState, digest: bytes, refusal: str | None) -> None:
     """Store the host's verdict. If it refuses the block, do not wait any longer for this leader."""
     asked = state.slot.checking
     if asked is None or asked.digest != digest:
@@ -313,7 +323,7 @@ def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
             state.waiting_since_ms = state.now_ms - state.timeout.current_ms()
 
 
-def propose(state: State) -> None:
+def propose(state: RaftState) -> None:
     """As the leader: vote for this block in this term, and send it to everybody."""
     block = state.slot.block
     if block is None or not block.checked or not state.is_leader or state.own_vote(VoteType.PROPOSAL) is not None:
@@ -323,7 +333,7 @@ def propose(state: State) -> None:
     state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
 
 
-def commit(state: State) -> None:
+def commit(state: RaftState) -> None:
     """Accept the block of this term once it is executed. It is logged with its bodies before the COMMIT is sent."""
     block, executed = state.slot.block, state.slot.executed
     if block is None or executed is None or executed[0] != block.digest or not state.may_vote or not state.entered:
@@ -336,7 +346,7 @@ def commit(state: State) -> None:
     state.broadcast(vote, after=state.slot.commit_token)
 
 
-def _promise(state: State, block: Block, kind: VoteType, result: bytes = ZERO_DIGEST) -> int | None:
+def _promise(state: RaftState, block: ProposedBlock, kind: VoteType, result: bytes = ZERO_DIGEST) -> int | None:
     vote = state.members.vote(kind, state.view, state.height, block.digest, result)
     state.votes[(kind is VoteType.COMMIT, state.view, state.height)] = vote
     state.ballots.add(vote, verified=True)
@@ -345,7 +355,7 @@ def _promise(state: State, block: Block, kind: VoteType, result: bytes = ZERO_DI
     return state.persist(VoteRecord(vote, block.header, block.leaves), bodies_of=block.digest)
 
 
-def decide(state: State) -> bool:
+def decide(state: RaftState) -> bool:
     """Commit the block that a majority of COMMITs of one term names. Return True if a height was committed."""
     delivered = deliver_decided(state)
     if delivered is not None:
@@ -353,7 +363,7 @@ def decide(state: State) -> bool:
     return delivered is not None
 
 
-def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
+def finish_height(state: RaftState, certificate: Certificate, latency_ms: int | None = None) -> None:
     """Make a committed block the head. Either this replica has decided it, or the host has caught up."""
     state.set_head(CommittedBlock(certificate.height, certificate.digest, certificate.result, certificate), Slot())
     state.timeout.committed(latency_ms)
@@ -366,7 +376,7 @@ def finish_height(state: State, certificate: Certificate, latency_ms: int | None
         state.timers.set(QUORUM, state.now_ms + state.timeout.current_ms() // 2)
 
 
-def transfer_leadership(state: State) -> None:
+def transfer_leadership(state: RaftState) -> None:
     """As a leader whose host is about to stop: let another member take over once no block is in flight."""
     if not state.leaving or not state.is_leader or state.slot.block is not None:
         return
@@ -374,7 +384,7 @@ def transfer_leadership(state: State) -> None:
     others = [(position + step) % count for step in range(1, count)]
     level = [other for other in others if state.heights.get(other, 0) >= state.head.height]
     for successor in (level or others)[:1]:
-        state.send(successor, status(state, Ask.NOBODY))
+        state.send(successor, make_status(state, StatusResponders.NOBODY))
         state.send(successor, TakeOver(state.members.epoch, state.view))
     state.stop_leading("this node is about to stop")
 
@@ -385,7 +395,7 @@ def transfer_leadership(state: State) -> None:
 # one. This needs neither a leader nor a clock. A lease would need both.
 
 
-def start_read(state: State, number: bytes) -> None:
+def start_read(state: RaftState, number: bytes) -> None:
     """Ask everybody how far they have voted.
 
     ``number`` is a nonce, so late responses to other reads do not count.
@@ -395,21 +405,21 @@ def start_read(state: State, number: bytes) -> None:
     state.reads[number] = (set(), _voted_height(state))
     while len(state.reads) > READS_MAX:
         del state.reads[next(iter(state.reads))]
-    state.broadcast(Read(state.members.epoch, number))
+    state.broadcast(ReadIndexRequest(state.members.epoch, number))
     _finish_if_answered(state, number)
 
 
-def _voted_height(state: State) -> int:
+def _voted_height(state: RaftState) -> int:
     return state.head.height if state.accepted is None else state.height
 
 
-def on_read(state: State, position: int, message: Read) -> None:
+def on_read(state: RaftState, position: int, message: ReadIndexRequest) -> None:
     """Answer how far we have voted. A replica that may have forgotten its votes does not answer."""
     if state.may_vote:
-        state.send(position, ReadAnswer(state.members.epoch, message.number, _voted_height(state)))
+        state.send(position, ReadIndexResponse(state.members.epoch, message.number, _voted_height(state)))
 
 
-def on_read_answer(state: State, position: int, message: ReadAnswer) -> None:
+def on_read_response(state: RaftState, position: int, message: ReadIndexResponse) -> None:
     """Count a response towards the majority that confirms a read."""
     if message.number in state.reads:
         answered, height = state.reads[message.number]
@@ -417,11 +427,11 @@ def on_read_answer(state: State, position: int, message: ReadAnswer) -> None:
         _finish_if_answered(state, message.number)
 
 
-def _finish_if_answered(state: State, number: bytes) -> None:
+def _finish_if_answered(state: RaftState, number: bytes) -> None:
     answered, height = state.reads[number]
     if state.may_vote and len(answered) + 1 >= state.members.quorum:
         del state.reads[number]
-        state.effects.append(Confirmed(number, height))
+        state.effects.append(ReadConfirmed(number, height))
 
 
 # --- Elections --------------------------------------------------------------------------------------------------------
@@ -432,7 +442,7 @@ def _finish_if_answered(state: State, number: bytes) -> None:
 # vote in a lower term afterwards.
 
 
-def next_term(state: State) -> int:
+def next_term(state: RaftState) -> int:
     """Return our lowest term above all terms that we have heard of."""
     first = max(state.view, state.highest_term) + 1
     count = len(state.members.names)
@@ -440,7 +450,7 @@ def next_term(state: State) -> int:
     return next(term for term in terms if state.members.primary(term, state.height) == state.members.position)
 
 
-def ask_for_prevotes(state: State) -> None:
+def ask_for_prevotes(state: RaftState) -> None:
     """Ask whether a majority would support us. This disturbs nobody, because no term changes yet."""
     assert state.may_vote, "a replica that may not vote cannot lead"
     state.prevote_term = next_term(state)
@@ -449,33 +459,33 @@ def ask_for_prevotes(state: State) -> None:
     _count_prevotes(state)
 
 
-def stand_for_election(state: State, term: int, reason: str) -> None:
+def stand_for_election(state: RaftState, term: int, reason: str) -> None:
     """Bind ourselves to one of our terms, and ask the others for support."""
     assert state.may_vote, "a candidacy is a promise"
     assert term > state.view, "terms only grow"
     state.timeout.failed_views += 1
     state.bind(term, reason)
-    send_candidacy(state)
+    send_request_vote(state)
     _count_supporters(state)
 
 
-def send_candidacy(state: State) -> None:
+def send_request_vote(state: RaftState) -> None:
     """Send our binding candidacy to everybody. A timer repeats this."""
     state.broadcast(_candidacy(state, state.view, binding=True), after=state.last_token())
     state.timers.set(RESEND, state.now_ms + state.timeout.current_ms() // 2)
 
 
-def is_candidate(state: State) -> bool:
+def is_candidate(state: RaftState) -> bool:
     """Tell whether we stand for election in the current term and were not elected yet."""
     return state.may_vote and not state.entered and state.is_primary
 
 
-def _candidacy(state: State, term: int, *, binding: bool) -> Candidacy:
+def _candidacy(state: RaftState, term: int, *, binding: bool) -> RequestVote:
     height, accepted = state.log_position
-    return Candidacy(state.members.epoch, term, binding, height, None if accepted < 0 else accepted)
+    return RequestVote(state.members.epoch, term, binding, height, None if accepted < 0 else accepted)
 
 
-def on_candidacy(state: State, position: int, message: Candidacy) -> None:
+def on_request_vote(state: RaftState, position: int, message: RequestVote) -> None:
     """Support a candidate whose log goes at least as far as ours. Otherwise send it our STATUS."""
     if state.members.primary(message.view, message.height + 1) != position:
         state.fault(position, "a candidacy for another member's term")
@@ -484,18 +494,18 @@ def on_candidacy(state: State, position: int, message: Candidacy) -> None:
         return
     accepted = -1 if message.accepted is None else message.accepted
     if (message.height, accepted) < state.log_position or message.view < state.view:
-        state.send(position, status(state, Ask.NOBODY))
+        state.send(position, make_status(state, StatusResponders.NOBODY))
     elif message.binding:
         if message.view == state.view and state.entered:
             return  # The candidate was already elected, with or without our support.
         is_later = message.view > state.view
         token = state.bind(message.view, "another member stands for election") if is_later else state.last_token()
-        state.send(position, Support(state.members.epoch, message.view, True), after=token)
+        state.send(position, VoteGranted(state.members.epoch, message.view, True), after=token)
     elif message.view > state.view and not _trusts_leader(state):
-        state.send(position, Support(state.members.epoch, message.view, False))
+        state.send(position, VoteGranted(state.members.epoch, message.view, False))
 
 
-def _trusts_leader(state: State) -> bool:
+def _trusts_leader(state: RaftState) -> bool:
     """Tell whether the leader of our term seems to work, so that no successor is needed.
 
     If nothing is due here we cannot know, so we ask the leader for a sign of life.
@@ -505,11 +515,11 @@ def _trusts_leader(state: State) -> bool:
     if state.is_primary or state.progress_due:
         return not state.is_wait_ending
     state.suspects_leader = True
-    state.send(state.primary, status(state, Ask.EVERYBODY))
+    state.send(state.primary, make_status(state, StatusResponders.EVERYBODY))
     return True
 
 
-def on_support(state: State, position: int, message: Support) -> None:
+def on_vote_granted(state: RaftState, position: int, message: VoteGranted) -> None:
     """Count a member that supports us, or would do so."""
     if message.binding and message.view == state.view and is_candidate(state):
         state.supporters.add(position)
@@ -519,18 +529,18 @@ def on_support(state: State, position: int, message: Support) -> None:
         _count_prevotes(state)
 
 
-def _count_prevotes(state: State) -> None:
+def _count_prevotes(state: RaftState) -> None:
     if state.prevote_term is not None and len(state.prevote_supporters) + 1 >= state.members.quorum and state.may_vote:
         stand_for_election(state, max(state.prevote_term, next_term(state)), "the leader did not answer in time")
 
 
-def _count_supporters(state: State) -> None:
+def _count_supporters(state: RaftState) -> None:
     if len(state.supporters) + 1 >= state.members.quorum:
         token = state.lead()
-        state.broadcast(status(state, Ask.HELPERS), after=token)
+        state.broadcast(make_status(state, StatusResponders.HELPERS), after=token)
 
 
-def join_lone_member(state: State) -> None:
+def join_lone_member(state: RaftState) -> None:
     """As the leader: stand for election again, above the term that a member is bound to. Called before each STATUS.
 
     That member lost its election, and cannot come back to our term. Each term first commits a block if one is due.
@@ -539,7 +549,7 @@ def join_lone_member(state: State) -> None:
         stand_for_election(state, next_term(state), "a member waits alone in a later term")
 
 
-def on_take_over(state: State, position: int, message: TakeOver) -> None:
+def on_take_over(state: RaftState, position: int, message: TakeOver) -> None:
     """Stand for election at once, because our leader is about to stop."""
     if message.view == state.view and position == state.primary and state.may_vote and state.entered:
         stand_for_election(state, next_term(state), "the leader is about to stop")
@@ -551,7 +561,7 @@ def on_take_over(state: State, position: int, message: TakeOver) -> None:
 # asks everybody each half timeout. That also shows that it is only busy, and gives it more time (``wait_ends_ms``).
 
 
-def update_timers(state: State) -> None:
+def update_timers(state: RaftState) -> None:
     """Start the timers that are needed and stop the others. Called after each event."""
     timers = state.timers
     if state.members.position is None:
@@ -571,7 +581,7 @@ def update_timers(state: State) -> None:
     timers.set_no_later(STATUS, state.now_ms + status_interval_ms(state))
 
 
-def candidacy_at_ms(state: State) -> int:
+def candidacy_at_ms(state: RaftState) -> int:
     """Return when we ask to lead: when the wait ends, and a quarter timeout later for each member before us."""
     assert state.waiting_since_ms is not None, "called only while a commit or a leader is due"
     assert state.members.position is not None, "an observer does not wait"
@@ -579,13 +589,13 @@ def candidacy_at_ms(state: State) -> int:
     return max(state.now_ms, state.wait_ends_ms(state.waiting_since_ms) + turn * state.timeout.current_ms() // 4)
 
 
-def status_interval_ms(state: State) -> int:
+def status_interval_ms(state: RaftState) -> int:
     """Return how often to send a STATUS: seldom while there is no work and no problem."""
     calm = state.may_vote and not state.progress_due and not state.is_behind
     return STATUS_IDLE_MS if calm and not state.is_awaited else STATUS_BUSY_MS
 
 
-def on_timer(state: State, name: str) -> None:
+def on_timer(state: RaftState, name: str) -> None:
     """Handle a timer that has fired, if it is due and still needed."""
     if not state.timers.is_due(name, state.now_ms):
         return
@@ -593,16 +603,16 @@ def on_timer(state: State, name: str) -> None:
         join_lone_member(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
-        say_hello(state)
+        broadcast_hello(state)
     elif name == BLOCK and state.progress_due:
         on_block_timeout(state)
     elif name == QUORUM and state.is_leader and state.progress_due:
         check_quorum(state)
     elif name == RESEND and is_candidate(state):
-        send_candidacy(state)
+        send_request_vote(state)
 
 
-def on_block_timeout(state: State) -> None:
+def on_block_timeout(state: RaftState) -> None:
     """Ask to lead, and repeat this while nothing changes. If blocks are missing here, catch up first."""
     if state.now_ms < candidacy_at_ms(state):
         state.prevote_term = None  # The leader was heard meanwhile.
@@ -616,7 +626,7 @@ def on_block_timeout(state: State) -> None:
         state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
 
 
-def check_quorum(state: State) -> None:
+def check_quorum(state: RaftState) -> None:
     """As a leader without a commit: ask whether a majority hears us, and stop leading if not.
 
     Followers get the patience that a leader gets, because they may be busy with its block.
@@ -628,14 +638,14 @@ def check_quorum(state: State) -> None:
     elif state.now_ms - state.unanswered_since_ms >= state.patience * (timeout_ms // 2):
         state.stop_leading("no majority answered its leader")
         return
-    state.broadcast(status(state, Ask.EVERYBODY))
+    state.broadcast(make_status(state, StatusResponders.EVERYBODY))
     state.timers.set(QUORUM, state.now_ms + timeout_ms // 2)
 
 
-def send_status(state: State) -> None:
+def send_status(state: RaftState) -> None:
     """Send our STATUS to everybody unless blocks are being committed, and fetch blocks that we miss."""
     if not state.progressed:
-        state.broadcast(status(state, Ask.HELPERS))
+        state.broadcast(make_status(state, StatusResponders.HELPERS))
         if state.is_behind:
             state.catch_up(again=True)
     state.progressed = False
@@ -644,7 +654,7 @@ def send_status(state: State) -> None:
 # --- Catching up, and helping replicas that are behind ----------------------------------------------------------------
 
 
-def on_status(state: State, position: int, message: Status) -> None:
+def on_status(state: RaftState, position: int, message: Status) -> None:
     """Learn from a sender that is ahead, and help one that is behind."""
     certificate = message.certificate
     if state.members.certified_height(certificate) != message.height:
@@ -659,26 +669,26 @@ def on_status(state: State, position: int, message: Status) -> None:
         state.follow(message.view)
         if position == state.primary and message.view == state.view and state.suspects_leader:
             state.restart_wait()
-    if message.ask is not Ask.NOBODY and state.members.position is not None:
+    if message.ask is not StatusResponders.NOBODY and state.members.position is not None:
         send_missing(state, position, message)
 
 
-def send_missing(state: State, position: int, message: Status) -> None:
+def send_missing(state: RaftState, position: int, message: Status) -> None:
     """Send what the sender of a STATUS lacks, or just our STATUS if it asked whether we are alive."""
     is_behind = message.height < state.head.height
-    own_status = status(state, Ask.NOBODY)
+    own_status = make_status(state, StatusResponders.NOBODY)
     knows_less = (message.view, message.entered) < (own_status.view, own_status.entered)
-    if is_behind or knows_less or message.ask is Ask.EVERYBODY:
+    if is_behind or knows_less or message.ask is StatusResponders.EVERYBODY:
         state.send(position, own_status)
     if message.height == state.head.height and message.view <= state.view and state.may_vote:
         for vote in votes_in_flight(state, message.proposal):
             state.send(position, vote, after=state.last_token())
 
 
-def use_commit_certificate(state: State, certificate: Certificate, witness: int) -> None:
+def use_commit_certificate(state: RaftState, certificate: Certificate, witness: int) -> None:
     """Use a valid commit certificate that a validator has shown: to commit, or to catch up."""
     state.halt_if_vote_missing(certificate, VoteType.COMMIT)
-    state.note_certified(certificate, (witness,))
+    state.record_certified(certificate, (witness,))
     if certificate.height == state.height and state.slot.decided is None:
         state.slot.decided = certificate
     elif certificate.height > state.height:
@@ -686,7 +696,7 @@ def use_commit_certificate(state: State, certificate: Certificate, witness: int)
     state.follow(certificate.view)
 
 
-def on_advanced(state: State, event: Advanced) -> None:
+def on_caught_up(state: RaftState, event: CaughtUp) -> None:
     """Continue from the block up to which the host has caught up."""
     certificate = event.certificate
     assert certificate.height == event.header.height, "the certificate must belong to the block"
@@ -695,19 +705,19 @@ def on_advanced(state: State, event: Advanced) -> None:
         finish_height(state, certificate)
 
 
-def on_peer_connected(state: State, position: int) -> None:
+def on_peer_connected(state: RaftState, position: int) -> None:
     """Send a member that has reconnected what it may have missed."""
     if state.members.position is None:
         return
     if not state.started and not state.halted and position not in state.answers:
         state.send(position, Hello(state.members.epoch, state.start_number))
-    state.send(position, status(state, Ask.HELPERS))
+    state.send(position, make_status(state, StatusResponders.HELPERS))
 
 
 # --- Restarting from the vote log -------------------------------------------------------------------------------------
 
 
-def restore(state: State, on_disk: OnDisk) -> None:
+def restore(state: RaftState, on_disk: PersistedState) -> None:
     """Read our promises from the vote log. Records about committed heights are ignored."""
     records = read_vote_log(state, on_disk, RECORD)
     if records is None:
@@ -718,7 +728,7 @@ def restore(state: State, on_disk: OnDisk) -> None:
         state.follow(state.head.certificate.view)
 
 
-def _restore_record(state: State, record: Record) -> None:
+def _restore_record(state: RaftState, record: Record) -> None:
     if isinstance(record, HaltRecord):
         state.halt(VOTE_MISSING)
         return
@@ -739,24 +749,24 @@ def _restore_record(state: State, record: Record) -> None:
         _restore_vote(state, record)
 
 
-def _restore_vote(state: State, record: VoteRecord) -> None:
+def _restore_vote(state: RaftState, record: VoteRecord) -> None:
     vote = record.vote
     state.follow(vote.view)
     state.votes[(vote.kind is VoteType.COMMIT, vote.view, vote.height)] = vote
     state.ballots.add(vote, verified=True)
     if record.header is not None:
-        state.slot.blocks[vote.digest] = Block(record.header, vote.digest, record.leaves, b"")
+        state.slot.blocks[vote.digest] = ProposedBlock(record.header, vote.digest, record.leaves, b"")
         state.slot.bodies_logged.add(vote.digest)
 
 
-def on_hello(state: State, position: int, message: Hello) -> None:
+def on_hello(state: RaftState, position: int, message: Hello) -> None:
     """Tell a replica that starts which of its votes we hold, and send our STATUS."""
-    state.send(position, Answer(message.start, state.ballots.newest(position), state.view))
+    state.send(position, HelloResponse(message.start, state.ballots.newest(position), state.view))
     if state.members.position is not None:
-        state.send(position, status(state, Ask.NOBODY))
+        state.send(position, make_status(state, StatusResponders.NOBODY))
 
 
-def on_answer(state: State, position: int, message: Answer) -> None:
+def on_hello_response(state: RaftState, position: int, message: HelloResponse) -> None:
     """Count an answer to our HELLO. Halt if it shows a vote of ours that our log lacks."""
     if message.start != state.start_number or state.members.position is None:
         return
@@ -770,10 +780,10 @@ def on_answer(state: State, position: int, message: Answer) -> None:
     if not state.started and not state.halted and len(state.answers) >= state.members.quorum - 1:
         state.started = True
         state.timers.clear(HELLO)
-        resend_promises(state)
+        resend_logged_votes(state)
 
 
-def _is_forgotten(state: State, message: Answer) -> bool:
+def _is_forgotten(state: RaftState, message: HelloResponse) -> bool:
     vote = message.vote
     if vote is None or vote.signer != state.members.position or vote.height <= state.head.height:
         return False
@@ -781,8 +791,8 @@ def _is_forgotten(state: State, message: Answer) -> bool:
     return own != vote and state.members.has_signed(vote.signer, vote)
 
 
-def resend_promises(state: State) -> None:
+def resend_logged_votes(state: RaftState) -> None:
     """Send our votes from before the start again, byte for byte."""
     for message in votes_in_flight(state):
         state.broadcast(message)
-    state.broadcast(status(state, Ask.HELPERS))
+    state.broadcast(make_status(state, StatusResponders.HELPERS))

@@ -4,7 +4,16 @@ from caretrace.protocol.block import ZERO_DIGEST, Certificate, VoteType
 from caretrace.protocol.codec import Bytes16, Bytes32, Form, Uint, Value, encode
 from consensus.engine import LaterEpoch, Truncate, ViewEntered, ViewLeft
 from consensus.replica import RESEND, CommittedBlock, ReplicaState, Slot
-from consensus.votes import MESSAGE_BYTES_MAX, Ask, HaltRecord, Hello, Membership, Proposal, Vote, VoteRecord
+from consensus.votes import (
+    MESSAGE_BYTES_MAX,
+    HaltRecord,
+    Hello,
+    Membership,
+    Proposal,
+    StatusResponders,
+    Vote,
+    VoteRecord,
+)
 
 # --- Messages and records ---------------------------------------------------------------------------------------------
 # Only the leader's proposal and the COMMITs are signed, because they end up in a block or its certificate, which third
@@ -15,7 +24,7 @@ from consensus.votes import MESSAGE_BYTES_MAX, Ask, HaltRecord, Hello, Membershi
 TERMS_AHEAD_MAX = 1_000_000
 
 
-class Candidacy(Value, frozen=True, tag=3):
+class RequestVote(Value, frozen=True, tag=3):
     """A replica wants to lead the term ``view``. It names its head and the term of the block accepted above it.
 
     If it is not ``binding``, the replica only asks who would support it (pre-vote).
@@ -28,7 +37,7 @@ class Candidacy(Value, frozen=True, tag=3):
     accepted: Uint | None
 
 
-class Support(Value, frozen=True, tag=4):
+class VoteGranted(Value, frozen=True, tag=4):
     """The sender supports a candidate. With ``binding`` it also promises not to vote in a term below ``view`` again."""
 
     epoch: Uint
@@ -48,10 +57,10 @@ class Status(Value, frozen=True, tag=5, kw_only=True):
     height: Uint
     certificate: Certificate | None
     proposal: Bytes32
-    ask: Ask
+    ask: StatusResponders
 
 
-class Answer(Value, frozen=True, tag=7):
+class HelloResponse(Value, frozen=True, tag=7):
     """The ANSWER to a HELLO, whose nonce is ``start``: the receiver's newest vote known here, and the sender's term."""
 
     start: Bytes16
@@ -66,14 +75,14 @@ class TakeOver(Value, frozen=True, tag=8):
     view: Uint
 
 
-class Read(Value, frozen=True, tag=9):
+class ReadIndexRequest(Value, frozen=True, tag=9):
     """Asks how far the receiver has voted. The read must see every block that was committed before."""
 
     epoch: Uint
     number: Bytes16
 
 
-class ReadAnswer(Value, frozen=True, tag=10):
+class ReadIndexResponse(Value, frozen=True, tag=10):
     """The height up to which the sender has committed or voted, for the READ with the nonce ``number``."""
 
     epoch: Uint
@@ -81,7 +90,18 @@ class ReadAnswer(Value, frozen=True, tag=10):
     height: Uint
 
 
-Message = Proposal | Vote | Candidacy | Support | Status | Hello | Answer | TakeOver | Read | ReadAnswer
+Message = (
+    Proposal
+    | Vote
+    | RequestVote
+    | VoteGranted
+    | Status
+    | Hello
+    | HelloResponse
+    | TakeOver
+    | ReadIndexRequest
+    | ReadIndexResponse
+)
 MESSAGE: Form[Message] = Form(Message, MESSAGE_BYTES_MAX)
 
 
@@ -90,14 +110,14 @@ def epoch_of(message: Message) -> int | None:
     match message:
         case Proposal():
             return message.header.epoch
-        case Answer():
+        case HelloResponse():
             return None
     return message.epoch
 
 
 def term_of(message: Message) -> int:
     """Return the term that a message names, or 0 if it names none."""
-    return 0 if isinstance(message, Hello | Read | ReadAnswer) else message.view
+    return 0 if isinstance(message, Hello | ReadIndexRequest | ReadIndexResponse) else message.view
 
 
 RECORD_BYTES_MAX = 4 << 20
@@ -124,7 +144,7 @@ RECORD: Form[Record] = Form(Record, RECORD_BYTES_MAX)
 READS_MAX = 1_024
 
 
-class State(ReplicaState[Slot]):
+class RaftState(ReplicaState[Slot]):
     """What a replica remembers. A view is a term here, and its primary is the only member that may lead it.
 
     Attributes:
@@ -250,7 +270,7 @@ class State(ReplicaState[Slot]):
 # --- Describing the state to others -----------------------------------------------------------------------------------
 
 
-def status(state: State, ask: Ask) -> Status:
+def make_status(state: RaftState, ask: StatusResponders) -> Status:
     """Return a STATUS of this replica. ``ask`` says who should answer it. A leader that cannot vote does not lead."""
     assert state.members.position is not None, "an observer sends no STATUS"
     block = state.slot.block
@@ -266,7 +286,7 @@ def status(state: State, ask: Ask) -> Status:
     )
 
 
-def ask_for_help(state: State, position: int) -> None:
+def request_retransmission(state: RaftState, position: int) -> None:
     """Send our STATUS to a validator that seems to be ahead of us, at most once a second each.
 
     An observer sends no STATUS. Instead its host asks for the blocks, as it does if an epoch may have ended.
@@ -276,10 +296,10 @@ def ask_for_help(state: State, position: int) -> None:
     if state.members.position is None:
         state.effects.append(LaterEpoch(state.members.names[position]))
     else:
-        state.send(position, status(state, Ask.HELPERS))
+        state.send(position, make_status(state, StatusResponders.HELPERS))
 
 
-def votes_in_flight(state: State, proposal_held: bytes = ZERO_DIGEST) -> list[Message]:
+def votes_in_flight(state: RaftState, proposal_held: bytes = ZERO_DIGEST) -> list[Message]:
     """Return our own votes at the height in flight in this term, to send them again byte for byte.
 
     The proposal is left out if the receiver already has the block, whose digest is then ``proposal_held``.

@@ -18,7 +18,7 @@ from node.formats.fhir.file_formats import (
     LOCAL_SYSTEM,
     PARTIAL,
     RESOURCE_BYTES_MAX,
-    date_of,
+    hl7_time_to_date,
 )
 
 # The library quotes the values that it finds wrong, and they are personal data.
@@ -36,7 +36,7 @@ _PREGNANT = 3
 """The value of Pregnancy Status for "definitely pregnant"."""
 
 
-def resource_in_dicom(content: bytes) -> dict[str, Any]:
+def dicom_to_resource(content: bytes) -> dict[str, Any]:
     """Return a DICOM file as an ImagingStudy, or as a Basic if it only encapsulates a document.
 
     Raises:
@@ -99,7 +99,7 @@ def _resource(data: Dataset) -> dict[str, Any]:
         raise _TooLargeError
     said = [each for each in elements if each.VR in _TEXTS and not each.keyword.startswith(_NOT_SAID)]
     items = [item for each in elements if each.VR == "SQ" for item in each.value if "CodeValue" in item]
-    day = next(filter(None, (date_of(_text(data, name)) for name in _DATES)), "")
+    day = next(filter(None, (hl7_time_to_date(_text(data, name)) for name in _DATES)), "")
     document = data.get("EncapsulatedDocument")
     found: dict[str, Any] = {
         "meta": {"security": [{"code": each} for each in [_text(data, "ConfidentialityCode")] if each]},
@@ -134,7 +134,7 @@ def _patient(data: Dataset) -> dict[str, Any]:
         "id": "patient",
         "identifier": [{"system": system or LOCAL_SYSTEM, "value": number}] if number else [],
         "name": [{"family": family, "given": [given]} if given else {"text": family}],
-        "birthDate": date_of(_text(data, "PatientBirthDate")),
+        "birthDate": hl7_time_to_date(_text(data, "PatientBirthDate")),
     }
 
 

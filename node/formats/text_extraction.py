@@ -34,22 +34,22 @@ def is_text(beginning: bytes) -> bool:
     return bool(_WIDE.match(beginning)) or not _CONTROLS.search(beginning)
 
 
-def is_plain(content: bytes) -> bool:
+def is_plain_text(content: bytes) -> bool:
     """Say whether a file is plain text, which includes XML, JSON and HL7 version 2."""
     return is_text(content[:64]) and not content[:64].lstrip().startswith((PDF, ZIP, OLD_WORD, _RTF))
 
 
-class Text(NamedTuple):
+class ExtractedText(NamedTuple):
     """The text of a file, and whether that is all that it says: of a picture or a scan nothing is known."""
 
     words: str
     is_whole: bool
 
 
-NOTHING = Text("", is_whole=False)
+NOTHING = ExtractedText("", is_whole=False)
 
 
-def text_in(content: bytes) -> Text:
+def extract_text(content: bytes) -> ExtractedText:
     """Return the text of a file."""
     if PDF in content[:1024]:
         return _text_of_pdf(content)
@@ -57,13 +57,13 @@ def text_in(content: bytes) -> Text:
     if content.startswith(OLD_WORD):
         runs = _RUNS.findall(beginning)
         words = "\n".join(run.decode("utf-16-le" if run[1:2] == b"\0" else "cp1252", "replace") for run in runs)
-        return Text(words, is_whole)
+        return ExtractedText(words, is_whole)
     if content.startswith(_RTF):
         characters = _RTF_CHARACTER.sub(lambda found: bytes.fromhex(found[1].decode()), beginning)
-        return Text(_RTF_WORD.sub(b"", characters).decode("cp1252", "replace"), is_whole)
+        return ExtractedText(_RTF_WORD.sub(b"", characters).decode("cp1252", "replace"), is_whole)
     if not is_text(content[:64]):
         return NOTHING
-    return Text(join_words(decode_text(beginning)), is_whole and is_text(content[:4096]))
+    return ExtractedText(strip_inline_markup(decode_text(beginning)), is_whole and is_text(content[:4096]))
 
 
 def decode_text(content: bytes) -> str:
@@ -90,12 +90,12 @@ def from_base64(text: str) -> bytes:
     return b"".join(a2b_base64((each[:-1] if len(each) % 4 == 1 else each) + "==") for each in pieces)
 
 
-def join_words(text: str) -> str:
+def strip_inline_markup(text: str) -> str:
     """Take out the markup that can stand within a word; other tags stay, and part words as they should."""
     return html.unescape(_TAGS.sub("", text)) if "<" in text else text
 
 
-def _text_of_pdf(content: bytes) -> Text:
+def _text_of_pdf(content: bytes) -> ExtractedText:
     """Have another process read a PDF.
 
     Attack: a PDF that takes a reader hours, or all memory. So the process may take neither.
@@ -107,4 +107,4 @@ def _text_of_pdf(content: bytes) -> Text:
     except subprocess.TimeoutExpired as late:
         output, is_whole = late.stdout or b"", False
     words = output.decode(errors="replace")
-    return Text(words, is_whole and bool(words.strip()))
+    return ExtractedText(words, is_whole and bool(words.strip()))

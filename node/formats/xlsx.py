@@ -56,7 +56,7 @@ class Sheet(NamedTuple):
                 raise WorkbookError("the workbook is too large; split it")
         return text.getvalue()
 
-    def about_hidden_rows(self) -> str:
+    def describe_hidden_rows(self) -> str:
         """Say how many rows are hidden, and name the first."""
         named = ", ".join(map(str, self.hidden[:_ROWS_NAMED])) + (", ..." if self.hidden[_ROWS_NAMED:] else "")
         count = f"1 row (row {named})" if len(self.hidden) == 1 else f"{len(self.hidden)} rows (rows {named})"
@@ -86,7 +86,7 @@ def is_workbook(file: IO[bytes]) -> bool:
         file.seek(0)
 
 
-def sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
+def visible_sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
     """Yield each visible sheet that has cells. ``note`` gets a sentence about each hidden one.
 
     Raises:
@@ -114,21 +114,21 @@ def sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
                 yield Sheet(sheet.title, _lines(sheet), _hidden_rows(sheet))
 
 
-def whole_sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
+def sheets_with_hidden_rows(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
     """Like ``visible_sheets``, for readers that use hidden rows too. ``note`` gets a warning about these."""
-    for sheet in sheets(file, note):
+    for sheet in visible_sheets(file, note):
         if sheet.hidden:
-            note(f"{sheet.about_hidden_rows()}; hidden rows were read too")
+            note(f"{sheet.describe_hidden_rows()}; hidden rows were read too")
         yield sheet
 
 
-def only_sheet(file: IO[bytes], chars_max: int, note: Callable[[str], None]) -> str:
+def read_single_sheet(file: IO[bytes], chars_max: int, note: Callable[[str], None]) -> str:
     """Return the text of a workbook's one visible sheet. ``note`` gets a sentence about all that is hidden.
 
     Raises:
         WorkbookError: it is damaged or too long, or has several sheets with cells.
     """
-    found = [(sheet.title, sheet.text(chars_max)) for sheet in islice(whole_sheets(file, note), 2)]
+    found = [(sheet.title, sheet.text(chars_max)) for sheet in islice(sheets_with_hidden_rows(file, note), 2)]
     if len(found) > 1:
         raise WorkbookError(f"the workbook has the sheets {found[0][0]!r} and {found[1][0]!r}; keep only one")
     return found[0][1] if found else ""

@@ -18,51 +18,51 @@ from caretrace.keys.encryption import Words, find_words
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import decode_transaction
-from node.config import LogSource
-from node.hospital.access_log.checkpoints import OwnLog
-from node.hospital.access_log.patient_queries import PatientLogs
-from node.hospital.ehr.gaps import Gaps
-from node.hospital.ehr.wiring import Source
+from node.config import LogSourceSettings
+from node.hospital.access_log.checkpoints import AccessLog
+from node.hospital.access_log.patient_queries import PatientLogService
+from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
-from node.hospital.member.older_programs import OlderPrograms
-from node.hospital.messages.wiring import Messages
-from node.hospital.people.emergency_links import LinkedFiles
-from node.hospital.people.key_backups import KeyBoxes
-from node.hospital.people.patient_erasure import Forgetting
-from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.member.older_clients import OlderClientCounter
+from node.hospital.messages.wiring import MessagingComponents
+from node.hospital.people.emergency_links import LinkedChartFinder
+from node.hospital.people.key_backups import KeyBackupService
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.staff import Staff
-from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.access import Gatekeeper
-from node.hospital.records.classification import MisfiledRecords
-from node.hospital.records.copies import Copies
-from node.hospital.records.delayed_release import WaitingRecords
-from node.hospital.records.fact_store import KnownRecords
-from node.hospital.records.fetcher import Reader
+from node.hospital.people.staff import StaffListService
+from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.records.classification import ClassificationReviewer
+from node.hospital.records.copies import RecordCopyService
+from node.hospital.records.delayed_release import DelayedReleases
+from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.records.held_records import Findings, HeldRecords, RecordLinks
-from node.hospital.records.ingest_request import FilingParts, PatientTurns
-from node.hospital.records.labels import Labels
-from node.hospital.records.record_search import Catalogue, Listings
-from node.hospital.records.release_policy import Clearance
-from node.hospital.records.uploads import Deposits
-from node.hospital.research.study import Matching
-from node.hospital.research.wiring import StudyData
-from node.hospital.supply_chain.epcis.capture import Capture
+from node.hospital.records.held_records import HeldRecords, IntegrityReport, PartLinkService
+from node.hospital.records.ingest_request import IngestComponents, PatientLocks
+from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.labels import LabelService
+from node.hospital.records.record_search import ListingLogger, RecordSearchService
+from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.uploads import UploadService
+from node.hospital.research.study import StudyMatcher
+from node.hospital.research.wiring import ResearchComponents
+from node.hospital.supply_chain.epcis.capture import CaptureService
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.ledger.execution.includable import Rejection, Submit
-from node.ledger.views.people import NamedPeople
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.execution.includable import Submit, TransactionRejection
+from node.ledger.views.people import GranteeIndex
+from node.ledger.views.rendering import format_time_ms
 from storage.database import DatabaseCorruptError
-from storage.integrity import Report
+from storage.integrity import LedgerIntegrityReport
 from storage.ledger import Ledger
 
 # --- Waiting for commits ----------------------------------------------------------------------------------------------
 
 
-class Commits:
+class CommitNotifier:
     """Notifies waiting clients of commits: of one transaction, or of every block. It gets each block once, in order."""
 
     def __init__(self, height: int, why_dropped: Callable[[bytes], str] = lambda _: "") -> None:
@@ -128,14 +128,14 @@ class Commits:
 
 # --- All components ---------------------------------------------------------------------------------------------------
 
-Verify = Callable[[Callable[[int, int], None]], Report]
+VerifyLedger = Callable[[Callable[[int, int], None]], LedgerIntegrityReport]
 """Verifies the whole ledger, blocking; reports the current height and that of the head to a callable."""
 
-Inspect = Callable[[Callable[[int, int], None], Path | None, bool], Findings]
+VerifyVault = Callable[[Callable[[int, int], None], Path | None, bool], IntegrityReport]
 """Decrypts and checks every record of this member, blocking. See ``Inspection.run``."""
 
 
-class Pruning(Protocol):
+class BlockPruner(Protocol):
     """Removes old blocks that the settings do not keep, if enough other members have them."""
 
     @property
@@ -157,7 +157,7 @@ class Pruning(Protocol):
         ...
 
 
-class PastBlocks(Protocol):
+class RemoteBlockLookup(Protocol):
     """Finds transactions in blocks that only other members store."""
 
     async def creator(self, thing: bytes, height: int) -> bytes | None:
@@ -170,7 +170,7 @@ class PastBlocks(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Services:
+class NodeServices:
     """The components of one node.
 
     ``status`` returns the fields of ``GET /v1/status``, and ``why_not_ready`` the reasons. ``catch_up`` waits until
@@ -184,76 +184,76 @@ class Services:
     genesis_file: bytes
     context: MemberContext
     ledger: Ledger
-    commits: Commits
+    commits: CommitNotifier
     submit: Submit
-    deposits: Deposits
-    labels: Labels
-    reader: Reader
-    known: KnownRecords
-    patient_numbers: PatientNumbers
+    deposits: UploadService
+    labels: LabelService
+    reader: RecordFetcher
+    known: RecordFactStore
+    patient_numbers: MrnIndex
     patient_search: PatientSearch
-    registrar: Registrar
-    forgetting: Forgetting
+    registrar: PatientRegistrar
+    forgetting: PatientErasureService
     held: HeldRecords
-    gatekeeper: Gatekeeper
+    gatekeeper: KeyReleaseService
     guardian_limits: GuardianLimits
-    misfiled: MisfiledRecords
-    staff: Staff
-    key_boxes: KeyBoxes
+    misfiled: ClassificationReviewer
+    staff: StaffListService
+    key_boxes: KeyBackupService
     mailer: Mailer
-    messages: Messages
-    named: NamedPeople
-    linked: LinkedFiles
-    matching: Matching
-    study_data: StudyData
-    catalogue: Catalogue
-    listings: Listings
-    gaps: Gaps
-    source: Source
+    messages: MessagingComponents
+    named: GranteeIndex
+    linked: LinkedChartFinder
+    matching: StudyMatcher
+    study_data: ResearchComponents
+    catalogue: RecordSearchService
+    listings: ListingLogger
+    gaps: GapExchange
+    source: EhrConnector
     logins_folder: Path
-    own_log: OwnLog
-    patient_logs: PatientLogs
+    own_log: AccessLog
+    patient_logs: PatientLogService
     trade: SupplyChain
-    copies: Copies
-    capture: Capture
+    copies: RecordCopyService
+    capture: CaptureService
     status: Callable[[], Status]
     last_hour: Callable[[], LastHour]
     is_connected: Callable[[], bool]
     """Whether this node reaches a quorum, and has the newest blocks."""
     why_not_ready: Callable[[], Sequence[str]]
     metrics: Callable[[], bytes]
-    verify: Verify
-    inspect: Inspect
-    pruning: Pruning
-    past: PastBlocks
+    verify: VerifyLedger
+    inspect: VerifyVault
+    pruning: BlockPruner
+    past: RemoteBlockLookup
     on_damage: Callable[[DatabaseCorruptError], None]
     wall_ms: Callable[[], int]
     record_bytes_max: int
     gln: str
     catch_up: Callable[[], Awaitable[int | None]]
-    turns: PatientTurns = field(default_factory=PatientTurns)
-    older_programs: OlderPrograms = field(default_factory=OlderPrograms)
-    log_sources: Mapping[str, LogSource] = field(default_factory=dict)
+    turns: PatientLocks = field(default_factory=PatientLocks)
+    older_programs: OlderClientCounter = field(default_factory=OlderClientCounter)
+    log_sources: Mapping[str, LogSourceSettings] = field(default_factory=dict)
     patient_notice: str = ""
     trade_problem: str = ""
-    refusal_of_bulk: Callable[[Sequence[bytes]], Rejection | None] = lambda _envelopes: None
+    refusal_of_bulk: Callable[[Sequence[bytes]], TransactionRejection | None] = lambda _envelopes: None
     """Why the node takes no bulk work now, unless these envelopes have an urgent transaction; None if it does."""
     why_out_of_service: Callable[[], str] = lambda: ""
     is_live: Callable[[], bool] = lambda: True
     moved_to: Callable[[str], Sequence[str] | None] = lambda _name: None
 
     @property
-    def clearance(self) -> Clearance:
+    def clearance(self) -> ReleasePolicy:
         """The policy that decides whether a record's content may leave this member."""
         return self.gatekeeper.clearance
 
     @property
-    def waiting(self) -> WaitingRecords:
+    def waiting(self) -> DelayedReleases:
         """The records whose release to the patient is delayed until a clinician has explained them."""
         return self.gatekeeper.waiting
 
     @property
-    def wholes(self) -> RecordLinks:
+    def wholes(self) -> PartLinkService:
         """The links between wholes and their parts, which copies need too."""
         return self.copies.wholes
 
@@ -263,9 +263,9 @@ class Services:
         return self.context.custodian
 
     @property
-    def filing(self) -> FilingParts:
+    def filing(self) -> IngestComponents:
         """The components that ingest records."""
-        return FilingParts(
+        return IngestComponents(
             ledger=self.ledger,
             commits=self.commits,
             deposits=self.deposits,
@@ -285,7 +285,7 @@ class Services:
 # views, or ``node.hospital.sso`` does, which may import no routes.
 
 
-async def mark_own(services: Services, shown: list[Record]) -> None:
+async def add_custodian_fields(services: NodeServices, shown: list[Record]) -> None:
     """Add the fields that only the custodian knows to this member's records in a response.
 
     ``waits_until`` is when the patient may read a record; None if its release is not delayed here.
@@ -293,7 +293,7 @@ async def mark_own(services: Services, shown: list[Record]) -> None:
     """
     own = [each for each in shown if each.present_custodian == services.custodian.member]
     until = await services.waiting.until([IdKind.RECORD.parse(each.record) for each in own])
-    found = {each.record: show_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}
+    found = {each.record: format_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}
     corrections = {IdKind.RECORD.parse(each.record): IdKind.RECORD.parse(each.amends) for each in own if each.amends}
     withdrawals = {IdKind.RECORD.id(record) for record in await services.known.withdrawals(corrections)}
     for each in shown:
@@ -301,7 +301,7 @@ async def mark_own(services: Services, shown: list[Record]) -> None:
         each.entered_in_error = each.record in withdrawals
 
 
-async def made_by(services: Services, thing: bytes, height: int) -> str | None:
+async def find_creating_transaction(services: NodeServices, thing: bytes, height: int) -> str | None:
     """Return the transaction that created something at a height, or None if no connected member has its block."""
     ledger = services.ledger
     if height < ledger.history_from:
@@ -311,8 +311,8 @@ async def made_by(services: Services, thing: bytes, height: int) -> str | None:
     return None if tx_id is None else tx_id.hex()
 
 
-def words_in(
-    services: Services, transaction: bytes, height: int, *, patient: bytes, practitioner: bytes
+def decrypt_justification(
+    services: NodeServices, transaction: bytes, height: int, *, patient: bytes, practitioner: bytes
 ) -> tuple[int | None, str | None]:
     """Return for how many members a justification was encrypted, and its text if this member is one of them.
 

@@ -152,7 +152,7 @@ class Mempool:
         """Return why a transaction was dropped recently, as a code; empty if it was not, or was added again."""
         return self._dropped.get(tx_id, "")
 
-    def fair(self, count: int) -> list[Transaction]:
+    def in_fair_order(self, count: int) -> list[Transaction]:
         """Return up to ``count`` transactions: urgent ones first, in turn from each paying member, in order of arrival.
 
         So a member that sends too many delays only its own transactions, and never a revocation. A member's

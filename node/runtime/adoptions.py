@@ -21,57 +21,57 @@ from caretrace.keys.keyfile import public_key
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.receipt import verify_receipt
 from node.home import Home
-from node.hospital.access_log.checkpoints import OwnLog
-from node.hospital.access_log.entries import Seal, verify_seal
-from node.hospital.access_log.login_journal import opened_line, seal_journals
+from node.hospital.access_log.checkpoints import AccessLog
+from node.hospital.access_log.entries import Seal, verify_checkpoint
+from node.hospital.access_log.login_journal import decrypt_journal_entry, encrypt_journals
 from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_log
-from node.hospital.ehr.former_copies import adopt_source
+from node.hospital.ehr.former_copies import adopt_sync_state
 from node.hospital.mail.mailer import MailStore
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower
-from node.hospital.messages.store import forget_in
-from node.hospital.people.demographics_store import PatientNames
+from node.hospital.member.workers import Worker
+from node.hospital.messages.store import erase_messages_in
+from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.linked_charts import adopt_relations
-from node.hospital.people.patient_erasure import PatientData
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.people.search_log import SearchNotes
-from node.hospital.people.staff import StaffError
-from node.hospital.people.unclaimed import adopt_desk_notes
+from node.hospital.people.linked_charts import copy_predecessor_relations
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.patient_erasure import PatientDataStores
+from node.hospital.people.search_log import PatientSearchLog
+from node.hospital.people.staff import StaffListError
+from node.hospital.people.unclaimed import copy_predecessor_desk_data
 from node.hospital.records.classification import DeniedTopics
-from node.hospital.records.delayed_release import adopt_release
-from node.hospital.records.held_records import load_links
+from node.hospital.records.delayed_release import copy_predecessor_release
+from node.hospital.records.held_records import load_part_links
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.misfiled import link_by_facts
-from node.hospital.records.registrations import current_id, owed_in
+from node.hospital.records.misfiled import link_related_records
+from node.hospital.records.registrations import current_record_id, load_pending_registrations
 from node.hospital.records.search_index import request_indexing
-from node.hospital.records.uploads import adopt_withdrawal, copy_withdrawal
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.uploads import copy_predecessor_withdrawal, copy_withdrawal
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
-from node.hospital.vault.folder import Folder
+from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.line_files import APPENDING
 from node.hospital.vault.small_files import move_restored_files
-from node.hospital.vault.store import Store
-from node.hospital.vault.store_files import StorePlace
+from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.store_files import StorePaths
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
-from node.ledger.contracts.log_checkpoints import SEALS
-from node.ledger.contracts.record_state import load_holders, load_versions, own_holders
+from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
+from node.ledger.contracts.record_state import holder_entries_of, load_holders, load_versions
 from node.ledger.views.people import all_patients
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 from storage.sqlite import FileDamagedError
 
 if TYPE_CHECKING:
-    from node.runtime.wiring import Parts
+    from node.runtime.wiring import NodeComponents
 
-LOOK_EVERY_S = 30.0
+POLL_EVERY_S = 30.0
 _KEY_OF_LOGIN = re.compile(r"\A[0-9a-f]{64}\Z")
-_FAILURES = (VaultError, OSError, sqlite3.Error, FileDamagedError, DecodeError, StaffError)
+_FAILURES = (VaultError, OSError, sqlite3.Error, FileDamagedError, DecodeError, StaffListError)
 
 log = logging.getLogger("caretrace.custody")
 
 
-class Adoptions(Follower[str]):
+class PredecessorBackupImporter(Worker[str]):
     """Imports the backups of members that this one succeeds.
 
     Attributes:
@@ -80,11 +80,11 @@ class Adoptions(Follower[str]):
 
     name = "adoptions"
     # The command that leaves a backup does not tell the node.
-    rescan_s = LOOK_EVERY_S
+    rescan_s = POLL_EVERY_S
     # A ledger that is behind may lack erasures.
     needs_current_ledger = True
 
-    def __init__(self, home: Home, parts: "Parts") -> None:
+    def __init__(self, home: Home, parts: "NodeComponents") -> None:
         """Read nothing but the names of the backups."""
         super().__init__(parts.context)
         self._home = home
@@ -99,7 +99,7 @@ class Adoptions(Follower[str]):
         self.rescan()
 
     @override
-    async def keys_due(self) -> Iterable[str]:
+    async def pending_jobs(self) -> Iterable[str]:
         """Return the only job: checking the folder of adopted backups."""
         return ("backups",)
 
@@ -107,7 +107,7 @@ class Adoptions(Follower[str]):
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Import pending backups. After a succession, make all workers scan for the jobs that came with it."""
         predecessors = self._predecessors
-        if await self.take_in() or predecessors != self._known_predecessors:
+        if await self.import_backups() or predecessors != self._known_predecessors:
             for follower in self._parts.followers:
                 follower.rescan()
         self._known_predecessors = predecessors
@@ -124,7 +124,7 @@ class Adoptions(Follower[str]):
             found.setdefault(path.stem, []).append(path)
         return found
 
-    async def take_in(self) -> bool:
+    async def import_backups(self) -> bool:
         """Import the newest backup of each predecessor. Return whether there was one."""
         waiting, is_changed = self._waiting(), False
         self._parts.erasures.adopting = set(waiting)
@@ -136,7 +136,7 @@ class Adoptions(Follower[str]):
                     continue
                 self.warnings[member] = f"the node is importing the backup of {member}: some records are still missing"
                 with ExitStack() as stores:
-                    await _Adoption(member, Home(newest), self._home, self._parts, stores).take_in(older)
+                    await _Adoption(member, Home(newest), self._home, self._parts, stores).import_backup(older)
             except _FAILURES as error:
                 self.warnings[member] = f"the backup of {member} cannot be imported, and the node retries: {error}"
                 log.error("%s", self.warnings[member])
@@ -163,7 +163,7 @@ class Adoptions(Follower[str]):
 class _Adoption:
     """One backup, unpacked as the home ``old``. Methods that are not ``async`` block on the disk."""
 
-    def __init__(self, member: str, old: Home, home: Home, parts: "Parts", stores: ExitStack) -> None:
+    def __init__(self, member: str, old: Home, home: Home, parts: "NodeComponents", stores: ExitStack) -> None:
         self._member = member
         self._old = old
         self._home = home
@@ -172,25 +172,27 @@ class _Adoption:
         self._wall_ms = parts.context.wall_ms
         self._stores = stores
         self._keys = self._keys_in(old.path)
-        self._numbers = PatientNumbers(self._keys)
-        self._names = PatientNames(self._keys, self._numbers)
-        self._notes = SearchNotes(old.logins_folder, parts.custodian)
+        self._numbers = MrnIndex(self._keys)
+        self._names = DemographicsStore(self._keys, self._numbers)
+        self._notes = PatientSearchLog(old.logins_folder, parts.custodian)
         self._mail = MailStore(old.mail_file, parts.custodian, self._keys.store)
         custodian = replace(parts.custodian, member=member)
-        self._log = stores.enter_context(closing(OwnLog(old.own_log_folder, custodian, self._keys.store)))
+        self._log = stores.enter_context(closing(AccessLog(old.access_log_folder, custodian, self._keys.store)))
 
-    def _keys_in(self, folder: Path) -> DataKeys:
+    def _keys_in(self, folder: Path) -> DataKeyStore:
         custodian = self._parts.custodian
-        store = self._stores.enter_context(closing(Store(StorePlace.unpacked_in(folder))))
-        return DataKeys(store, custodian.encryption_key, custodian.encryption_secrets)
+        store = self._stores.enter_context(closing(CustodyStore(StorePaths.unpacked_in(folder))))
+        return DataKeyStore(store, custodian.encryption_key, custodian.encryption_secrets)
 
-    async def take_in(self, older: list[Path]) -> None:
+    async def import_backup(self, older: list[Path]) -> None:
         """Import and remove this backup. Discard the ``older`` ones, which may contain forgotten patients."""
         parts = self._parts
         await in_thread(move_restored_files, self._old.key_file.parent, *self._old.databases)
-        await in_thread(move_restored_log, self._old.key_file.parent, self._old.own_log_folder)
+        await in_thread(move_restored_log, self._old.key_file.parent, self._old.access_log_folder)
         # First, so that nothing of a patient whom the predecessor has forgotten since this backup arrives here.
-        data = PatientData(self._keys, self._numbers, self._names, self._notes, self._forget_mail, self._log.forget)
+        data = PatientDataStores(
+            self._keys, self._numbers, self._names, self._notes, self._forget_mail, self._log.forget
+        )
         await parts.forgetting.replay_in(self._member, data)
         await in_thread(self._take_logins)
         for signed in await in_thread(KeyBoxStore(self._old.key_boxes_file, self._keys.store).lists):
@@ -199,11 +201,11 @@ class _Adoption:
             await parts.staff.adopt(staff.read_bytes())
         patients = await in_thread(self._patients, reads_only=True)
         # Access restrictions come before the data keys, because a record is served as soon as its key is here.
-        renamed = partial(parts.patient_names.adopted_number, self._names, self._member)
-        await in_thread(adopt_desk_notes, self._keys, parts.data_keys, renamed)
-        await in_thread(adopt_relations, self._keys, parts.data_keys)
-        moved_to = await in_thread(lambda: [*filter(self._numbers.former_files, patients)])
-        await in_thread(adopt_source, self._keys, parts.data_keys, moved_to)
+        renamed = partial(parts.patient_names.adopted_mrn, self._names, self._member)
+        await in_thread(copy_predecessor_desk_data, self._keys, parts.data_keys, renamed)
+        await in_thread(copy_predecessor_relations, self._keys, parts.data_keys)
+        moved_to = await in_thread(lambda: [*filter(self._numbers.former_charts, patients)])
+        await in_thread(adopt_sync_state, self._keys, parts.data_keys, moved_to)
         await in_thread(self._take_moves, moved_to)
         await parts.closures.adopt(self._keys)
         for patient in patients:
@@ -211,25 +213,29 @@ class _Adoption:
         for patient in patients:
             if key := await in_thread(self._keys.find_label_key, patient):
                 await parts.label_keys.adopt(patient, key)
-            await parts.wholes.add(patient, set((await in_thread(load_links, self._keys, patient)).all))
-        owed = {record for each in (await in_thread(owed_in, self._keys)).values() for record in each.records}
+            await parts.wholes.add(patient, set((await in_thread(load_part_links, self._keys, patient)).all))
+        owed = {
+            record
+            for each in (await in_thread(load_pending_registrations, self._keys)).values()
+            for record in each.records
+        }
         for keys in (self._keys, *map(self._keys_in, older)):
             for record in await in_thread(_all_records, keys):
                 await in_thread(self._take_record, keys, record, record in owed)
         await in_thread(self._keep_owed)
         await parts.stale_keys.check_all_keys()
         await in_thread(request_indexing, parts.data_keys)
-        await in_thread(parts.known.read_again)
+        await in_thread(parts.known.drop_indexes)
         await in_thread(parts.patient_names.adopt_keyless, self._names, self._member, self._wall_ms())
         # The predecessor may have left work unfinished, and missed blocks after its backup.
-        parts.wholes.want(*patients)
-        parts.newcomers.want(*patients)
+        parts.wholes.enqueue(*patients)
+        parts.newcomers.enqueue(*patients)
         await parts.mailer.subscriptions.adopt(self._mail)
         await parts.messages.store.adopt(self._keys)
         await in_thread(self._take_log)
         await in_thread(self._take_goods)
         # The facts in the backup are digests under another key. Read them again before erasures destroy any content.
-        await parts.known.read_all(partial(link_by_facts, parts.known, parts.wholes))
+        await parts.known.read_all(partial(link_related_records, parts.known, parts.wholes))
         self._stores.close()
         for folder in (*older, self._old.path):
             # Renamed first, so that half a backup is never taken for a whole one.
@@ -238,7 +244,7 @@ class _Adoption:
             await in_thread(shutil.rmtree, folder.rename(gone))
 
     async def _forget_mail(self, person: bytes) -> bool:
-        await in_thread(forget_in, self._keys, person)
+        await in_thread(erase_messages_in, self._keys, person)
         return await in_thread(self._mail.forget, person)
 
     def _patients(self) -> list[bytes]:
@@ -247,18 +253,18 @@ class _Adoption:
     def _take_moves(self, patients: list[bytes]) -> None:
         """Import where each record went when its MRN was moved to another chart."""
         state, own = self._ledger.state, self._parts.patient_numbers
-        for source in {source for patient in patients for _, source in self._numbers.former_files(patient)}:
+        for source in {source for patient in patients for _, source in self._numbers.former_charts(patient)}:
             person = PEOPLE.get(state, source)
             newest = person.newest_record if isinstance(person, Patient) else None
-            for record, _ in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+            for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
                 if (move := self._numbers.record_move(record)) and move.result and not own.record_move(record):
                     own.keep_record_move(record, move)
 
-    def _take_record(self, keys: DataKeys, record: bytes, is_owed: bool) -> None:
+    def _take_record(self, keys: DataKeyStore, record: bytes, is_owed: bool) -> None:
         """Import a record that this member holds now, or must register. Otherwise remove its ciphertext."""
         own, state = self._parts.data_keys, self._ledger.state
         entry = RECORDS.get(state, record)
-        holders = own_holders(state, load_holders(state, record, entry), self._parts.config.name) if entry else ()
+        holders = holder_entries_of(state, load_holders(state, record, entry), self._parts.config.name) if entry else ()
         try:
             adopted = keys.get(record)
         except DataKeyDamagedError as error:
@@ -267,12 +273,12 @@ class _Adoption:
         kept = None
         with suppress(BlobNotFoundError, DataKeyDamagedError):
             # A record that was ingested again since this backup has its ciphertext under another id.
-            kept = own.get(record if entry else current_id(own, current_id(self._keys, record)))
+            kept = own.get(record if entry else current_record_id(own, current_record_id(self._keys, record)))
         is_held = any(holder.destroyed_ms is None for holder in holders)
         if keys is self._keys and (is_held or (is_owed and entry is None)):
-            adopt_release(own, keys, record)
+            copy_predecessor_release(own, keys, record)
             copy_withdrawal(keys, record, record, to=own)
-            adopt_withdrawal(own, keys, load_versions(state, record), record)
+            copy_predecessor_withdrawal(own, keys, load_versions(state, record), record)
             topics = DeniedTopics(self._ledger, own)
             topics.keep(record, (*topics.find(record), *DeniedTopics(self._ledger, keys).find(record)))
             if kept is None:
@@ -282,7 +288,7 @@ class _Adoption:
             self._parts.vault.remove(adopted.blob)
         keys.destroy(record)
 
-    def _take_ciphertext(self, keys: DataKeys, blob: bytes) -> None:
+    def _take_ciphertext(self, keys: DataKeyStore, blob: bytes) -> None:
         """Copy a ciphertext that is stored as a database row. The command has copied those stored as files."""
         vault = self._parts.vault
         if (source := Vault(vault.files, keys.store)).is_row(blob):
@@ -293,21 +299,21 @@ class _Adoption:
 
     def _keep_owed(self) -> None:
         """Take over the registrations of records that the predecessor had accepted."""
-        for key, owed in owed_in(self._keys).items():
+        for key, owed in load_pending_registrations(self._keys).items():
             if self._parts.data_keys.has(owed.records[0]) and not RECORDS.get(self._ledger.state, owed.records[0]):
                 self._parts.deposits.registrations.store(owed, key)
 
     def _take_logins(self) -> None:
         """Import the keys held for staff, the proofs of logins, and the search log."""
         custodian, notes = self._parts.custodian, self._notes.files()
-        seal_journals(self._old.logins_folder, custodian.encryption_key)
+        encrypt_journals(self._old.logins_folder, custodian.encryption_key)
         for path in sorted(self._old.logins_folder.glob("*")):
             self._home.logins_folder.mkdir(mode=0o700, exist_ok=True)
-            folder = Folder.of_others(self._home.logins_folder)
+            folder = PrivateFolder.open_read_only(self._home.logins_folder)
             if not _KEY_OF_LOGIN.match(path.name):
                 # A re-encrypted entry has different bytes.
                 identity: Callable[[bytes], object] = partial(
-                    opened_line, encryption_secrets=custodian.encryption_secrets
+                    decrypt_journal_entry, encryption_secrets=custodian.encryption_secrets
                 )
                 identity, own = self._notes.identity if path in notes else identity, folder.path / path.name
                 known = {*map(identity, own.read_bytes().splitlines() if own.exists() else ())}
@@ -320,18 +326,20 @@ class _Adoption:
     def _take_log(self) -> None:
         """Verify the old access log against its checkpoints. Add its entries to this member's log, for new ones."""
         parts, member, old = self._parts, self._member, self._log
-        if not self._old.own_log_folder.exists():
+        if not self._old.access_log_folder.exists():
             return
 
         def verify(seal: Seal) -> int:
-            return verify_seal(member, seal, lambda each: verify_receipt(each, parts.genesis, self._ledger.epochs))
+            return verify_checkpoint(
+                member, seal, lambda each: verify_receipt(each, parts.genesis, self._ledger.epochs)
+            )
 
         def renamed(patient: str) -> str:
             if "|" in patient:
-                return parts.patient_names.adopted_number(self._names, member, patient)
+                return parts.patient_names.adopted_mrn(self._names, member, patient)
             return patient if is_did(patient) else f"{member}:{patient}"
 
-        newest = SEALS.get(self._ledger.state, member)
+        newest = LOG_CHECKPOINTS.get(self._ledger.state, member)
         for seal, why in old.inspect(newest.number + 1 if newest else 0, verify, lambda *_: None).changed.items():
             log.error("the adopted access log of %s does not match its checkpoint %d: %s", member, seal, why)
         parts.own_log.adopt(old, member, renamed, self._wall_ms())
@@ -346,5 +354,5 @@ class _Adoption:
                 store.adopt(folder / name)
 
 
-def _all_records(keys: DataKeys) -> set[bytes]:
+def _all_records(keys: DataKeyStore) -> set[bytes]:
     return {*keys.records(), *keys.pending()}

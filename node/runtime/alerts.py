@@ -19,21 +19,21 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import FORM
 from node.home import Home
-from node.hospital.backup.sets import BackupNote, read_note
-from node.hospital.member.older_programs import COUNTED_DAYS, COUNTED_SINCE, OlderPrograms
+from node.hospital.backup.sets import BackupStatus, read_backup_status
+from node.hospital.member.older_clients import COUNTED_DAYS, COUNTED_SINCE, OlderClientCounter
 from node.hospital.member.threads import in_thread
-from node.hospital.records.registrations import Registration
-from node.hospital.vault.inventory import ACCEPTED, MISSING, Loss
+from node.hospital.records.registrations import PendingRegistration
+from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
 from node.ledger.contracts.entries import MEMBERS, PROPOSAL_LIST, PROPOSALS, ProposalEntry, load_validators
 from node.ledger.contracts.members import REKEY_PAUSE_MS
 from node.ledger.contracts.protocol import scheduled_upgrade, version_in_force
 from node.ledger.contracts.signers import load_officers
-from node.ledger.views.rendering import show_time_ms
-from node.runtime.home_watch import HomeWatch
-from node.runtime.scheduled_backups import OwnBackups
-from node.runtime.wiring import Parts
+from node.ledger.views.rendering import format_time_ms
+from node.runtime.home_watch import HomeIntegrityWatch
+from node.runtime.scheduled_backups import BackupScheduler
+from node.runtime.wiring import NodeComponents
 
-DUTIES_EVERY_S = 15.0
+ALERTS_EVERY_S = 15.0
 BACKUP_DAYS_MAX = 2
 NAMED_MAX = 20
 _DAY_MS = 86_400_000
@@ -44,12 +44,12 @@ _LOSSES = {
 }
 
 
-def vote_duties(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
+def vote_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
     """Yield an alert for each open proposal without a member's ballot, if it has a vote or would lose its place."""
     for proposal, entry, until_ms in _open_proposals(state, now_ms):
         if any(ballot.member == member for ballot in entry.ballots):
             continue
-        name, until = IdKind.PROPOSAL.id(proposal), show_time_ms(until_ms)
+        name, until = IdKind.PROPOSAL.id(proposal), format_time_ms(until_ms)
         if entry.change.kind in _LOSSES and getattr(entry.change, "name", "") == member:
             what = f"{entry.member} proposes to {_LOSSES[entry.change.kind]}; the vote is open until {until}"
             yield Duty("proposal_about_us", what, "if you did not ask for it, call the other members now")
@@ -58,7 +58,7 @@ def vote_duties(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
             yield Duty("vote", what, f"read it in caretrace members proposals, then: caretrace members vote {name}")
 
 
-def officer_duties(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
+def officer_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
     """Yield an alert while a member can object to officers appointed by the others, and on their first day."""
     entry = MEMBERS.get(state, member)
     if entry is None:
@@ -67,9 +67,9 @@ def officer_duties(state: StateReader, member: str, now_ms: int) -> Iterator[Dut
     if officers.next is not None:
         what = "the members have voted that this hospital's organisation key is lost; new officers sign from "
         do = "if it is not lost: caretrace members officers object"
-        yield Duty("proposal_about_us", what + show_time_ms(officers.next_ms), do)
+        yield Duty("proposal_about_us", what + format_time_ms(officers.next_ms), do)
     elif officers.by_vote and max(entry.rekeyed_ms or 0, now_ms - REKEY_PAUSE_MS) <= officers.since_ms:
-        what = f"officers appointed by vote sign for this hospital since {show_time_ms(officers.since_ms)}"
+        what = f"officers appointed by vote sign for this hospital since {format_time_ms(officers.since_ms)}"
         do = "if the old key was stolen, replace the node's keys: caretrace members rekey --out keys.json"
         yield Duty("proposal_about_us", what, do)
 
@@ -85,7 +85,7 @@ def _open_proposals(state: StateReader, now_ms: int) -> Iterator[tuple[bytes, Pr
             yield proposal, entry, until_ms
 
 
-def backup_duties(note: BackupNote, begun_ms: int, keys_ms: int, now_ms: int, minutes: int = 0) -> Iterator[Duty]:
+def backup_alerts(note: BackupStatus, begun_ms: int, keys_ms: int, now_ms: int, minutes: int = 0) -> Iterator[Duty]:
     """Yield what is wrong with the backups of a home that was made at ``begun_ms``, and got its keys at ``keys_ms``.
 
     ``minutes`` is the period of the node's own backups; 0 if it makes none.
@@ -103,7 +103,7 @@ def backup_duties(note: BackupNote, begun_ms: int, keys_ms: int, now_ms: int, mi
         yield Duty("backup_old", "the node's keys or their passphrase have changed since the last backup", create)
 
 
-def refusal_duties(refused: Sequence[Registration]) -> Iterator[Duty]:
+def refused_record_alerts(refused: Sequence[PendingRegistration]) -> Iterator[Duty]:
     """Yield an alert while the node keeps records that it has accepted, and that the ledger has refused much later."""
     if refused:
         records = _counted(sum(len(each.records) for each in refused), "accepted record", "accepted records")
@@ -112,7 +112,7 @@ def refusal_duties(refused: Sequence[Registration]) -> Iterator[Duty]:
         yield Duty("records_refused", what, "see docs/operating/repair.md, Records that the ledger has refused")
 
 
-def loss_duties(losses: Sequence[Loss]) -> Iterator[Duty]:
+def data_loss_alerts(losses: Sequence[DataLoss]) -> Iterator[Duty]:
     """Yield an alert for each thing that the home has lost, apart from records."""
     for loss in losses[:NAMED_MAX]:
         final = f". If it is lost for good, add the line '{loss.line}' to {ACCEPTED} in the home" if loss.line else ""
@@ -121,7 +121,7 @@ def loss_duties(losses: Sequence[Loss]) -> Iterator[Duty]:
         yield Duty("files_damaged", f"{rest} more are missing or damaged", f"see {MISSING} in the home, and the log")
 
 
-def doubt_duties(with_lost_record: Sequence[bytes], with_lost_key: Sequence[bytes]) -> Iterator[Duty]:
+def fail_closed_alerts(with_lost_record: Sequence[bytes], with_lost_key: Sequence[bytes]) -> Iterator[Duty]:
     """Yield alerts about patients whose exclusions deny more than intended, because this hospital has lost data."""
     if with_lost_record:
         what = "an excluded record is lost, so all possibly related records are denied, for " + _named(with_lost_record)
@@ -137,35 +137,35 @@ def _named(patients: Sequence[bytes]) -> str:
     return ", ".join(map(encode_did, patients[:NAMED_MAX])) + (f" and {rest} more patients" if rest else "")
 
 
-class DutyWatch:
+class AlertWatch:
     """Keeps one member's operator alerts up to date."""
 
-    def __init__(self, home: Home, parts: Parts) -> None:
+    def __init__(self, home: Home, parts: NodeComponents) -> None:
         """Read the home's status files."""
-        self.older_programs = OlderPrograms(home.path / "older_programs.json")
+        self.older_programs = OlderClientCounter(home.path / "older_programs.json")
         self._home = home
         self._member = parts.config.name
         self._label_keys = parts.label_keys
         self.sampling = parts.sampling
         self.registrations = parts.deposits.registrations
-        self.home_watch = HomeWatch(parts, home)
+        self.home_watch = HomeIntegrityWatch(parts, home)
         self._backup_minutes = parts.config.backup_minutes if parts.config.backup_folder else 0
-        self.own_backups = OwnBackups(home, parts.config, parts.store, partial(_is_in_service, parts))
+        self.own_backups = BackupScheduler(home, parts.config, parts.store, partial(_is_in_service, parts))
         self._read_notes()
 
     def all(self, state: StateReader, now_ms: int) -> list[Duty]:
         """Return the current alerts."""
-        duties = [*vote_duties(state, self._member, now_ms), *officer_duties(state, self._member, now_ms)]
-        duties += backup_duties(self._note, self._begun_ms or now_ms, self._keys_ms, now_ms, self._backup_minutes)
+        duties = [*vote_alerts(state, self._member, now_ms), *officer_alerts(state, self._member, now_ms)]
+        duties += backup_alerts(self._note, self._begun_ms or now_ms, self._keys_ms, now_ms, self._backup_minutes)
         if self.own_backups.is_on_own_disk:
             do = "mount another machine's disk there, or set backup_bucket"
             duties.append(Duty("backup_failed", "backup_folder is on the same disk as the store", do))
-        duties += refusal_duties(self.registrations.refused())
+        duties += refused_record_alerts(self.registrations.refused())
         if missing := len(self.sampling.missing):
             what = f"{_counted(missing, 'record is', 'records are')} missing or damaged"
             duties.append(Duty("records_missing", what, "caretrace vault verify --fetch (docs/operating/repair.md)"))
-        duties += loss_duties(self.home_watch.losses)
-        duties += doubt_duties(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
+        duties += data_loss_alerts(self.home_watch.losses)
+        duties += fail_closed_alerts(self.sampling.closed_in_doubt, sorted(self._label_keys.outdated_rules))
         version = min(_version_to_support(state, now_ms), FORM)
         if version >= COUNTED_SINCE and (count := self.older_programs.count(version, now_ms)):
             programs = _counted(count, "program", "programs")
@@ -186,14 +186,14 @@ class DutyWatch:
 
     async def _follow_notes(self, wall_ms: Callable[[], int]) -> None:
         while True:
-            await trio.sleep(DUTIES_EVERY_S)
-            await self.read_notes()
+            await trio.sleep(ALERTS_EVERY_S)
+            await self.read_backup_status()
             if save := self.older_programs.saving(wall_ms()):
                 # Readiness names a disk that takes no writes. The next round tries again.
                 with suppress(OSError):
                     await in_thread(save)
 
-    async def read_notes(self) -> None:
+    async def read_backup_status(self) -> None:
         """Learn how the last backup ended. If backups have begun to fail, look for the damage that they have met."""
         before = self._note.failure
         await in_thread(self._read_notes, reads_only=True)
@@ -201,11 +201,11 @@ class DutyWatch:
             await self.home_watch.read_databases_and_keys()
 
     def _read_notes(self) -> None:
-        self._note = read_note(self._home)
+        self._note = read_backup_status(self._home)
         self._begun_ms, self._keys_ms = _changed_ms(self._home.genesis_file), _changed_ms(self._home.key_file)
 
 
-def _is_in_service(parts: Parts) -> bool:
+def _is_in_service(parts: NodeComponents) -> bool:
     """Tell whether a home is the one in use, and not a restored copy that still has the old keys."""
     return parts.driver.halted is None and not parts.why_out_of_service()
 

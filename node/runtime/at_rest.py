@@ -10,16 +10,16 @@ import trio
 from typing_extensions import override
 
 from node.home import Home
-from node.hospital.access_log.checkpoints import OwnLog
-from node.hospital.access_log.login_journal import seal_journals, unseal_journals
+from node.hospital.access_log.checkpoints import AccessLog
+from node.hospital.access_log.login_journal import decrypt_journals, encrypt_journals
 from node.hospital.mail.mailer import MailStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower
+from node.hospital.member.workers import Worker
 from node.hospital.people.key_backups import KeyBoxStore
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.store import Store
+from node.hospital.vault.store import CustodyStore
 
 PAUSE_S = 0.05
 """The pause between two steps, so that writers and readers can use the file."""
@@ -29,7 +29,7 @@ Step = Callable[[], bool]
 log = logging.getLogger("caretrace.custody")
 
 
-class Encryption(Follower[str]):
+class EncryptionMigration(Worker[str]):
     """Encrypts one file after the other while the node runs. Each file records its own progress."""
 
     name = "encryption_at_rest"
@@ -37,7 +37,7 @@ class Encryption(Follower[str]):
     # An operator may put back a month of the log from an old backup.
     rescan_s = 86_400.0
 
-    def __init__(self, context: MemberContext, home: Home, own_log: OwnLog, store: Store) -> None:
+    def __init__(self, context: MemberContext, home: Home, own_log: AccessLog, store: CustodyStore) -> None:
         """Create the worker without reading any file."""
         super().__init__(context)
         self._home = home
@@ -55,7 +55,7 @@ class Encryption(Follower[str]):
         return next(iter(self._failures.values()), "")
 
     @override
-    async def keys_due(self) -> Iterable[str]:
+    async def pending_jobs(self) -> Iterable[str]:
         """Return the names of all files and folders in the home that may hold plaintext."""
         return (*self._small, self._home.logins_folder.name, "own_log")
 
@@ -79,14 +79,14 @@ class Encryption(Follower[str]):
             return await self._convert_log()
         path = self._home.path / key
         # A restored store lacks the marker, as its backup may have the files of an earlier release.
-        if await in_thread(lambda: not _has_entries(path) or bool(self._store.note(key))):
+        if await in_thread(lambda: not _has_entries(path) or bool(self._store.get_metadata(key))):
             return True
         if small := self._small.get(key):
             await _repeat(small.move_some)
             await in_thread(small.remove_remains)
         else:
-            await in_thread(seal_journals, path, self._context.custodian.encryption_key)
-        await in_thread(self._store.keep_note, key, 1)
+            await in_thread(encrypt_journals, path, self._context.custodian.encryption_key)
+        await in_thread(self._store.set_metadata, key, 1)
         return True
 
     async def _convert_log(self) -> bool:
@@ -109,22 +109,22 @@ async def _repeat(step: Step) -> None:
         await trio.sleep(PAUSE_S)
 
 
-def needs_keys(home: Home) -> bool:
+def decryption_needs_keys(home: Home) -> bool:
     """Tell whether ``decrypt_home`` needs the member's keys."""
-    return any(home.own_log_folder.glob("*.db")) or _has_entries(home.logins_folder)
+    return any(home.access_log_folder.glob("*.db")) or _has_entries(home.logins_folder)
 
 
-def decrypt_home(home: Home, custodian: Custodian, store: Store) -> None:
+def decrypt_home(home: Home, custodian: Custodian, store: CustodyStore) -> None:
     """Convert a stopped node's files to the format of release 0.5.0. After an interruption, call it again.
 
     Raises:
         VaultError, OSError: a file cannot be read or written.
     """
     for path in (*home.databases, home.logins_folder):
-        if store.note(path.name):
-            store.keep_note(path.name, None)
-    with closing(OwnLog(home.own_log_folder, custodian, store)) as own_log:
+        if store.get_metadata(path.name):
+            store.set_metadata(path.name, None)
+    with closing(AccessLog(home.access_log_folder, custodian, store)) as own_log:
         own_log.unpack()
-    unseal_journals(home.logins_folder, custodian.encryption_secrets)
+    decrypt_journals(home.logins_folder, custodian.encryption_secrets)
     MailStore(home.mail_file, custodian, store).unpack()
     KeyBoxStore(home.key_boxes_file, store).unpack()

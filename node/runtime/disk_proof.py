@@ -18,7 +18,7 @@ _ANSWERS = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE)
 """These errors do not mean that the disk is gone, and other components of the node report them."""
 
 
-class DiskProof:
+class DiskHeartbeat:
     """Writes one byte to a file, before each connection with a member and every few seconds."""
 
     def __init__(self, data: Path) -> None:

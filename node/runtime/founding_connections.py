@@ -23,7 +23,7 @@ from node.ledger.network import tcp
 from node.ledger.network.dialler import Dialler
 from node.ledger.network.frames import FrameDecoder, encode_frame
 from node.ledger.network.peers import NetworkLimits, PeerFaultError
-from node.ledger.network.transport import STREAM_ENDS, Transport, peer_id_of, quiet_library_logs
+from node.ledger.network.transport import STREAM_ENDS, Libp2pTransport, peer_id_of, quiet_library_logs
 from node.ledger.network.yamux import Muxer, MuxerStream
 from node.proxy import Proxy
 
@@ -39,7 +39,7 @@ _CONFIRMED = b"\1"
 
 
 @dataclass
-class _Line:
+class _Connection:
     peer_id: ID
     outgoing: tuple[trio.MemorySendChannel[bytes], trio.MemoryReceiveChannel[bytes]] = field(
         default_factory=lambda: trio.open_memory_channel[bytes](inf)
@@ -47,15 +47,15 @@ class _Line:
     ended: trio.Event = field(default_factory=trio.Event)
 
 
-class Lines:
+class FoundingConnections:
     """The connections of one command, by id. A thread serves them while the context lasts."""
 
     def __init__(self, node_seed: bytes, secret: bytes) -> None:
         """Take the key that identifies this side, and the secret of the invitation."""
         quiet_library_logs()
-        self._transport = Transport(node_seed, _GREETING_S)
+        self._transport = Libp2pTransport(node_seed, _GREETING_S)
         self._secret = secret
-        self._lines: dict[int, _Line] = {}
+        self._lines: dict[int, _Connection] = {}
         self._numbers = count()
         self._strangers = Counter[str]()
         self._received: SimpleQueue[tuple[int, bytes | None]] = SimpleQueue()
@@ -81,20 +81,20 @@ class Lines:
         """
         trio.from_thread.run(self._nursery.start, self._listen, addresses, trio_token=self._token)
 
-    def call(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
+    def dial(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
         """Connect to the owner of a node key, and return the connection's id. Nothing is sent to anybody else.
 
         Raises:
             CareTraceError: it cannot be reached, or does not confirm the secret.
         """
-        return trio.from_thread.run(self._call, address, node_key, proxy, trio_token=self._token)
+        return trio.from_thread.run(self._dial, address, node_key, proxy, trio_token=self._token)
 
     def send(self, line: int, message: bytes) -> None:
         """Send a message. If the connection has closed, ``receive`` reports that."""
         with suppress(trio.ClosedResourceError):
             trio.from_thread.run_sync(self._lines[line].outgoing[0].send_nowait, message, trio_token=self._token)
 
-    def hang_up(self, line: int) -> None:
+    def disconnect(self, line: int) -> None:
         """Close a connection once its queued messages are sent."""
         trio.from_thread.run_sync(self._lines[line].outgoing[0].close, trio_token=self._token)
 
@@ -109,7 +109,7 @@ class Lines:
         except Empty:
             raise TimeoutError from None
 
-    def leads_to(self, line: int, node_key: bytes) -> bool:
+    def is_authenticated_as(self, line: int, node_key: bytes) -> bool:
         """Tell whether the other end has proved that it holds a key."""
         return bool(self._lines[line].peer_id == peer_id_of(node_key))
 
@@ -133,13 +133,13 @@ class Lines:
         try:
             async with tcp.listeners(addresses) as listeners:
                 task_status.started()
-                await trio.serve_listeners(self._answer, listeners)
+                await trio.serve_listeners(self._accept, listeners)
         except tcp.ListenError as error:
             raise CareTraceError(
                 error.code, str(error), hint="free that port, or change listen in config.toml"
             ) from None
 
-    async def _answer(self, socket: trio.SocketStream) -> None:
+    async def _accept(self, socket: trio.SocketStream) -> None:
         connection = tcp.TcpStream(socket, is_initiator=False)
         address, _ = connection.get_remote_address() or ("", 0)
         # Attack: a stranger holds many silent connections, so that no founder gets one.
@@ -167,7 +167,7 @@ class Lines:
                 return muxer, stream
         return None
 
-    async def _call(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
+    async def _dial(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
         try:
             muxer = await self._connect(address, node_key, proxy)
         except tcp.ConnectError as error:
@@ -188,7 +188,7 @@ class Lines:
 
     async def _connect(self, address: str, node_key: bytes, proxy: Proxy | None) -> Muxer:
         dialler, failure = Dialler(NetworkLimits(), proxy), tcp.ConnectError("unknown host name")
-        for place in await dialler.places(address):
+        for place in await dialler.resolve(address):
             try:
                 connection = await dialler.connect(place, address)
                 return await self._transport.shake_hands(connection, peer_id_of(node_key), lambda _: True)
@@ -198,7 +198,7 @@ class Lines:
 
     def _add(self, muxer: Muxer) -> int:
         number = next(self._numbers)
-        self._lines[number] = _Line(muxer.peer_id)
+        self._lines[number] = _Connection(muxer.peer_id)
         return number
 
     async def _carry(self, number: int, stream: MuxerStream, messages_max: float) -> None:

@@ -20,24 +20,24 @@ from caretrace.hosts import is_loopback
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
 from node.config import ConfigError
-from node.hospital.member.threads import share_interpreter
+from node.hospital.member.threads import shorten_gil_switch_interval
 from node.runtime.logs import set_up_logs
-from node.servers.api.proxies import BehindProxies
+from node.servers.api.proxies import TrustedProxyMiddleware
 from node.servers.api.server import ListenError, listen_tcp, serve
 from node.servers.gateway.app import create_gateway
-from node.servers.gateway.atna import Spool, Syslog
-from node.servers.gateway.consent import Drafts
-from node.servers.gateway.reports import report_regularly
-from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.atna import AtnaSpool, SyslogReceiver
+from node.servers.gateway.consent import ConsentDraftStore
+from node.servers.gateway.reports import send_heartbeats
+from node.servers.gateway.token_socket import TokenSocketClient
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-__all__ = ["Front", "ListenError", "run"]
+__all__ = ["IngressOptions", "ListenError", "run"]
 
 CONNECTIONS_MAX = 512
 
-Atna = tuple[str, int, Path, Path, Path]
+AtnaOptions = tuple[str, int, Path, Path, Path]
 """Host and port for ATNA messages, the gateway's certificate and key, and the senders' CA certificates."""
 Server = Callable[[trio.Event], Awaitable[None]]
 """Works until the event is set, and then finishes what it has begun."""
@@ -45,7 +45,7 @@ Server = Callable[[trio.Event], Awaitable[None]]
 log = logging.getLogger("caretrace.gateway")
 
 
-class Front(NamedTuple):
+class IngressOptions(NamedTuple):
     """How clients reach the gateway. With a ``certificate`` it uses TLS; with ``proxies`` it serves only these."""
 
     certificate: Path | None = None
@@ -62,8 +62,8 @@ def run(
     log_format: str,
     *,
     client_secret: str,
-    atna: Atna | None,
-    front: Front = Front(),  # noqa: B008
+    atna: AtnaOptions | None,
+    front: IngressOptions = IngressOptions(),  # noqa: B008
 ) -> None:
     """Run a FHIR server on a TCP address until SIGTERM or SIGINT. On SIGHUP, read the certificates again.
 
@@ -75,7 +75,7 @@ def run(
         ConfigError: the files of a certificate cannot be used.
     """
     set_up_logs(log_level, log_format)
-    share_interpreter()
+    shorten_gil_switch_interval()
     # A page has thousands of objects that live until it is sent. Python would search them after each 700.
     gc.set_threshold(50_000)
     certificate = _certificate("--certificate", front.certificate, front.key) if front.certificate else None
@@ -83,11 +83,11 @@ def run(
         log.warning("any machine can send tokens unencrypted to %s; use --certificate, or --proxy", host)
     listener = listen_tcp(host, port)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with listener, closing(Drafts(folder / "drafts.db")) as drafts, ExitStack() as stack:
+    with listener, closing(ConsentDraftStore(folder / "drafts.db")) as drafts, ExitStack() as stack:
 
         async def answer(stop: trio.Event) -> None:
             app: ASGIApp = create_gateway(node_socket, drafts, folder, _wall_ms, client_secret)
-            app = BehindProxies(app, front.proxies) if front.proxies else app
+            app = TrustedProxyMiddleware(app, front.proxies) if front.proxies else app
             log.info("the gateway answers on %s:%d", *listener.getsockname()[:2])
             await serve(app, [listener], stop, connections_max=CONNECTIONS_MAX, certificate=certificate)
 
@@ -107,12 +107,14 @@ def _certificate(option: str, certificate: Path, key: Path | None, clients: Path
 
 
 @contextmanager
-def _receiving_atna(atna: Atna, certificate: ServerCertificate, node_socket: Path, folder: Path) -> Iterator[Server]:
-    with listen_tcp(*atna[:2]) as listener, closing(Spool(folder / "atna.db")) as spool:
+def _receiving_atna(
+    atna: AtnaOptions, certificate: ServerCertificate, node_socket: Path, folder: Path
+) -> Iterator[Server]:
+    with listen_tcp(*atna[:2]) as listener, closing(AtnaSpool(folder / "atna.db")) as spool:
 
         async def receive(stop: trio.Event) -> None:
             log.info("the gateway receives ATNA messages on %s:%d", *listener.getsockname()[:2])
-            syslog = Syslog(certificate, spool, TokenSocket(node_socket), _wall_ms)
+            syslog = SyslogReceiver(certificate, spool, TokenSocketClient(node_socket), _wall_ms)
             await syslog.run(trio.SocketListener(trio.socket.from_stdlib_socket(listener)), stop)
 
         yield receive
@@ -122,7 +124,7 @@ async def _run(servers: Sequence[Server], certificates: Sequence[ServerCertifica
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
         await nursery.start(_handle_signals, stop, certificates)
-        nursery.start_soon(report_regularly, TokenSocket(node_socket), certificates)
+        nursery.start_soon(send_heartbeats, TokenSocketClient(node_socket), certificates)
         async with trio.open_nursery() as serving:
             for server in servers:
                 serving.start_soon(server, stop)

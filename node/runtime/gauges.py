@@ -15,69 +15,85 @@ from typing_extensions import override
 from node.hospital.member.threads import in_thread
 from node.ledger.contracts.protocol import version_in_force
 from node.runtime.status import NodeStatus
-from node.runtime.wiring import Parts, wall_ms
+from node.runtime.wiring import NodeComponents, wall_ms
 
 ROOM_EVERY_S = 15.0
 
 
 @dataclass(frozen=True, slots=True)
-class Figure:
+class GaugeDefinition:
     """The description and the labels of a gauge."""
 
     description: str
     labels: tuple[str, ...] = ()
 
 
-FIGURES = {
-    "info": Figure("The release, and the protocol version in force.", ("release", "protocol", "newest_protocol")),
-    "ready": Figure("1 if the node can do its work, as /readyz says."),
-    "validators_voting": Figure("Validators that this node reaches and that vote."),
-    "validators_needed": Figure("Validators that must vote before anything is committed."),
-    "blocks_behind": Figure("Blocks that other members have and this node does not."),
-    "stalled_seconds": Figure("How long transactions have waited without any block."),
-    "mempool_transactions": Figure("Transactions that wait for a block."),
-    "program_too_old": Figure("1 if this release does not support a scheduled upgrade."),
-    "clock_ahead_seconds": Figure("How far this clock is ahead of the other members' clocks."),
-    "state_unchecked": Figure("Share of the stored state that is not checked yet since the start."),
-    "storage_usable": Figure(
+GAUGES = {
+    "info": GaugeDefinition(
+        "The release, and the protocol version in force.", ("release", "protocol", "newest_protocol")
+    ),
+    "ready": GaugeDefinition("1 if the node can do its work, as /readyz says."),
+    "validators_voting": GaugeDefinition("Validators that this node reaches and that vote."),
+    "validators_needed": GaugeDefinition("Validators that must vote before anything is committed."),
+    "blocks_behind": GaugeDefinition("Blocks that other members have and this node does not."),
+    "stalled_seconds": GaugeDefinition("How long transactions have waited without any block."),
+    "mempool_transactions": GaugeDefinition("Transactions that wait for a block."),
+    "program_too_old": GaugeDefinition("1 if this release does not support a scheduled upgrade."),
+    "clock_ahead_seconds": GaugeDefinition("How far this clock is ahead of the other members' clocks."),
+    "state_unchecked": GaugeDefinition("Share of the stored state that is not checked yet since the start."),
+    "storage_usable": GaugeDefinition(
         "1 if the vault, the store, the data keys, the trade folder and the access log can be used."
     ),
-    "key_used_elsewhere": Figure("1 if other validators report another machine with this node's key."),
-    "votes_waiting": Figure("Open proposals that wait for this member's vote."),
-    "proposals_about_us": Figure("Open proposals to remove this member, or to replace it or its organisation key."),
-    "backup_age_seconds": Figure("Age of the last backup, or of the home if there is none."),
-    "backup_due": Figure("1 if the last backup is two days or three periods old, or older than the node's keys."),
-    "records_not_backed_up": Figure("Records that this node has accepted since the last backup began."),
-    "backup_failed": Figure("1 if the last backup failed, or lacks records."),
-    "records_missing": Figure("Records that samples, reads or `vault verify` have found missing or damaged."),
-    "files_damaged": Figure("Other files, rows of the store and goods that are missing or damaged, and full disks."),
-    "closed_in_doubt": Figure("1 or more if a loss makes a patient's exclusion deny more records than intended."),
-    "records_refused": Figure("Accepted records that the ledger has refused after their sender had stopped waiting."),
-    "older_programs": Figure("Clients that wrote lately, and cannot verify a proposed or current version."),
-    "enrolments_ending": Figure("Practitioners whose enrolment ends within 30 days."),
-    "mail_waiting": Figure("Messages to patients that the mail server has not accepted yet."),
-    "mail_delay_seconds": Figure("How long the oldest message to a patient has waited."),
-    "source_down": Figure("1 if the hospital's EHR cannot be reached, or refuses the node's login."),
-    "source_delay_seconds": Figure("How long the oldest chart has waited to be copied from the EHR."),
-    "source_problems": Figure("Entries of the EHR that were not ingested, and its messages that were refused."),
-    "provider_down": Figure("1 if the OpenID provider's discovery document or keys cannot be fetched."),
-    "gateway_down": Figure("1 if the settings name a gateway, and none has reported lately."),
-    "certificate_left_seconds": Figure("Time until the first watched certificate expires; +Inf if there is none."),
-    "certificates_unreadable": Figure("Watched certificates whose file or server cannot be read."),
-    "work_pending": Figure(
+    "key_used_elsewhere": GaugeDefinition("1 if other validators report another machine with this node's key."),
+    "votes_waiting": GaugeDefinition("Open proposals that wait for this member's vote."),
+    "proposals_about_us": GaugeDefinition(
+        "Open proposals to remove this member, or to replace it or its organisation key."
+    ),
+    "backup_age_seconds": GaugeDefinition("Age of the last backup, or of the home if there is none."),
+    "backup_due": GaugeDefinition(
+        "1 if the last backup is two days or three periods old, or older than the node's keys."
+    ),
+    "records_not_backed_up": GaugeDefinition("Records that this node has accepted since the last backup began."),
+    "backup_failed": GaugeDefinition("1 if the last backup failed, or lacks records."),
+    "records_missing": GaugeDefinition("Records that samples, reads or `vault verify` have found missing or damaged."),
+    "files_damaged": GaugeDefinition(
+        "Other files, rows of the store and goods that are missing or damaged, and full disks."
+    ),
+    "closed_in_doubt": GaugeDefinition(
+        "1 or more if a loss makes a patient's exclusion deny more records than intended."
+    ),
+    "records_refused": GaugeDefinition(
+        "Accepted records that the ledger has refused after their sender had stopped waiting."
+    ),
+    "older_programs": GaugeDefinition("Clients that wrote lately, and cannot verify a proposed or current version."),
+    "enrolments_ending": GaugeDefinition("Practitioners whose enrolment ends within 30 days."),
+    "mail_waiting": GaugeDefinition("Messages to patients that the mail server has not accepted yet."),
+    "mail_delay_seconds": GaugeDefinition("How long the oldest message to a patient has waited."),
+    "source_down": GaugeDefinition("1 if the hospital's EHR cannot be reached, or refuses the node's login."),
+    "source_delay_seconds": GaugeDefinition("How long the oldest chart has waited to be copied from the EHR."),
+    "source_problems": GaugeDefinition(
+        "Entries of the EHR that were not ingested, and its messages that were refused."
+    ),
+    "provider_down": GaugeDefinition("1 if the OpenID provider's discovery document or keys cannot be fetched."),
+    "gateway_down": GaugeDefinition("1 if the settings name a gateway, and none has reported lately."),
+    "certificate_left_seconds": GaugeDefinition(
+        "Time until the first watched certificate expires; +Inf if there is none."
+    ),
+    "certificates_unreadable": GaugeDefinition("Watched certificates whose file or server cannot be read."),
+    "work_pending": GaugeDefinition(
         "Unfinished jobs of this background worker. The first scan for them counts as one.", ("follower",)
     ),
-    "work_delay_seconds": Figure("How long the oldest job has waited since the node started.", ("follower",)),
-    "peer_connected": Figure("1 if this member's node is connected.", ("peer",)),
-    "disk_free_bytes": Figure("Free space on the disk that holds this folder.", ("folder",)),
+    "work_delay_seconds": GaugeDefinition("How long the oldest job has waited since the node started.", ("follower",)),
+    "peer_connected": GaugeDefinition("1 if this member's node is connected.", ("peer",)),
+    "disk_free_bytes": GaugeDefinition("Free space on the disk that holds this folder.", ("folder",)),
 }
 """All gauges, by name without ``caretrace_``."""
 
 
-class VitalSigns(Collector):
+class GaugeCollector(Collector):
     """Gauges of a running node: readiness, votes, peers, lag, clock, disks, and what is running out."""
 
-    def __init__(self, parts: Parts, node_status: NodeStatus, folders: Mapping[str, Path]) -> None:
+    def __init__(self, parts: NodeComponents, node_status: NodeStatus, folders: Mapping[str, Path]) -> None:
         """Read ``parts`` and ``node_status``; ``run`` measures the free disk space under ``folders``."""
         self.free_bytes: dict[str, int] = {}
         """Free bytes of each folder whose disk responds."""
@@ -104,7 +120,7 @@ class VitalSigns(Collector):
         """Yield each gauge with its current value."""
         values = self._single_values()
         labelled = self._labelled_values()
-        for name, gauge in FIGURES.items():
+        for name, gauge in GAUGES.items():
             family = GaugeMetricFamily(f"caretrace_{name}", gauge.description, labels=gauge.labels)
             for labels, value in labelled[name] if gauge.labels else [((), values[name])]:
                 family.add_metric(labels, value)
@@ -112,7 +128,7 @@ class VitalSigns(Collector):
 
     def _single_values(self) -> dict[str, float]:
         parts, node_status, watch = self._parts, self._node_status, self._node_status.login_watch
-        duties = Counter(duty.kind for duty in node_status.duties())
+        duties = Counter(duty.kind for duty in node_status.alerts())
         return {
             "ready": not node_status.why_not_ready(),
             "validators_voting": len(node_status.voters()),
@@ -124,7 +140,7 @@ class VitalSigns(Collector):
             "clock_ahead_seconds": (parts.presences.clock_ahead_ms or 0) / 1000,
             "state_unchecked": parts.opened.ledger.state.unchecked_share,
             "storage_usable": not node_status.storage_problems(),
-            "key_used_elsewhere": node_status.other_machine() != "",
+            "key_used_elsewhere": node_status.duplicate_node_warning() != "",
             "votes_waiting": duties["vote"],
             "proposals_about_us": duties["proposal_about_us"],
             "backup_age_seconds": node_status.duty_watch.backup_age_s(wall_ms()),
@@ -144,7 +160,7 @@ class VitalSigns(Collector):
             "mail_waiting": parts.mailer.waiting,
             "mail_delay_seconds": parts.mailer.delay_s,
             "source_down": bool(parts.source.ehr.outage),
-            "source_delay_seconds": (source := parts.source.figures()).delay_s,
+            "source_delay_seconds": (source := parts.source.metrics()).delay_s,
             "source_problems": source.problems,
         }
 

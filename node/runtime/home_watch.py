@@ -16,49 +16,49 @@ from typing import TypeVar
 import trio
 
 from node.home import Home
-from node.hospital.access_log.databases import month_of
-from node.hospital.access_log.login_journal import is_intact
+from node.hospital.access_log.databases import month_file_name
+from node.hospital.access_log.login_journal import is_intact_journal_entry
 from node.hospital.member.threads import in_thread
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.search_log import SearchNotes
-from node.hospital.supply_chain.lost_goods import LostGoods
+from node.hospital.people.search_log import PatientSearchLog
+from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
-from node.hospital.vault.inventory import Inventory, Loss, restore_advice
+from node.hospital.vault.inventory import DataLoss, FileInventory, restore_advice
 from node.hospital.vault.line_files import read_lines
 from node.hospital.vault.mounts import written_folders
-from node.hospital.vault.rows import BLOB, INDEX, RECORD, tags_of
+from node.hospital.vault.rows import BLOB, INDEX, RECORD, tag_range
 from node.hospital.vault.store import ROWS_AT_ONCE
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
-from node.runtime.wiring import Parts, wall_ms
+from node.runtime.wiring import NodeComponents, wall_ms
 
 log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 
-LOOK_EVERY_S = 15.0
+POLL_EVERY_S = 15.0
 PAUSE_S = 0.2
 """The pause after each 500 rows, so that readers and the ledger get the processor."""
 ROOM_BYTES_MIN = 1 << 20
-_CHECKED_ELSEWHERE = tuple(tags_of(kind)[0] for kind in (RECORD, BLOB, INDEX))
+_CHECKED_ELSEWHERE = tuple(tag_range(kind)[0] for kind in (RECORD, BLOB, INDEX))
 """The scrubber finds damaged records, and the node builds a damaged index of facts again."""
 _MEND = "caretrace vault verify --backup FOLDER/vault"
 
 
-class HomeWatch:
+class HomeIntegrityWatch:
     """Keeps the list of one home's losses up to date."""
 
-    def __init__(self, parts: Parts, home: Home) -> None:
+    def __init__(self, parts: NodeComponents, home: Home) -> None:
         """Compare the files with their inventory once, so that the node never reports a lost file as good."""
         self._parts = parts
-        self._inventory = Inventory(home, parts.config)
+        self._inventory = FileInventory(home, parts.config)
         self._folders = written_folders(home, parts.config) | {"store": parts.store.place.database.parent}
         self._boxes = KeyBoxStore(home.key_boxes_file, parts.store)
-        self._goods = LostGoods(parts.config.name, parts.trade.book, parts.trade.serials)
-        self._searches = SearchNotes(home.logins_folder, parts.custodian)
+        self._goods = LostStockRecovery(parts.config.name, parts.trade.book, parts.trade.serials)
+        self._searches = PatientSearchLog(home.logins_folder, parts.custodian)
         self._damaged_lines = Counter[str]()
         self._damaged_rows: dict[bytes, int] = {}
-        self._damaged_files: dict[str, Loss] = {}
-        self._incomplete: list[Loss] = []
+        self._damaged_files: dict[str, DataLoss] = {}
+        self._incomplete: list[DataLoss] = []
         self._looking = trio.Lock()
         self.losses = list(self._update_inventory().values())
         """What is lost or damaged, except what the operator has accepted."""
@@ -69,17 +69,17 @@ class HomeWatch:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(StoreWatch(self._parts.store).run)
                 nursery.start_soon(self._read_daily)
-                nursery.start_soon(self._look_after_catching_up)
+                nursery.start_soon(self._check_after_catching_up)
                 while True:
-                    await self.look()
-                    await trio.sleep(LOOK_EVERY_S)
+                    await self.quick_check()
+                    await trio.sleep(POLL_EVERY_S)
         finally:
             self._update_inventory()
 
-    async def _look_after_catching_up(self) -> None:
+    async def _check_after_catching_up(self) -> None:
         await self._parts.has_reached_others.wait()
         for _ in range(3):  # The serial numbers of missed commissions arrive a little later.
-            await self.look()
+            await self.quick_check()
             await trio.sleep(1)
 
     async def _read_daily(self) -> None:
@@ -87,10 +87,10 @@ class HomeWatch:
             await self.read_all()
             await trio.sleep(CHECK_EVERY_S)
 
-    async def look(self) -> None:
+    async def quick_check(self) -> None:
         """Do the quick checks, and repeat those that have failed."""
         async with self._looking:
-            losses = await in_thread(self._look, reads_only=True)
+            losses = await in_thread(self._find_losses, reads_only=True)
         for loss in (each for each in losses if each not in self.losses):
             log.error("%s; %s", loss.what, loss.do)
         self.losses = losses
@@ -102,7 +102,7 @@ class HomeWatch:
         with suppress(VaultError):
             rows = ((tag, slot) if not row else None for slot, tag, row in self._parts.store.scan())
             self._damaged_rows = {tag: slot for tag, slot in await _slowly(rows) if tag[:4] not in _CHECKED_ELSEWHERE}
-        await self.look()
+        await self.quick_check()
 
     async def read_databases_and_keys(self) -> None:
         """Read the files that a backup checks too. Build the index of the key boxes again if it lacks something."""
@@ -112,7 +112,7 @@ class HomeWatch:
                 await in_thread(self._boxes.drop_index)
             await _slowly(self._boxes.complete_index())
         self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
-        await self.look()
+        await self.quick_check()
 
     def _check_lines(self) -> Iterator[str | None]:
         """Decrypt each entry of the journals and the search log. Yield its file's name if it is damaged."""
@@ -120,22 +120,26 @@ class HomeWatch:
         for name in [name for name, kind in self._inventory.files() if kind.form == "lines"]:
             try:
                 for line in read_lines(self._inventory.path_of(name)):
-                    opens = is_intact(line, secrets) if name.endswith(".jsonl") else self._searches.is_intact(line)
+                    opens = (
+                        is_intact_journal_entry(line, secrets)
+                        if name.endswith(".jsonl")
+                        else self._searches.is_intact(line)
+                    )
                     yield None if opens else name
             except FileNotFoundError:
                 continue  # The inventory names it.
             except OSError:
                 yield name
 
-    def _in_lines(self) -> Iterator[Loss]:
+    def _in_lines(self) -> Iterator[DataLoss]:
         for name, count in self._damaged_lines.items():
             what = f"{name} has lines that are damaged, or that a full disk has cut off: {count}"
-            yield Loss(f"{name} lines {count}", what, f"{restore_advice(name)} --set BACKUP-BEFORE-THE-DAMAGE")
+            yield DataLoss(f"{name} lines {count}", what, f"{restore_advice(name)} --set BACKUP-BEFORE-THE-DAMAGE")
 
-    def _update_inventory(self) -> dict[str, Loss]:
-        return self._inventory.update(month_of(wall_ms()))
+    def _update_inventory(self) -> dict[str, DataLoss]:
+        return self._inventory.update(month_file_name(wall_ms()))
 
-    def _look(self) -> list[Loss]:
+    def _find_losses(self) -> list[DataLoss]:
         if self._damaged_files:
             self._damaged_files = self._inventory.damaged(self._damaged_files)
         files = self._update_inventory() | self._damaged_files
@@ -148,42 +152,44 @@ class HomeWatch:
         self._inventory.publish(losses)
         return losses
 
-    def _in_store(self) -> list[Loss]:
+    def _in_store(self) -> list[DataLoss]:
         losses = []
         with suppress(VaultError):
             try:
                 self._parts.data_keys.find_names_key()
             except DataKeyDamagedError:
-                losses.append(Loss("", "the store has lost the key of the index of patients' names and MRNs", _MEND))
+                losses.append(
+                    DataLoss("", "the store has lost the key of the index of patients' names and MRNs", _MEND)
+                )
             what = "row {} of the store is damaged; it held a name, a key, or a note about a patient"
             rows = (slot for tag, slot in self._damaged_rows.items() if self._parts.store.is_damaged(tag))
-            losses += [Loss(f"row {slot}", what.format(slot), _MEND) for slot in rows]
+            losses += [DataLoss(f"row {slot}", what.format(slot), _MEND) for slot in rows]
         return losses
 
-    def _find_incomplete(self) -> list[Loss]:
+    def _find_incomplete(self) -> list[DataLoss]:
         """Find what SQLite cannot: a file that is an old copy, and a changed value."""
         losses = []
         # A file that cannot be read at all is named already.
         with suppress(VaultError):
-            if seals := self._parts.own_log.missing_seals():
+            if seals := self._parts.own_log.missing_checkpoints():
                 what = f"own_log/ lacks the entries of {len(seals)} checkpoints: a month is missing, or is an old copy"
-                losses.append(Loss(f"seals {seals[0]} to {seals[-1]}", what, restore_advice("own_log/YYYY-MM.db")))
+                losses.append(DataLoss(f"seals {seals[0]} to {seals[-1]}", what, restore_advice("own_log/YYYY-MM.db")))
         own = f"staff/{self._parts.config.name}"
         if self._inventory.path_of(own).exists() and not self._parts.staff.of(self._parts.config.name).time_ms:
-            losses.append(Loss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))
+            losses.append(DataLoss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))
         with suppress(sqlite3.Error):
             for key in self._parts.trade.book.damaged_keys():
                 what = "a key of goods in trade/book.db is damaged, so these goods cannot be shipped or dispensed"
-                losses.append(Loss(f"key of goods {key.hex()}", what, restore_advice("trade/book.db")))
+                losses.append(DataLoss(f"key of goods {key.hex()}", what, restore_advice("trade/book.db")))
         return losses
 
-    def _full_disks(self) -> list[Loss]:
+    def _full_disks(self) -> list[DataLoss]:
         losses = {}
         for path in self._folders.values():
             with suppress(OSError):  # Readiness names a missing disk.
                 if shutil.disk_usage(path).free < ROOM_BYTES_MIN:
                     what = f"the disk of {path} is full, so the node cannot store or erase there"
-                    losses[path.stat().st_dev] = Loss("", what, "free some space; the node continues by itself")
+                    losses[path.stat().st_dev] = DataLoss("", what, "free some space; the node continues by itself")
         return list(losses.values())
 
 

@@ -12,7 +12,7 @@ from caretrace.answers.network import LastHour, NetworkEvent, Sample
 from caretrace.protocol.block import OUTCOME, Event
 from caretrace.protocol.members import EquivocationProven, ProposalEnded, ProposalMade, ProposalVoted
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import SingleJob
+from node.hospital.member.workers import SingleJobWorker
 from node.ledger.replication.chain import NewBlock
 
 HOUR_MS = 3_600_000
@@ -20,11 +20,11 @@ INTERVAL_MS = 10_000
 # A node needs some seconds to connect. Until then, a missing member is no news.
 STARTING_MS = 10_000
 EVENTS_MAX = 100
-TIMED_CALLS_MAX = 256
+TIMED_TRANSACTIONS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observation:
+class NetworkObservation:
     """The network at one moment.
 
     Attributes:
@@ -41,7 +41,7 @@ class Observation:
     lag: int
 
 
-def lag_of(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer: bool) -> int:
+def max_block_lag(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer: bool) -> int:
     """Return how far the slowest is behind: this node at the height ``own``, or a validator that has reported one."""
     # An observer's reports are old. A vote reports only the block before its own, so a report may be one too low.
     others = [] if is_observer else [height + 1 for height in reported]
@@ -49,7 +49,7 @@ def lag_of(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer
     return own + blocks_behind - min([own, *others])
 
 
-class Recorder:
+class LastHourRecorder:
     """Collects metrics for each ten seconds, and the newest events."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
@@ -61,7 +61,7 @@ class Recorder:
         self._accepted_s: dict[bytes, float] = {}
         self._missing: set[str] = set()
         self._is_stopped = False
-        self._led: Observation | None = None
+        self._led: NetworkObservation | None = None
 
     def last_hour(self) -> LastHour:
         """Return the fields of ``GET /v1/last-hour``."""
@@ -74,7 +74,7 @@ class Recorder:
             events=[each for each in self._events if each.time_ms >= now_ms - HOUR_MS],
         )
 
-    def on_observation(self, seen: Observation) -> None:
+    def on_observation(self, seen: NetworkObservation) -> None:
         """Record the lag, and what has changed since the last observation."""
         now_ms = self._wall_ms()
         sample = self._sample(now_ms)
@@ -86,7 +86,7 @@ class Recorder:
                 self._events.append(NetworkEvent(time_ms=now_ms, kind="leader", member=seen.leader))
             self._led = seen
 
-    def _failures(self, seen: Observation) -> Iterator[tuple[str, str]]:
+    def _failures(self, seen: NetworkObservation) -> Iterator[tuple[str, str]]:
         missing = {name for name, is_connected in seen.connected.items() if not is_connected}
         yield from (("lost", name) for name in sorted(missing - self._missing))
         # A member that was removed is no longer missing, and not back either.
@@ -98,7 +98,7 @@ class Recorder:
     def on_accepted(self, tx_id: bytes) -> None:
         """Start timing a client's transaction. The oldest timers are dropped, because some never end."""
         self._accepted_s.setdefault(tx_id, trio.current_time())
-        if len(self._accepted_s) > TIMED_CALLS_MAX:
+        if len(self._accepted_s) > TIMED_TRANSACTIONS_MAX:
             del self._accepted_s[next(iter(self._accepted_s))]
 
     def on_block(self, block: NewBlock) -> None:
@@ -126,7 +126,7 @@ class Recorder:
         return self._samples[start_ms]
 
 
-class Sampler(SingleJob):
+class NetworkSampler(SingleJobWorker):
     """Passes an observation of the network to the recorder each second."""
 
     name = "last_hour"
@@ -134,7 +134,9 @@ class Sampler(SingleJob):
     rescan_s = 0.0
     gather_s = 1.0  # The pause comes before each sample, because the engine may start after this task.
 
-    def __init__(self, context: MemberContext, recorder: Recorder, observe: Callable[[], Observation]) -> None:
+    def __init__(
+        self, context: MemberContext, recorder: LastHourRecorder, observe: Callable[[], NetworkObservation]
+    ) -> None:
         """Take each sample with ``observe``."""
         super().__init__(context)
         self._recorder = recorder

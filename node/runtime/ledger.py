@@ -21,21 +21,21 @@ from caretrace.protocol.transaction import Transaction
 from node.home import Home
 from node.ledger.contracts.members import genesis_state
 from node.ledger.contracts.protocol import scheduled_upgrade
-from node.ledger.execution.transition import Execution, execute_block, trail_of
+from node.ledger.execution.transition import BlockExecution, execute_block, trail_index_entries
 from storage import integrity
 from storage.database import STATE, Database, DatabaseCorruptError, DatabaseError, opened_copy
 from storage.files import (
     are_votes_lost,
-    arriving_folder,
+    incoming_snapshot_folder,
     make_folder,
-    quarantined,
+    move_to_quarantine,
+    quarantined_ledgers,
     replace_ledger,
-    set_aside,
     votes_file,
 )
-from storage.integrity import REPLAY_PREFIX, Progress, Report
+from storage.integrity import REPLAY_PREFIX, LedgerIntegrityReport, Progress
 from storage.ledger import Ledger, LedgerError
-from storage.snapshot import is_whole
+from storage.snapshot import is_snapshot_complete
 from storage.vote_log import VoteLog, VoteLogAheadError, VoteLogError
 
 log = logging.getLogger("caretrace.runtime")
@@ -62,14 +62,14 @@ class OpenLedger:
 
 
 @contextmanager
-def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger]:
+def open_ledger_and_vote_log(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger]:
     """Open ledger and vote log. If the vote log may lack votes, leave it closed: the node then follows without voting.
 
     Raises:
         LedgerError, DatabaseError: the ledger cannot be used. The message names the damaged area and the reason.
     """
     make_folder(data)
-    take_arrived(data, genesis)
+    install_fetched_snapshot(data, genesis)
     ledger = open_ledger(data, genesis)
     vote_log: VoteLog | None = None
     votes_height = 0
@@ -88,10 +88,10 @@ def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger
         ledger.close()
 
 
-def take_arrived(data: Path, genesis: Genesis) -> None:
+def install_fetched_snapshot(data: Path, genesis: Genesis) -> None:
     """If a complete state snapshot was fetched, replace the ledger with it."""
     ledger = data / LEDGER_FOLDER
-    if is_whole(arriving_folder(ledger), genesis):
+    if is_snapshot_complete(incoming_snapshot_folder(ledger), genesis):
         replace_ledger(ledger)
         log.info("the ledger continues from the fetched state snapshot")
 
@@ -116,19 +116,19 @@ def open_vote_log(data: Path, ledger: Ledger, genesis: Genesis, node_key: bytes)
     """
     owner = tagged_digest(b"CARETRACE/votes/1", genesis.chain_id, node_key)
     height, path = ledger.head.header.height, votes_file(data, node_key)
-    was_aside = any(kept.votes == path.name for kept in quarantined(ledger.database.path))
+    was_aside = any(kept.votes == path.name for kept in quarantined_ledgers(ledger.database.path))
     must_exist = ledger.has_vote_log(node_key) or was_aside or are_votes_lost(data, node_key)
     if path.exists():
-        ledger.note_vote_log(node_key)  # Even if it cannot be used.
+        ledger.record_vote_log(node_key)  # Even if it cannot be used.
     vote_log = VoteLog.open(path, owner, ledger_height=height, must_exist=must_exist)
-    ledger.note_vote_log(node_key)
+    ledger.record_vote_log(node_key)
     return vote_log
 
 
 # --- Checking for the operator ----------------------------------------------------------------------------------------
 
 
-class InspectError(Exception):
+class LedgerInspectionError(Exception):
     """A folder has no ledger that can be verified: there is none, it is another network's, or it is in use.
 
     Attributes:
@@ -141,25 +141,27 @@ class InspectError(Exception):
         self.code = code
 
 
-def verify_folder(data: Path, genesis_file: bytes, progress: Progress) -> Report:
+def verify_folder(data: Path, genesis_file: bytes, progress: Progress) -> LedgerIntegrityReport:
     """Verify the ledger in the data folder of a stopped node.
 
     Raises:
         GenesisError: the founders have not signed this genesis file.
-        InspectError: there is no ledger, it is another network's, or it is in use.
+        LedgerInspectionError: there is no ledger, it is another network's, or it is in use.
     """
     genesis = load_file(genesis_file)
     state, folder = genesis_state(genesis), data / LEDGER_FOLDER
     try:
-        return integrity.verify_folder(folder, genesis, state, _executor(genesis), progress, trail_of=trail_of)
+        return integrity.verify_folder(
+            folder, genesis, state, _executor(genesis), progress, trail_of=trail_index_entries
+        )
     except (DatabaseError, LedgerError) as error:
-        raise InspectError(error.code, str(error)) from None
+        raise LedgerInspectionError(error.code, str(error)) from None
 
 
-def verify_running(ledger: Ledger, genesis: Genesis, progress: Progress) -> Report:
+def verify_open_ledger(ledger: Ledger, genesis: Genesis, progress: Progress) -> LedgerIntegrityReport:
     """Verify the ledger that this process has open, up to its newest block. Call this in a thread of its own."""
     state = genesis_state(genesis)
-    return integrity.verify(ledger.database, genesis, state, _executor(genesis), progress, trail_of=trail_of)
+    return integrity.verify(ledger.database, genesis, state, _executor(genesis), progress, trail_of=trail_index_entries)
 
 
 class _StoredState:
@@ -178,7 +180,7 @@ def missed_upgrade(data: Path, now_ms: int) -> Upgrade | None:
     Return None if there is none. This does not change the folder.
 
     Raises:
-        InspectError: the ledger cannot be read.
+        LedgerInspectionError: the ledger cannot be read.
     """
     folder = data / LEDGER_FOLDER
     if not folder.is_dir():
@@ -187,20 +189,20 @@ def missed_upgrade(data: Path, now_ms: int) -> Upgrade | None:
         with opened_copy(folder) as database:
             upgrade = scheduled_upgrade(_StoredState(database))
     except DatabaseError as error:
-        raise InspectError(error.code, str(error)) from None
+        raise LedgerInspectionError(error.code, str(error)) from None
     except OSError as error:
-        raise InspectError("ledger.unreadable", str(error)) from None
+        raise LedgerInspectionError("ledger.unreadable", str(error)) from None
     return upgrade if upgrade is not None and upgrade.at_ms <= now_ms else None
 
 
-def remove_leftovers(data: Path) -> None:
+def remove_temporary_ledgers(data: Path) -> None:
     """Remove the temporary ledgers that verifications left in a data folder when they were killed."""
     for folder in data.glob(f"{REPLAY_PREFIX}*"):
         shutil.rmtree(folder)
 
 
-def _executor(genesis: Genesis) -> Callable[[Header, Sequence[Transaction], Ledger], Execution]:
-    def execute(header: Header, transactions: Sequence[Transaction], ledger: Ledger) -> Execution:
+def _executor(genesis: Genesis) -> Callable[[Header, Sequence[Transaction], Ledger], BlockExecution]:
+    def execute(header: Header, transactions: Sequence[Transaction], ledger: Ledger) -> BlockExecution:
         return execute_block(header, transactions, ledger, genesis)
 
     return execute
@@ -214,14 +216,14 @@ def _executor(genesis: Genesis) -> Callable[[Header, Sequence[Transaction], Ledg
 # voting until the new ledger has reached the height of that log, and then votes again (docs/adr/0019).
 
 
-def put_aside(data: Path, damage: DatabaseError, votes: str) -> None:
+def quarantine_damaged_ledger(data: Path, damage: DatabaseError, votes: str) -> None:
     """Move the ledger of a data folder to quarantine, and record there the name of its vote log.
 
     Raises:
         QuarantineFullError: quarantine already has too many ledgers that this disk has damaged.
     """
     name = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    place = set_aside(data / LEDGER_FOLDER, name, f"{damage.code}: {damage}", votes)
+    place = move_to_quarantine(data / LEDGER_FOLDER, name, f"{damage.code}: {damage}", votes)
     healing_log.error(
         "the ledger is damaged: %s. It is now in %s, and the other members send a new one",
         damage,
@@ -245,11 +247,11 @@ def ignore_damage(damage: DatabaseCorruptError) -> None:
 # and so gets an error with the reason and the file name.
 
 
-_PART_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 
 
 @contextmanager
-def noting_read_errors(home: Home, data: Path) -> Iterator[None]:
+def recording_read_errors(home: Home, data: Path) -> Iterator[None]:
     """Write a fault file to the home if the kernel kills the process because of an unreadable page.
 
     Raises:
@@ -271,7 +273,7 @@ def _read_all(data: Path) -> None:
     for path in sorted([*(data / LEDGER_FOLDER).glob("*"), *data.glob("votes-*.log")]):
         try:
             with path.open("rb", buffering=0) as file:
-                while file.read(_PART_BYTES):
+                while file.read(_CHUNK_BYTES):
                     pass
         except OSError as error:
             error.filename = str(path)  # Errors from reading do not name the file.

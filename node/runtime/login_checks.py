@@ -17,20 +17,27 @@ from msgspec.structs import replace
 
 from node.config import Config, ConfigError, GatewaySettings
 from node.home import Home
-from node.hospital.sso.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, OpenIdClient, Tokens
-from node.hospital.sso.presets import PRESETS, pages_settings, people_rules
-from node.hospital.sso.provider import (
-    KnownProvider,
-    OtherIssuerError,
-    Proof,
-    Provider,
-    ProviderError,
-    fetch_userinfo,
-    provider_of,
-    rules_for,
+from node.hospital.sso.openid_client import (
+    REDIRECT_PATH,
+    SIGNED_OUT,
+    TEST_STATE,
+    LoginAttempt,
+    OpenIdClient,
+    OpenIdTokens,
 )
-from node.hospital.sso.schemas import grants
-from node.hospital.sso.service_clients import load_programs
+from node.hospital.sso.presets import PRESETS, staff_pages_settings, user_token_rules
+from node.hospital.sso.provider import (
+    CachedProvider,
+    IssuerMismatchError,
+    LoginCredential,
+    ProviderError,
+    ProviderMetadata,
+    add_access_token_issuer,
+    fetch_provider_metadata,
+    fetch_userinfo,
+)
+from node.hospital.sso.schemas import scope_grants
+from node.hospital.sso.service_clients import load_service_clients
 from node.hospital.sso.socket_folder import missing_socket_folder
 from node.hospital.sso.tokens import (
     BY_PERSON,
@@ -38,7 +45,7 @@ from node.hospital.sso.tokens import (
     LEEWAY_S,
     PersonToken,
     TokenError,
-    one_line,
+    sanitise_line,
 )
 
 _PAGE = "see docs/operating/logins.md"
@@ -47,7 +54,7 @@ _REASSIGNED = ("upn", "email", "preferred_username", "unique_name")
 """Claims whose value may change, or later belong to somebody else."""
 
 
-class Check(NamedTuple):
+class LoginCheck(NamedTuple):
     """The result of one check; ``try_this`` says what the operator can do."""
 
     subject: str
@@ -56,15 +63,15 @@ class Check(NamedTuple):
     try_this: str = ""
 
 
-class Report(NamedTuple):
+class LoginReport(NamedTuple):
     """The checks of one login, and all claims of the token that the node would get."""
 
-    checks: list[Check]
+    checks: list[LoginCheck]
     claims: dict[str, Any]
     is_client_refused: bool = False
 
 
-class Sample(NamedTuple):
+class DetectedLoginSettings(NamedTuple):
     """The roles of a login. ``role_claim`` and ``token_minutes`` are empty unless the settings must change.
 
     With ``is_by_person``, the provider states no roles, and the only one is the person's name there.
@@ -77,40 +84,40 @@ class Sample(NamedTuple):
     is_by_person: bool = False
 
 
-def check_gateway(home: Home, config: Config) -> Check:
+def check_gateway(home: Home, config: Config) -> LoginCheck:
     """Check whether people can log in, and service clients can authenticate."""
     settings = config.gateway
     try:
         socket = home.gateway_socket(config)
-        load_programs(home, settings.programs)
+        load_service_clients(home, settings.programs)
     except ConfigError as error:
-        return Check("gateway", "bad", str(error), _PAGE)
+        return LoginCheck("gateway", "bad", str(error), _PAGE)
     if missing := missing_socket_folder(home, socket):
-        return Check("gateway", "bad", *missing)
+        return LoginCheck("gateway", "bad", *missing)
     if not settings.issuer:
-        return Check("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", _PAGE)
+        return LoginCheck("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", _PAGE)
     try:
-        provider_of(home, settings)
+        fetch_provider_metadata(home, settings)
     except ProviderError as error:
         is_ours = any(name in str(error) for name in ("gateway.ca", "gateway.id_token_secret"))
-        return Check("gateway", "bad", str(error), _PAGE if is_ours else "ask the OpenID provider's administrator")
+        return LoginCheck("gateway", "bad", str(error), _PAGE if is_ours else "ask the OpenID provider's administrator")
     if not settings.roles:
         found = "nobody who logs in can read: the settings map no role of the provider ([gateway.roles])"
-        return Check("gateway", "bad", found, _PAGE)
-    return Check("gateway", "good", f"{settings.issuer} answers")
+        return LoginCheck("gateway", "bad", found, _PAGE)
+    return LoginCheck("gateway", "good", f"{settings.issuer} answers")
 
 
-def check_issuer(home: Home, settings: GatewaySettings) -> Check:
+def check_issuer(home: Home, settings: GatewaySettings) -> LoginCheck:
     """Check that the provider responds. If so, the detail is its issuer, with a last slash only if it writes one."""
     try:
-        provider_of(home, settings, needs_keys=False)
+        fetch_provider_metadata(home, settings, needs_keys=False)
     except ProviderError as error:
-        if isinstance(error, OtherIssuerError) and error.stated.rstrip("/") == settings.issuer.rstrip("/"):
-            return Check("provider", "good", error.stated)
-        return Check(
+        if isinstance(error, IssuerMismatchError) and error.stated.rstrip("/") == settings.issuer.rstrip("/"):
+            return LoginCheck("provider", "good", error.stated)
+        return LoginCheck(
             "provider", "bad", str(error), "check its address and CA certificate, and that OpenID Connect is on"
         )
-    return Check("provider", "good", settings.issuer)
+    return LoginCheck("provider", "good", settings.issuer)
 
 
 def check_pages_login(
@@ -118,24 +125,24 @@ def check_pages_login(
     settings: GatewaySettings,
     secret: str,
     visit: Callable[[str], str],
-    complete: Callable[[Sample], GatewaySettings] | None = None,
-) -> Report:
+    complete: Callable[[DetectedLoginSettings], GatewaySettings] | None = None,
+) -> LoginReport:
     """Log in as the pages do, and check the result. Nobody is enrolled.
 
     ``visit`` lets a person log in at an address, and returns the address at which their browser has ended.
     ``complete`` sees the login first, and returns the settings with which it is checked.
     """
     try:
-        provider = provider_of(home, settings, needs_keys=False)
-        client = OpenIdClient(settings.issuer, provider.document, pages_settings(settings, provider.ca), secret)
-        attempt = Attempt.begin(int(time.time()), "")
+        provider = fetch_provider_metadata(home, settings, needs_keys=False)
+        client = OpenIdClient(settings.issuer, provider.document, staff_pages_settings(settings, provider.ca), secret)
+        attempt = LoginAttempt.begin(int(time.time()), "")
         answer = _answer_in(visit(client.login_address(attempt, TEST_STATE)), attempt)
         tokens = trio.run(client.redeem, attempt, answer, int(time.time()))
     except ProviderError as error:
-        return Report([Check("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
+        return LoginReport([LoginCheck("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
     except TokenError as error:
-        refusal = Check("login", "bad", str(error), _login_remedy(error, settings, secret))
-        return Report([refusal], {}, is_client_refused="invalid_client" in str(error))
+        refusal = LoginCheck("login", "bad", str(error), _login_remedy(error, settings, secret))
+        return LoginReport([refusal], {}, is_client_refused="invalid_client" in str(error))
     proof = client.proof(tokens)
     if complete:
         provider = dataclasses.replace(provider, secret=secret)
@@ -152,38 +159,38 @@ def check_pages_login(
         checks.append(trio.run(_check_renewal, client, tokens, provider, settings))
     if settings.provider_logout:
         checks.append(_check_logout(client))
-    return Report([Check("login", "good", f"the pages use {kind}"), *checks], claims)
+    return LoginReport([LoginCheck("login", "good", f"the pages use {kind}"), *checks], claims)
 
 
-def _sample(proof: Proof, provider: Provider, settings: GatewaySettings) -> Sample:
+def _sample(proof: LoginCredential, provider: ProviderMetadata, settings: GatewaySettings) -> DetectedLoginSettings:
     """Find the claim with the roles. If the login cannot be read, the checks say why."""
-    found = Sample()
+    found = DetectedLoginSettings()
     claims = _USUAL_ROLE_CLAIMS if settings.role_claim == BY_PERSON else ("", *_USUAL_ROLE_CLAIMS)
     with suppress(ProviderError, TokenError):
         for asks in (False, True):
             userinfo = fetch_userinfo(provider, proof) if asks else b""
             # Presets say how their provider sends roles, and its sub is no name that people know.
             for claim in (*claims, BY_PERSON) if asks and not settings.preset else claims:
-                rules = people_rules(replace(settings, role_claim=claim or settings.role_claim))
+                rules = user_token_rules(replace(settings, role_claim=claim or settings.role_claim))
                 token = PersonToken(proof.token, rules, is_id_token=proof.is_id_token, userinfo=userinfo)
                 lifetime_s = token.claims.exp - token.claims.iat if token.claims.exp and token.claims.iat else 0
                 minutes = ceil(lifetime_s / 60) if lifetime_s > rules.lifetime_s else 0
-                found = Sample(token_minutes=minutes, uses_secret=token.uses_secret)
+                found = DetectedLoginSettings(token_minutes=minutes, uses_secret=token.uses_secret)
                 if token.roles():
                     return found._replace(roles=token.roles(), role_claim=claim, is_by_person=claim == BY_PERSON)
     return found
 
 
-def check_access_token(home: Home, settings: GatewaySettings, token: str) -> Report:
+def check_access_token(home: Home, settings: GatewaySettings, token: str) -> LoginReport:
     """Check an access token that the hospital's software has got for a person."""
     try:
-        provider = provider_of(home, settings)
+        provider = fetch_provider_metadata(home, settings)
     except ProviderError as error:
-        return Report([Check("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
-    return _check_proof(Proof(token), provider, settings, is_for_pages=False)
+        return LoginReport([LoginCheck("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
+    return _check_proof(LoginCredential(token), provider, settings, is_for_pages=False)
 
 
-def _answer_in(address: str, attempt: Attempt) -> dict[str, str]:
+def _answer_in(address: str, attempt: LoginAttempt) -> dict[str, str]:
     try:
         answer = dict(parse_qsl(urlsplit(address.strip().strip("\"'<>")).query))
     except ValueError:
@@ -195,7 +202,7 @@ def _answer_in(address: str, attempt: Attempt) -> dict[str, str]:
 
 def _login_remedy(error: TokenError, settings: GatewaySettings, secret: str) -> str:
     if error.code == "login.expired":
-        return f"run the command again, and paste the whole address that begins with {settings.url}{BACK}"
+        return f"run the command again, and paste the whole address that begins with {settings.url}{REDIRECT_PATH}"
     if error.code == "login.id_token":
         return "compare the clocks, and check that the provider asks for the password at each login"
     if "invalid_grant" in str(error):
@@ -208,60 +215,75 @@ def _login_remedy(error: TokenError, settings: GatewaySettings, secret: str) -> 
     return "check the client at the provider, gateway.scope and [gateway.parameters]"
 
 
-def _check_logout(client: OpenIdClient) -> Check:
+def _check_logout(client: OpenIdClient) -> LoginCheck:
     try:
-        client.logout_address(Tokens())
+        client.logout_address(OpenIdTokens())
     except ProviderError as error:
-        return Check("logout", "bad", str(error), "switch the provider's logout on, or remove gateway.provider_logout")
-    return Check("logout", "good", f"offered; the provider must allow the return to {client.pages.url}{SIGNED_OUT}")
+        return LoginCheck(
+            "logout", "bad", str(error), "switch the provider's logout on, or remove gateway.provider_logout"
+        )
+    return LoginCheck(
+        "logout", "good", f"offered; the provider must allow the return to {client.pages.url}{SIGNED_OUT}"
+    )
 
 
-async def _check_renewal(client: OpenIdClient, tokens: Tokens, provider: Provider, settings: GatewaySettings) -> Check:
+async def _check_renewal(
+    client: OpenIdClient, tokens: OpenIdTokens, provider: ProviderMetadata, settings: GatewaySettings
+) -> LoginCheck:
     """Renew the login as a page does when its token ends. Then revoke it."""
     locks = "a page locks when its token ends"
     if not tokens.refresh_token:
         remedy = 'if that is too soon, add offline_access to gateway.scope; it may need prompt = "login consent"'
-        return Check("renewal", "doubtful", f"the provider sent no refresh token: {locks}", remedy)
+        return LoginCheck("renewal", "doubtful", f"the provider sent no refresh token: {locks}", remedy)
     try:
         tokens = await client.refresh(tokens.refresh_token)
-        await KnownProvider(lambda: provider, people_rules(settings), time.time).check(client.proof(tokens))
+        await CachedProvider(lambda: provider, user_token_rules(settings), time.time).check(client.proof(tokens))
     except (ProviderError, TokenError) as error:
-        return Check("renewal", "doubtful", f"{error}: {locks}", "let the client use refresh tokens")
+        return LoginCheck("renewal", "doubtful", f"{error}: {locks}", "let the client use refresh tokens")
     finally:
         await client.revoke(tokens.refresh_token)
-    return Check("renewal", "good", "the provider renews the token")
+    return LoginCheck("renewal", "good", "the provider renews the token")
 
 
-def _check_proof(proof: Proof, provider: Provider, settings: GatewaySettings, *, is_for_pages: bool) -> Report:
-    read = partial(PersonToken, proof.token, rules_for(provider, people_rules(settings)), is_id_token=proof.is_id_token)
+def _check_proof(
+    proof: LoginCredential, provider: ProviderMetadata, settings: GatewaySettings, *, is_for_pages: bool
+) -> LoginReport:
+    read = partial(
+        PersonToken,
+        proof.token,
+        add_access_token_issuer(provider, user_token_rules(settings)),
+        is_id_token=proof.is_id_token,
+    )
     try:
         token = read()
     except TokenError as error:
-        return Report([Check("token", "bad", str(error), f"let the provider send a signed JWT; {_PAGE}")], {})
+        return LoginReport([LoginCheck("token", "bad", str(error), f"let the provider send a signed JWT; {_PAGE}")], {})
     checks = []
     try:
         if (not token.roles() or settings.role_claim == BY_PERSON) and (userinfo := fetch_userinfo(provider, proof)):
             token = read(userinfo=userinfo)
-            checks.append(Check("userinfo", "good", "the ID token proves no role, so the node asks here"))
+            checks.append(LoginCheck("userinfo", "good", "the ID token proves no role, so the node asks here"))
     except (ProviderError, TokenError) as error:
-        checks.append(Check("userinfo", "bad", str(error), "let the provider put roles or groups into the ID token"))
-    return Report([*checks, *_TokenChecks(token, provider, settings, is_for_pages=is_for_pages)], token.fields)
+        checks.append(
+            LoginCheck("userinfo", "bad", str(error), "let the provider put roles or groups into the ID token")
+        )
+    return LoginReport([*checks, *_TokenChecks(token, provider, settings, is_for_pages=is_for_pages)], token.fields)
 
 
 class _TokenChecks:
     """Applies each of the node's rules to a token, also if an earlier one is broken."""
 
     def __init__(
-        self, token: PersonToken, provider: Provider, settings: GatewaySettings, *, is_for_pages: bool
+        self, token: PersonToken, provider: ProviderMetadata, settings: GatewaySettings, *, is_for_pages: bool
     ) -> None:
         self._token = token
         self._provider = provider
         self._settings = settings
-        self._rules = people_rules(settings)
+        self._rules = user_token_rules(settings)
         self._advice = PRESETS[settings.preset].advice
         self._is_for_pages = is_for_pages
 
-    def __iter__(self) -> Iterator[Check]:
+    def __iter__(self) -> Iterator[LoginCheck]:
         token, claims = self._token, self._token.claims
         signature = partial(token.check_signature, self._provider.keys, self._provider.secret)
         sign = "let the provider sign with a key that it publishes"
@@ -274,11 +296,11 @@ class _TokenChecks:
         yield _rule("aud", token.check_audience, audience, "if that is the gateway's name there, set gateway.audience")
         if self._is_for_pages and token.client != self._settings.client_id:
             found = f"the token is for the client {token.client!r}"
-            yield Check("client", "bad", found, "let access tokens name the client in client_id, azp or appid")
+            yield LoginCheck("client", "bad", found, "let access tokens name the client in client_id, azp or appid")
         yield from (self._lifetime(), self._person(), self._practitioner(), self._roles(), self._scopes())
         yield from (self._login_time(), self._name())
 
-    def _lifetime(self) -> Check:
+    def _lifetime(self) -> LoginCheck:
         claims = self._token.claims
         try:
             expires_s = self._token.expiry(time.time())
@@ -286,72 +308,74 @@ class _TokenChecks:
             minutes = -(((claims.iat or 0) - (claims.exp or 0)) // 60)
             is_long = error.code == "token.lifetime" and claims.iat and claims.exp
             remedy = f"shorten it at the provider, or set gateway.token_minutes = {minutes:.0f}"
-            return Check("exp", "bad", str(error), remedy if is_long else "use a new token, and compare the clocks")
-        return Check("exp", "good", f"the token is valid for {(expires_s - (claims.iat or 0)) / 60:.0f} minutes")
+            return LoginCheck(
+                "exp", "bad", str(error), remedy if is_long else "use a new token, and compare the clocks"
+            )
+        return LoginCheck("exp", "good", f"the token is valid for {(expires_s - (claims.iat or 0)) / 60:.0f} minutes")
 
-    def _person(self) -> Check:
+    def _person(self) -> LoginCheck:
         name, other = self._rules.person_claim, "set gateway.person_claim to a claim that never changes"
         try:
             person = self._token.person()
         except TokenError as error:
-            return Check(
+            return LoginCheck(
                 name, "bad", str(error), f"{self._advice.get('person', 'let the provider send it')}, or {other}"
             )
         if name in _REASSIGNED:
             found = f"{person}; somebody who later gets this name also gets this person's key"
-            return Check(name, "doubtful", found, f"before staff log in, {other}")
-        return Check(name, "good", person)
+            return LoginCheck(name, "doubtful", found, f"before staff log in, {other}")
+        return LoginCheck(name, "good", person)
 
-    def _practitioner(self) -> Check:
+    def _practitioner(self) -> LoginCheck:
         remedy = "let the provider send the person's Practitioner, such as Practitioner/17"
         return _rule("fhirUser", self._token.practitioner, self._token.claims.fhir_user or "not needed", remedy)
 
-    def _roles(self) -> Check:
+    def _roles(self) -> LoginCheck:
         stated, settings = self._token.roles(), self._settings
         if not stated:
             usual = "let the provider put roles or groups into this token"
             remedy = f"{self._advice.get('roles', usual)}; if another claim has them, set gateway.role_claim"
-            return Check("roles", "bad", f"the provider states {self._token.no_roles()}", remedy)
+            return LoginCheck("roles", "bad", f"the provider states {self._token.no_roles()}", remedy)
         offices = settings.offices if self._is_for_pages else {}
         given = [f"{name} is {role}" for name, role in settings.roles.items() if name in stated][:1]
         given += [f"{name} is {office}" for name, office in offices.items() if name in stated]
         if given:
-            return Check("roles", "good", ", ".join(given))
+            return LoginCheck("roles", "good", ", ".join(given))
         remedy = "add one to [gateway.roles] or [gateway.offices], with the same capitals"
-        return Check("roles", "bad", f"the settings have none of {one_line(', '.join(stated), 400)}", remedy)
+        return LoginCheck("roles", "bad", f"the settings have none of {sanitise_line(', '.join(stated), 400)}", remedy)
 
-    def _scopes(self) -> Check:
+    def _scopes(self) -> LoginCheck:
         scopes = self._token.scopes()
         kinds = {scope.partition("/")[2].partition(".")[0] for scope in scopes}
-        if any(grants(scope, "user", kind, "r") for scope in scopes for kind in kinds):
-            return Check("scope", "good", " ".join(scopes))
+        if any(scope_grants(scope, "user", kind, "r") for scope in scopes for kind in kinds):
+            return LoginCheck("scope", "good", " ".join(scopes))
         remedy = "let the provider grant user/*.rs, or map one of its scopes to that in [gateway.scopes]"
         reads = any(name in self._settings.roles for name in self._token.roles()) or not self._is_for_pages
         found = f"{' '.join(scopes) or 'no scope'}: the token reads no records"
-        return Check("scope", "bad" if reads else "doubtful", found, remedy)
+        return LoginCheck("scope", "bad" if reads else "doubtful", found, remedy)
 
-    def _login_time(self) -> Check:
+    def _login_time(self) -> LoginCheck:
         remedy = self._advice.get("auth_time", "let the provider send auth_time, in seconds since 1970")
         try:
             logged_in_s = self._token.claims.logged_in_s
         except TokenError as error:
-            return Check("auth_time", "bad", str(error), remedy)
+            return LoginCheck("auth_time", "bad", str(error), remedy)
         if logged_in_s is None or logged_in_s > time.time() + LEEWAY_S:
             found = "the login time is missing or in the future: break-glass and staff roles' signatures are refused"
-            return Check("auth_time", "bad", found, remedy)
+            return LoginCheck("auth_time", "bad", found, remedy)
         ago_s = max(0, int(time.time()) - logged_in_s)
-        return Check("auth_time", "good", f"{ago_s} s ago; an emergency accepts up to {FRESH_LOGIN_S} s")
+        return LoginCheck("auth_time", "good", f"{ago_s} s ago; an emergency accepts up to {FRESH_LOGIN_S} s")
 
-    def _name(self) -> Check:
+    def _name(self) -> LoginCheck:
         if name := self._token.name:
-            return Check("name", "good", name)
+            return LoginCheck("name", "good", name)
         remedy = self._advice.get("name", "let the provider put the claim name into this token")
-        return Check("name", "doubtful", "the token has no name, so pages and patients see none", remedy)
+        return LoginCheck("name", "doubtful", "the token has no name, so pages and patients see none", remedy)
 
 
-def _rule(claim: str, apply: Callable[[], object], found: str, remedy: str) -> Check:
+def _rule(claim: str, apply: Callable[[], object], found: str, remedy: str) -> LoginCheck:
     try:
         apply()
     except TokenError as error:
-        return Check(claim, "bad", str(error), remedy)
-    return Check(claim, "good", found)
+        return LoginCheck(claim, "bad", str(error), remedy)
+    return LoginCheck(claim, "good", found)

@@ -17,7 +17,7 @@ from caretrace.keys.server_certificate import ServerCertificate
 from node.config import BucketSettings, Config
 from node.home import Home
 from node.hospital.sso.schemas import REPORT_EVERY_S, GatewayReport
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.runtime")
@@ -55,7 +55,7 @@ class LoginWatch:
             for check in (*checks, *([self._ask_provider] if self._config.gateway.issuer else [])):
                 nursery.start_soon(self._repeat, check)
 
-    def note_report(self, report: GatewayReport) -> None:
+    def record_report(self, report: GatewayReport) -> None:
         """Record that a gateway runs. Several gateways may report certificates of the same name."""
         now_s = self._heard_s = trio.current_time()
         self._reported = self._recent_reports() | dict.fromkeys(report.certificates.items(), now_s)
@@ -82,7 +82,7 @@ class LoginWatch:
         for name, ends_s in sorted(self.certificate_ends_s().items()):
             if (left_s := ends_s - now_ms // 1000) < CERTIFICATE_DAYS_MIN * _DAY_S:
                 ends = "expires" if left_s > 0 else "expired"
-                yield f"the certificate {name} {ends} at {show_time_ms(ends_s * 1000)}: renew it"
+                yield f"the certificate {name} {ends} at {format_time_ms(ends_s * 1000)}: renew it"
         for name, reason in sorted(self.unreadable.items()):
             yield f"the certificate {name} cannot be read: {reason}"
 
@@ -99,11 +99,11 @@ class LoginWatch:
 
     async def _ask_provider(self) -> None:
         # Imported late: only nodes with a provider need the library that reads its keys.
-        from node.hospital.sso.provider import ProviderError, provider_of
+        from node.hospital.sso.provider import ProviderError, fetch_provider_metadata
 
         settings, problem = self._config.gateway, ""
         try:
-            await self._in_thread(partial(provider_of, self._home, settings))
+            await self._in_thread(partial(fetch_provider_metadata, self._home, settings))
         except ProviderError as error:
             problem = str(error)
         if problem and not self.provider_problem:

@@ -19,7 +19,7 @@ _STANDARD_ERROR = 2
 _PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
 
 
-class _Lines(logging.Formatter):
+class _TextFormatter(logging.Formatter):
     """``time level logger message``, in UTC."""
 
     converter = staticmethod(time.gmtime)
@@ -38,7 +38,7 @@ def _on_one_line(message: str) -> str:
     return message if message.isprintable() else "".join(c if c.isprintable() else "?" for c in message)
 
 
-class _Json(logging.Formatter):
+class _JsonFormatter(logging.Formatter):
     """Writes one JSON object a line, for programs that collect logs."""
 
     converter = staticmethod(time.gmtime)
@@ -56,7 +56,7 @@ class _Json(logging.Formatter):
         return json.dumps(fields)
 
 
-class Journal(logging.StreamHandler):  # type: ignore[type-arg]
+class JournaldHandler(logging.StreamHandler):  # type: ignore[type-arg]
     """Sends records to systemd's journal, or to standard error if the journal does not take one."""
 
     def __init__(self, path: str = JOURNAL) -> None:
@@ -111,14 +111,14 @@ def _handler(form: str, environment: Mapping[str, str]) -> logging.Handler:
     stream = environment.get("JOURNAL_STREAM")
     if form == "text" and stream and is_journal(stream, _STANDARD_ERROR):
         try:
-            handler = Journal()
+            handler = JournaldHandler()
         except OSError:
             pass  # The service may not be allowed to use the socket. Then the journal reads standard error.
         else:
-            handler.setFormatter(_Lines())
+            handler.setFormatter(_TextFormatter())
             return handler
     plain = logging.StreamHandler(sys.stderr)
-    plain.setFormatter(_Json() if form == "json" else _Lines())
+    plain.setFormatter(_JsonFormatter() if form == "json" else _TextFormatter())
     return plain
 
 

@@ -15,11 +15,11 @@ import trio
 
 from node.config import Config
 from node.home import Home
-from node.hospital.backup.sets import read_note, write_note
+from node.hospital.backup.sets import read_backup_status, write_backup_status
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.rows import RECORD
-from node.hospital.vault.store import Store
+from node.hospital.vault.store import CustodyStore
 
 log = logging.getLogger("caretrace.runtime")
 
@@ -27,7 +27,7 @@ FIRST_S = 30.0
 COUNT_EVERY_S = 15.0
 
 
-class OwnBackups:
+class BackupScheduler:
     """The backups of one home.
 
     Attributes:
@@ -35,7 +35,7 @@ class OwnBackups:
         is_on_own_disk: whether the last backup went to the store's disk alone, so that both are lost together.
     """
 
-    def __init__(self, home: Home, config: Config, store: Store, is_in_service: Callable[[], bool]) -> None:
+    def __init__(self, home: Home, config: Config, store: CustodyStore, is_in_service: Callable[[], bool]) -> None:
         """Make backups only while the home ``is_in_service``: those of a restored copy would replace newer ones."""
         self._home = home
         self._config = config
@@ -57,7 +57,7 @@ class OwnBackups:
 
     def count(self) -> None:
         """Bring ``unsaved`` up to date. This blocks on the disk."""
-        if (saved := read_note(self._home).slot) != self._saved_slot:
+        if (saved := read_backup_status(self._home).slot) != self._saved_slot:
             self.unsaved, self._counted_slot = self._store.count_after(RECORD, saved)
             self._saved_slot = saved
         else:
@@ -80,7 +80,7 @@ class OwnBackups:
         if not await in_thread(folder.is_dir, reads_only=True):
             log.error("no backup was made, because %s is missing: mount its disk, or create the folder", folder)
             with suppress(OSError):
-                await in_thread(write_note, self._home, None, "backup.not_found")
+                await in_thread(write_backup_status, self._home, None, "backup.not_found")
             return
         self.is_on_own_disk = not config.backup_bucket and await in_thread(self._shares_disk, folder, reads_only=True)
         command = [sys.executable, "-P", "-m", "cli.main", "backup", "create", str(folder), "--thin"]

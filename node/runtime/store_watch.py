@@ -7,7 +7,7 @@ import trio
 
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.store import Store
+from node.hospital.vault.store import CustodyStore
 
 log = logging.getLogger("caretrace.custody")
 
@@ -22,7 +22,7 @@ RETRY_S = 60.0
 class StoreWatch:
     """Limits how many rows small damage can destroy. ``VaultWatch`` reports a store that cannot be used."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: CustodyStore) -> None:
         """Check nothing yet."""
         self._store = store
 

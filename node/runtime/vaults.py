@@ -18,24 +18,24 @@ from caretrace.keys.private_file import PrivateFileError, read_private
 from node.config import BucketSettings, Config, ConfigError
 from node.home import Home, load_config
 from node.hospital.member.custodian import Custodian
-from node.hospital.records.registrations import OWED
+from node.hospital.records.registrations import PENDING_ROW_KIND
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.marked_bucket import MarkedBucket
-from node.hospital.vault.migration import unpack
-from node.hospital.vault.mounts import MountedFolder, mounts_of
+from node.hospital.vault.migration import unpack_store_to_files
+from node.hospital.vault.mounts import MountedFolder, mount_guards
 from node.hospital.vault.rows import DATABASE
-from node.hospital.vault.store import Store
-from node.hospital.vault.store_files import STORE, StorePlace
+from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.store_files import STORE, StorePaths
 from node.hospital.vault.vault import Vault
-from node.runtime.at_rest import decrypt_home, needs_keys
-from node.runtime.supervision import locked
+from node.runtime.at_rest import decrypt_home, decryption_needs_keys
+from node.runtime.supervision import lock_home
 from storage.files import rename_durably, sync_folder
 
 if TYPE_CHECKING:
-    from node.hospital.vault.bucket import Bucket
+    from node.hospital.vault.bucket import S3Bucket
 
-__all__ = ["VaultError", "needs_keys", "open_bucket", "open_store", "open_vault", "unpack_store"]
+__all__ = ["VaultError", "decryption_needs_keys", "downgrade_store_to_files", "open_bucket", "open_store", "open_vault"]
 
 _CREDENTIALS_BYTES_MAX = 16 * 1024
 _UPLOADS = "uploads"
@@ -47,7 +47,7 @@ _ENDPOINT = re.compile(r"(?i:https?)://[A-Za-z0-9._:\[\]-]{1,255}(/[A-Za-z0-9._~
 log = logging.getLogger("caretrace.custody")
 
 
-class RecordsOwedError(VaultError):
+class RegistrationsPendingError(VaultError):
     """Accepted records are pending registration ("owed" in the code), and release 0.5.0 would never register them."""
 
     code = "vault.records_owed"
@@ -59,18 +59,18 @@ class _Credentials(msgspec.Struct, forbid_unknown_fields=True):
     session_token: str | None = None
 
 
-def open_store(home: Home, config: Config) -> Store:
+def open_store(home: Home, config: Config) -> CustodyStore:
     """Return the custody store of a home, and mark the folder of its keys. This opens no file of the store yet."""
     # The files of a read-only disk can still be read. The node's status names the disk.
     with suppress(OSError):
-        mounts_of(home, config)["datakeys"].claim()
-    place, before = StorePlace.of(home, config), home.path / "vault" / STORE
+        mount_guards(home, config)["datakeys"].claim()
+    place, before = StorePaths.of(home, config), home.path / "vault" / STORE
     if isinstance(config.vault, BucketSettings) and not config.store and (before / DATABASE).exists():
         try:
             _move_database(before, place.folder)
         except OSError as error:
             log.error("cannot move %s to %s: %s", before, place.folder, error)
-    return Store(place)
+    return CustodyStore(place)
 
 
 def _move_database(before: Path, folder: Path) -> None:
@@ -88,28 +88,32 @@ def _move_database(before: Path, folder: Path) -> None:
         shutil.rmtree(before)
 
 
-def unpack_store(home: Home, environment: Mapping[str, str], encryption_secrets: tuple[bytes, ...]) -> int:
+def downgrade_store_to_files(home: Home, environment: Mapping[str, str], encryption_secrets: tuple[bytes, ...]) -> int:
     """Turn the store of a stopped node into the files of release 0.5.0. Return how many.
 
-    ``encryption_secrets`` may be empty unless the home ``needs_keys``.
+    ``encryption_secrets`` may be empty unless the home ``decryption_needs_keys``.
 
     Raises:
         HomeInUseError: the node runs.
-        RecordsOwedError: the ledger has not decided about all accepted records.
+        RegistrationsPendingError: the ledger has not decided about all accepted records.
         VaultError: a row is damaged, or a disk is full or missing.
     """
     config = load_config(home, environment)
-    with locked(home), closing(Store(StorePlace.of(home, config))) as store:
-        if count := len([*store.items(OWED)]):
-            raise RecordsOwedError(f"the ledger has not registered all accepted records; pending transactions: {count}")
+    with lock_home(home), closing(CustodyStore(StorePaths.of(home, config))) as store:
+        if count := len([*store.items(PENDING_ROW_KIND)]):
+            raise RegistrationsPendingError(
+                f"the ledger has not registered all accepted records; pending transactions: {count}"
+            )
         key = load_key_file(home.key_file).public["encryption"]
         decrypt_home(home, Custodian(config.name, b"", b"", key, b"", encryption_secrets), store)
         if isinstance(config.vault, BucketSettings):
-            return unpack(store, open_bucket(home, config.vault, environment))
-        return unpack(store, BlobFolder(MountedFolder(mounts_of(home, config)["vault"])))
+            return unpack_store_to_files(store, open_bucket(home, config.vault, environment))
+        return unpack_store_to_files(store, BlobFolder(MountedFolder(mount_guards(home, config)["vault"])))
 
 
-def open_vault(home: Home, config: Config, environment: Mapping[str, str], store: Store, chain_id: bytes) -> Vault:
+def open_vault(
+    home: Home, config: Config, environment: Mapping[str, str], store: CustodyStore, chain_id: bytes
+) -> Vault:
     """Open the vault of a home. This sends no request to an object store yet.
 
     Raises:
@@ -117,34 +121,34 @@ def open_vault(home: Home, config: Config, environment: Mapping[str, str], store
     """
     settings = config.vault
     if isinstance(settings, str):
-        return Vault(BlobFolder(MountedFolder(mounts_of(home, config)["vault"])), store)
+        return Vault(BlobFolder(MountedFolder(mount_guards(home, config)["vault"])), store)
     bucket = open_bucket(home, settings, environment)
     return Vault(MarkedBucket(bucket, settings.url, store, config.name, chain_id), store)
 
 
-def open_bucket(home: Home, settings: BucketSettings, environment: Mapping[str, str]) -> "Bucket":
+def open_bucket(home: Home, settings: BucketSettings, environment: Mapping[str, str]) -> "S3Bucket":
     """Return the bucket that the settings name, without sending a request.
 
     Raises:
         ConfigError: as for ``open_vault``.
     """
     # Imported late: only nodes with such a vault need it.
-    from node.hospital.vault.bucket import Bucket, BucketPlace, Credentials
+    from node.hospital.vault.bucket import BucketAddress, S3Bucket, S3Credentials
 
     bucket, _, prefix = settings.url.removeprefix("s3://").partition("/")
     endpoint = _endpoint(settings, environment)
-    place = BucketPlace(bucket, prefix.rstrip("/"), endpoint, settings.region, _authority(home, settings))
+    place = BucketAddress(bucket, prefix.rstrip("/"), endpoint, settings.region, _authority(home, settings))
 
-    def credentials() -> Credentials:
+    def credentials() -> S3Credentials:
         try:
             known = _credentials(home, settings, environment)
         except ConfigError as error:
             # Somebody may be replacing the file now. The vault stays unavailable until then, and the node continues.
             raise VaultUnreachableError(str(error)) from None
-        return Credentials(known.access_key_id, known.secret_access_key, known.session_token)
+        return S3Credentials(known.access_key_id, known.secret_access_key, known.session_token)
 
     _credentials(home, settings, environment)
-    return Bucket(place, credentials, home.resolve(_UPLOADS))
+    return S3Bucket(place, credentials, home.resolve(_UPLOADS))
 
 
 def _endpoint(settings: BucketSettings, environment: Mapping[str, str]) -> str:

@@ -23,89 +23,95 @@ from caretrace.protocol.transaction import Transaction
 from caretrace.protocol.versions import NEWEST, RELEASED
 from node.config import Config
 from node.home import Home
-from node.hospital.access_log.checkpoints import OwnLog, Sealer
-from node.hospital.access_log.days import zone_name, zone_of
-from node.hospital.access_log.expiry import LogExpiry
-from node.hospital.access_log.notices import FileNotices
-from node.hospital.access_log.patient_queries import NamePolicy, PatientLogs
-from node.hospital.backup.sets import restored_file
-from node.hospital.ehr.gaps import Gaps
-from node.hospital.ehr.wiring import Source
+from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
+from node.hospital.access_log.days import hospital_zone_name, zone_of
+from node.hospital.access_log.expiry import LogRetentionWorker
+from node.hospital.access_log.notices import ChartNoticeLogger
+from node.hospital.access_log.patient_queries import PatientLogService, StaffNamePolicy
+from node.hospital.backup.sets import restore_marker_file
+from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
 from node.hospital.mail.messages import MailServer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian, PeerUnreachableError
-from node.hospital.member.peer_service import handlers_of
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.messages.wiring import Messages
-from node.hospital.people.demographics_store import PatientNames
-from node.hospital.people.emergency_links import LinkedFiles
-from node.hospital.people.key_backups import KeyBoxes, KeyBoxStore
-from node.hospital.people.linked_charts import OtherFiles
-from node.hospital.people.links import LinkNotices
-from node.hospital.people.patient_erasure import Forgetting, PatientData
-from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.member.peer_service import collect_peer_handlers
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.messages.wiring import MessagingComponents
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.emergency_links import LinkedChartFinder
+from node.hospital.people.key_backups import KeyBackupService, KeyBoxStore
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.links import ChartLinkNotifier
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.possible_matches import Namesakes
-from node.hospital.people.protections import Protections
-from node.hospital.people.search_log import SearchNotes
-from node.hospital.people.staff import Staff
-from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.access import Gatekeeper
-from node.hospital.records.chart_holds import Closures
-from node.hospital.records.classification import MisfiledRecords
-from node.hospital.records.copies import Copies
-from node.hospital.records.erasure import Erasures, Retention
-from node.hospital.records.fact_store import KnownRecords
-from node.hospital.records.fetcher import Reader
+from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.protections import PatientProtections
+from node.hospital.people.search_log import PatientSearchLog
+from node.hospital.people.staff import StaffListService
+from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.records.chart_holds import ChartHolds
+from node.hospital.records.classification import ClassificationReviewer
+from node.hospital.records.copies import RecordCopyService
+from node.hospital.records.erasure import ErasureWorker, RetentionPolicy
+from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.records.held_records import HeldRecords, RecordLinks
-from node.hospital.records.ingest_request import FilingParts, PatientTurns
-from node.hospital.records.inspection import Inspection
-from node.hospital.records.label_keys import LabelKeys
-from node.hospital.records.labels import Labels
-from node.hospital.records.new_ids import copy_to_new_ids
-from node.hospital.records.patient_transfers import Newcomers
-from node.hospital.records.record_search import Catalogue, Listings
-from node.hospital.records.release_policy import Clearance
-from node.hospital.records.scrubbing import Sampling
-from node.hospital.records.store_maintenance import StaleKeys, StoreMigration
-from node.hospital.records.uploads import Deposits
+from node.hospital.records.held_records import HeldRecords, PartLinkService
+from node.hospital.records.ingest_request import IngestComponents, PatientLocks
+from node.hospital.records.inspection import VaultVerifier
+from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.label_keys import LabelKeyStore
+from node.hospital.records.labels import LabelService
+from node.hospital.records.new_ids import copy_metadata_to_new_ids
+from node.hospital.records.patient_transfers import PatientTransferWorker
+from node.hospital.records.record_search import ListingLogger, RecordSearchService
+from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.scrubbing import Scrubber
+from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
+from node.hospital.records.uploads import UploadService
 from node.hospital.research.loinc_map import LoincMap
-from node.hospital.research.study import Counting, Matching
-from node.hospital.research.study_records import StudyRecords
-from node.hospital.research.wiring import StudyData
-from node.hospital.services import Commits
-from node.hospital.supply_chain.epcis.capture import Capture
+from node.hospital.research.study import ParticipantCountWorker, StudyMatcher
+from node.hospital.research.study_records import StudyRecordReader
+from node.hospital.research.wiring import ResearchComponents
+from node.hospital.services import CommitNotifier
+from node.hospital.supply_chain.epcis.capture import CaptureService
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.hospital.vault.data_keys import DataKeys
-from node.hospital.vault.folder import Folder
-from node.hospital.vault.mounts import mounts_of, written_folders
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.folder import PrivateFolder
+from node.hospital.vault.mounts import mount_guards, written_folders
 from node.hospital.vault.tombstones import TombstoneFile
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.registry import is_emergency
 from node.ledger.mempool import Mempool
-from node.ledger.network.host import Network
-from node.ledger.network.peers import Carrier, Peer, RequestError, RequestRefusedError
-from node.ledger.replication.catch_up import reach_others
+from node.ledger.network.host import PeerNetwork
+from node.ledger.network.peers import Peer, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.replication.catch_up import wait_for_quorum_height
 from node.ledger.replication.chain import DivergedError, NewBlock
-from node.ledger.replication.peer_info import RUN_ID_BYTES, AddressBook, Presences, Program, Twins
-from node.ledger.views.access import treats
-from node.ledger.views.people import NamedPeople
-from node.proxy import proxy_of
-from node.runtime.adoptions import Adoptions
-from node.runtime.at_rest import Encryption
-from node.runtime.disk_proof import DiskProof
+from node.ledger.replication.peer_info import (
+    RUN_ID_BYTES,
+    AddressBook,
+    DuplicateNodeDetector,
+    PresenceMonitor,
+    ReleaseInfo,
+)
+from node.ledger.views.access import has_care_relationship
+from node.ledger.views.people import GranteeIndex
+from node.proxy import configured_proxy
+from node.runtime.adoptions import PredecessorBackupImporter
+from node.runtime.at_rest import EncryptionMigration
+from node.runtime.disk_proof import DiskHeartbeat
 from node.runtime.ledger import OpenLedger
-from node.runtime.replica import Identity, KnownMembers, Replica, present_peers, reopened_peers
-from node.runtime.supervision import MountWatch, VaultWatch, WriteWatch, despite_vault_faults
+from node.runtime.replica import KnownMembers, ReplicaComponents, ReplicaIdentity, current_peers, peers_after_reopening
+from node.runtime.supervision import MountWatch, VaultWatch, WritableFolderWatch, refuse_on_vault_error
 from node.runtime.vaults import open_store, open_vault
 from node.servers.api.server import CATCHING_UP, KEYS_REPLACED
 
 BEHIND_BLOCKS_MAX = 2
-START_NUMBER_BYTES = 16
-URGENT_CALLS_MAX = 200
+START_NONCE_BYTES = 16
+URGENT_TRANSACTIONS_MAX = 200
 
 
 def wall_ms() -> int:
@@ -116,7 +122,7 @@ def wall_ms() -> int:
 class _Peers:
     """Sends requests to other members for ``node.hospital.member``, and raises the errors that it expects."""
 
-    def __init__(self, network: Carrier) -> None:
+    def __init__(self, network: PeerMessaging) -> None:
         self._network = network
 
     async def request(self, member: str, service: str, payload: bytes, timeout_s: float) -> bytes:
@@ -129,7 +135,7 @@ class _Peers:
         return any(peer.is_answering for peer in self._network.statuses() if peer.name == member)
 
 
-class Parts(Replica):
+class NodeComponents(ReplicaComponents):
     """All components of one node, wired together: the replica, custody, and the services behind the HTTP APIs."""
 
     def __init__(
@@ -164,13 +170,13 @@ class Parts(Replica):
             secrets["service"],
             encryption_secrets,
         )
-        program = Program(version_of("caretrace"), NEWEST if config.draft_protocol else RELEASED)
-        self.disk_proof, proxy = DiskProof(home.resolve(config.data)), proxy_of(home, config)
+        program = ReleaseInfo(version_of("caretrace"), NEWEST if config.draft_protocol else RELEASED)
+        self.disk_proof, proxy = DiskHeartbeat(home.resolve(config.data)), configured_proxy(home, config)
         super().__init__(
-            Identity(config.name, secrets["node"], self.custodian.sign, wall_ms, program),
+            ReplicaIdentity(config.name, secrets["node"], self.custodian.sign, wall_ms, program),
             genesis,
             opened,
-            Network(
+            PeerNetwork(
                 config.name, secrets["node"], config.listen, (), proxy=proxy, before_connection=self.disk_proof.prove
             ),
             Mempool(config.mempool_transactions_max, config.mempool_bytes_max, self._is_emergency),
@@ -188,19 +194,19 @@ class Parts(Replica):
         self._make_source(home)
         self._make_research(home)
         self._make_trade(home)
-        self.adoptions = Adoptions(home, self)
-        self.write_watch = WriteWatch(written_folders(home, config))
-        self._list_parts()
+        self.adoptions = PredecessorBackupImporter(home, self)
+        self.write_watch = WritableFolderWatch(written_folders(home, config))
+        self._register_components()
 
     def _open_stores(self, home: Home, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
-        self._mounts = mounts_of(home, self.config)
+        self._mounts = mount_guards(home, self.config)
         self.mount_watch = MountWatch(self._mounts.values(), self.restart.request)
         self.store = open_store(home, self.config)
-        self.data_keys = DataKeys(self.store, encryption_key, encryption_secrets, self._protocol_version)
-        self.own_log = OwnLog(home.own_log_folder, self.custodian, self.store)
+        self.data_keys = DataKeyStore(self.store, encryption_key, encryption_secrets, self._protocol_version)
+        self.own_log = AccessLog(home.access_log_folder, self.custodian, self.store)
 
     def _make_context(self) -> None:
-        self.commits = Commits(self.opened.ledger.head.height, self.mempool.why_dropped)
+        self.commits = CommitNotifier(self.opened.ledger.head.height, self.mempool.why_dropped)
         self.mempool.on_drop(self.commits.wake)
         self.context = MemberContext(
             custodian=self.custodian,
@@ -212,9 +218,9 @@ class Parts(Replica):
             is_current=self._is_current,
         )
 
-    def _list_parts(self) -> None:
+    def _register_components(self) -> None:
         """List the background workers, and register the handlers of other members' requests."""
-        self.followers: list[Follower[Any]] = [
+        self.followers: list[Worker[Any]] = [
             self.staff,
             self.deposits.registrations,
             self.erasures,
@@ -239,10 +245,10 @@ class Parts(Replica):
             self.namesakes,
             *self.source.followers,
             self.sealer,
-            LogExpiry(self.context, self.own_log, self.config.log_years),
+            LogRetentionWorker(self.context, self.own_log, self.config.log_years),
             *(() if self.trade_problem else (*self.trade.followers, self.messages.recall_notices)),
         ]
-        for service, handler in handlers_of(
+        for service, handler in collect_peer_handlers(
             self.patient_logs,
             self.copies,
             self.gatekeeper,
@@ -263,14 +269,14 @@ class Parts(Replica):
             *self.messages.answering,
             self.forgetting.exchange,
         ).items():
-            self.network.on_request(service, despite_vault_faults(handler))
+            self.network.on_request(service, refuse_on_vault_error(handler))
         self.chain.listen(self._on_commit)
 
     def _make_peer_services(self, home: Home, node_secret: bytes) -> None:
         config, genesis = self.config, self.genesis
-        self._note_members()
-        self.presences = Presences(self.votes, wall_ms, self.network, lambda: self.opened.ledger.validators.names)
-        self.twins = Twins(randomness.token_bytes(RUN_ID_BYTES), self.network, wall_ms)
+        self._save_members()
+        self.presences = PresenceMonitor(self.votes, wall_ms, self.network, lambda: self.opened.ledger.validators.names)
+        self.twins = DuplicateNodeDetector(randomness.token_bytes(RUN_ID_BYTES), self.network, wall_ms)
         self.address_book = AddressBook(
             config.name, node_secret, genesis.chain_id, home.addresses_file, partial(self._stated, ""), self.network
         )
@@ -284,76 +290,83 @@ class Parts(Replica):
     def _is_emergency(self, transaction: Transaction) -> bool:
         return is_emergency(transaction, self.opened.ledger.state)
 
-    def _make_custody(self, home: Home, data_keys: DataKeys) -> None:
+    def _make_custody(self, home: Home, data_keys: DataKeyStore) -> None:
         name, ledger = self.config.name, self.opened.ledger
         self.vault = vault = open_vault(home, self.config, os.environ, self.store, self.genesis.chain_id)
         self.vault_watch = VaultWatch(vault)
         self.held = HeldRecords(self.custodian, ledger, vault, data_keys)
-        self.inspection = Inspection(self.held, ledger, vault, home.path)
-        self.staff = Staff(self.context, Folder(home.staff_folder))
-        self.network.on_connected(self.staff.want)
+        self.inspection = VaultVerifier(self.held, ledger, vault, home.path)
+        self.staff = StaffListService(self.context, PrivateFolder(home.staff_folder))
+        self.network.on_connected(self.staff.enqueue)
         self._make_clearance(data_keys)
-        self.gatekeeper = Gatekeeper(
+        self.gatekeeper = KeyReleaseService(
             self.context,
             vault,
             data_keys,
             self.clearance,
             self._foreseen,
             self._may_release,
-            self.own_log.note_repeats,
+            self.own_log.record_repeated_reads,
         )
-        self.label_keys = LabelKeys(self.context, data_keys)
-        self.labels = Labels(self.context, self.gatekeeper, self.label_keys)
-        self.deposits = Deposits(self.context, vault, data_keys, self.labels)
-        self.known = KnownRecords(name, ledger, data_keys, self.held, self.deposits)
-        self.misfiled = MisfiledRecords(self.custodian, ledger, self.held, data_keys, wall_ms)
-        self.reader = Reader(self.context, self.gatekeeper)
-        self.wholes = RecordLinks(self.context, data_keys)
-        self.deposits.registrations.on_new_ids = partial(copy_to_new_ids, self.known, self.wholes)
-        self.copies = Copies(self.context, self.gatekeeper, vault, data_keys, self.wholes)
+        self.label_keys = LabelKeyStore(self.context, data_keys)
+        self.labels = LabelService(self.context, self.gatekeeper, self.label_keys)
+        self.deposits = UploadService(self.context, vault, data_keys, self.labels)
+        self.known = RecordFactStore(name, ledger, data_keys, self.held, self.deposits)
+        self.misfiled = ClassificationReviewer(self.custodian, ledger, self.held, data_keys, wall_ms)
+        self.reader = RecordFetcher(self.context, self.gatekeeper)
+        self.wholes = PartLinkService(self.context, data_keys)
+        self.deposits.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
+        self.copies = RecordCopyService(self.context, self.gatekeeper, vault, data_keys, self.wholes)
         self._make_upkeep(home, data_keys)
-        self.named = NamedPeople(ledger)
-        self.listings = Listings(self.context)
-        self.linked = LinkedFiles(self.context)
-        self.catalogue = Catalogue(self.context, self.held, self.clearance)
+        self.named = GranteeIndex(ledger)
+        self.listings = ListingLogger(self.context)
+        self.linked = LinkedChartFinder(self.context)
+        self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
 
-    def _make_clearance(self, data_keys: DataKeys) -> None:
-        self.file_notices, files = FileNotices(self.context, self.own_log, self.staff), OtherFiles(data_keys)
-        self.closures = Closures(self.context, data_keys, self.file_notices.of_misfiled_reads)
-        self.link_notices = LinkNotices(self.context, data_keys, files)
-        self.protections = Protections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
-        self.clearance = Clearance(self.context, data_keys, self.closures, files, self.protections)
-        self.network.on_connected(self.closures.want)
+    def _make_clearance(self, data_keys: DataKeyStore) -> None:
+        self.file_notices, files = (
+            ChartNoticeLogger(self.context, self.own_log, self.staff),
+            ChartRelationStore(data_keys),
+        )
+        self.closures = ChartHolds(self.context, data_keys, self.file_notices.log_misfiled_reads)
+        self.link_notices = ChartLinkNotifier(self.context, data_keys, files)
+        self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
+        self.clearance = ReleasePolicy(self.context, data_keys, self.closures, files, self.protections)
+        self.network.on_connected(self.closures.enqueue)
         self.network.on_connected(self.link_notices.on_connected)
 
-    def _make_upkeep(self, home: Home, data_keys: DataKeys) -> None:
+    def _make_upkeep(self, home: Home, data_keys: DataKeyStore) -> None:
         context, vault = self.context, self.vault
-        retention = Retention(self.config.retain_basis, self.config.retain_years)
-        self.erasures = Erasures(context, vault, data_keys, retention, self.copies)
-        self.stale_keys = StaleKeys(context, vault, data_keys, self.erasures.rescan)
+        retention = RetentionPolicy(self.config.retain_basis, self.config.retain_years)
+        self.erasures = ErasureWorker(context, vault, data_keys, retention, self.copies)
+        self.stale_keys = StaleKeyCleaner(context, vault, data_keys, self.erasures.rescan)
         self.migration = StoreMigration(context, vault, data_keys)
-        self.sampling = Sampling(context, home, restored_file(home), self.held, vault, data_keys)
+        self.sampling = Scrubber(context, home, restore_marker_file(home), self.held, vault, data_keys)
         self.gatekeeper.on_failed_read = self.sampling.on_failed_read
         self.inspection.on_findings = self.sampling.on_findings
-        self.copies.on_kept += [self.erasures.note_copy, self.sampling.on_return]
+        self.copies.on_kept += [self.erasures.track_copy, self.sampling.on_recovered]
 
-    def _make_names(self, home: Home, data_keys: DataKeys) -> None:
-        self.patient_numbers = PatientNumbers(
+    def _make_names(self, home: Home, data_keys: DataKeyStore) -> None:
+        self.patient_numbers = MrnIndex(
             data_keys, self.config.patient_number_system, self.config.patient_identifier_systems
         )
-        self.patient_names = names = PatientNames(data_keys, self.patient_numbers, self.config.patient_number_system)
-        notes = SearchNotes(home.logins_folder, self.custodian)
+        self.patient_names = names = DemographicsStore(
+            data_keys, self.patient_numbers, self.config.patient_number_system
+        )
+        notes = PatientSearchLog(home.logins_folder, self.custodian)
         is_on = self.config.register_without_key
-        self.registrar = Registrar(self.context, data_keys, self.patient_numbers, names, self.protections, is_on=is_on)
+        self.registrar = PatientRegistrar(
+            self.context, data_keys, self.patient_numbers, names, self.protections, is_on=is_on
+        )
         self.guardian_limits = GuardianLimits(self.context, self.held, data_keys, names, self.config.private_from_age)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
-        self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
-        files, tell = self.clearance.other_files, self.file_notices.of_namesake
-        self.namesakes = Namesakes(self.context, files, self.patient_search, tell)
+        self.patient_search = PatientSearch(self.context, names, notes, has_care_relationship, self.registrar)
+        files, tell = self.clearance.other_files, self.file_notices.log_possible_match
+        self.namesakes = PatientMatchWorker(self.context, files, self.patient_search, tell)
         self.network.on_connected(self.namesakes.on_connected)
 
     def _make_source(self, home: Home) -> None:
-        self.filing = FilingParts(
+        self.filing = IngestComponents(
             ledger=self.opened.ledger,
             commits=self.commits,
             deposits=self.deposits,
@@ -363,51 +376,51 @@ class Parts(Replica):
             closures=self.closures,
             wholes=self.wholes,
             patient_numbers=self.patient_numbers,
-            turns=PatientTurns(),
+            turns=PatientLocks(),
             wall_ms=wall_ms,
         )
-        self.gaps = Gaps(self.context, self.data_keys)
+        self.gaps = GapExchange(self.context, self.data_keys)
         self.network.on_connected(self.gaps.on_connected)
         people = (self.patient_search, self.registrar, self.forgetting)
-        self.source: Source = Source(home, self.config, self.context, self.filing, *people, self.gaps)
+        self.source: EhrConnector = EhrConnector(home, self.config, self.context, self.filing, *people, self.gaps)
 
     def _make_log_services(self) -> None:
-        self.sealer = Sealer(self.context, self.own_log, lambda: not self.why_out_of_service())
-        policy = NamePolicy(self.config.log_names, self.config.log_names_reason)
-        zone = zone_of(zone_name(self.config.log_sources))
-        self.patient_logs = PatientLogs(self.context, self.own_log, policy, self.patient_numbers, zone)
+        self.sealer = CheckpointWorker(self.context, self.own_log, lambda: not self.why_out_of_service())
+        policy = StaffNamePolicy(self.config.log_names, self.config.log_names_reason)
+        zone = zone_of(hospital_zone_name(self.config.log_sources))
+        self.patient_logs = PatientLogService(self.context, self.own_log, policy, self.patient_numbers, zone)
 
     def _make_research(self, home: Home) -> None:
-        self.matching = Matching(self.context, self.genesis.parameters)
-        self.counting = Counting(self.context, self.matching, self.genesis.parameters.study_count_min)
+        self.matching = StudyMatcher(self.context, self.genesis.parameters)
+        self.counting = ParticipantCountWorker(self.context, self.matching, self.genesis.parameters.study_count_min)
         loinc_map = LoincMap(home.resolve(self.config.loinc_map) if self.config.loinc_map else None)
-        records = StudyRecords(self.context, self.held, self.clearance, self.patient_names, loinc_map)
-        self.study_data = StudyData(
+        records = StudyRecordReader(self.context, self.held, self.clearance, self.patient_names, loinc_map)
+        self.study_data = ResearchComponents(
             self.context, self.gatekeeper, self.reader, records, self.matching, self.data_keys, self._foreseen
         )
-        self.study_data.exports.copy_files = self.source.coverage.copy_for_study
+        self.study_data.exports.copy_files = self.source.coverage.sync_for_study
 
     def _make_patient_services(self, home: Home) -> None:
-        self.key_boxes = KeyBoxes(self.context, KeyBoxStore(home.key_boxes_file, self.store))
-        self.newcomers = Newcomers(self.context, self.data_keys, self.labels, self.key_boxes)
-        self.network.on_connected(self.key_boxes.want)
+        self.key_boxes = KeyBackupService(self.context, KeyBoxStore(home.key_boxes_file, self.store))
+        self.newcomers = PatientTransferWorker(self.context, self.data_keys, self.labels, self.key_boxes)
+        self.network.on_connected(self.key_boxes.enqueue)
         mail = (MailStore(home.mail_file, self.custodian, self.store), MailServer(home, self.config.mail))
         names = self.patient_names
         # After a restoration, mail waits like the names: its address may be a forgotten patient's.
         waiting = replace(self.context, is_current=lambda: self._is_current() and not names.are_withheld)
         self.mailer = Mailer(waiting, *mail, self.staff, self.metrics, self.guardian_limits)
         limits, mailing = (self.guardian_limits, self.closures), self.mailer.subscriptions
-        self.messages = Messages(waiting, self.data_keys, *limits, mailing, self._recalls)
-        self.namesakes.send_notice = self.messages.tell_of_namesake
+        self.messages = MessagingComponents(waiting, self.data_keys, *limits, mailing, self._recalls)
+        self.namesakes.send_notice = self.messages.notify_of_possible_match
         self.network.on_connected(self.messages.announcements.on_connected)
         people = (self.patient_numbers, names, self.patient_search.notes)
-        data = PatientData(self.data_keys, *people, self.messages.forget, self.own_log.forget)
-        is_restored = restored_file(home).exists()
-        self.forgetting = Forgetting(self.context, TombstoneFile(home.path), data, is_restored=is_restored)
-        self.network.on_connected(self.forgetting.exchange.want)
+        data = PatientDataStores(self.data_keys, *people, self.messages.forget, self.own_log.forget)
+        is_restored = restore_marker_file(home).exists()
+        self.forgetting = PatientErasureService(self.context, TombstoneFile(home.path), data, is_restored=is_restored)
+        self.network.on_connected(self.forgetting.exchange.enqueue)
         self.registrar.tombstones_replayed = self.forgetting.replayed
         self.protections.on_change = self.namesakes.on_found = self.forgetting.replay_soon
-        self.encryption = Encryption(self.context, home, self.own_log, self.store)
+        self.encryption = EncryptionMigration(self.context, home, self.own_log, self.store)
 
     def _recalls(self) -> Sequence[RecallNotice]:
         return self.trade.recall_work.listed()
@@ -423,10 +436,10 @@ class Parts(Replica):
             folder = stand_in
         self.trade = SupplyChain(self.context, folder)
         self.metrics.implants_recalled.set_function(self.trade.implants.count_recalled)
-        self.capture = Capture(folder / "events.db", self.trade, ledger, wall_ms)
+        self.capture = CaptureService(folder / "events.db", self.trade, ledger, wall_ms)
         for service, handler in self.trade.services.items():
             self.network.on_request(
-                service, self._refuse_trade if self.trade_problem else despite_vault_faults(handler)
+                service, self._refuse_trade if self.trade_problem else refuse_on_vault_error(handler)
             )
 
     async def _refuse_trade(self, _peer: str, _payload: bytes) -> bytes:
@@ -434,8 +447,12 @@ class Parts(Replica):
 
     def _foreseen(self) -> StateReader:
         """Return the state as it will be after the urgent transactions that are pending here."""
-        urgent = [transaction for transaction in self.mempool.fair(URGENT_CALLS_MAX) if transaction.method.urgent]
-        return self.chain.foresee(urgent, max(self.chain.head.header.time_ms + 1, wall_ms()))
+        urgent = [
+            transaction
+            for transaction in self.mempool.in_fair_order(URGENT_TRANSACTIONS_MAX)
+            if transaction.method.urgent
+        ]
+        return self.chain.simulate_block(urgent, max(self.chain.head.header.time_ms + 1, wall_ms()))
 
     @override
     def start(self, nursery: trio.Nursery, new_start_number: Callable[[], bytes]) -> None:
@@ -452,7 +469,7 @@ class Parts(Replica):
         return self.has_reached_others.is_set() and self.catch_up.blocks_behind <= BEHIND_BLOCKS_MAX
 
     async def _reach_others(self) -> None:
-        await reach_others(self.chain, self.network)
+        await wait_for_quorum_height(self.chain, self.network)
         self.has_reached_others.set()
         await self.closures.wait_for_others()
         self._may_release.set()
@@ -493,14 +510,14 @@ class Parts(Replica):
         A pending reopening overrides both, so that a node that lost its ledger can find the others.
         """
         ledger, link = self.opened.ledger, self.reopening
-        known = self._known_members.newer_than(ledger.head.height) or present_peers(ledger, "")
+        known = self._known_members.newer_than(ledger.head.height) or current_peers(ledger, "")
         if link is not None and link.recovery.epoch >= ledger.validators.epoch:
-            known = reopened_peers(known, link.recovery)
+            known = peers_after_reopening(known, link.recovery)
         return tuple(peer for peer in known if peer.name != name)
 
-    def _note_members(self) -> None:
+    def _save_members(self) -> None:
         ledger = self.opened.ledger
-        self._known_members.note(ledger.head.height, present_peers(ledger, ""))
+        self._known_members.save(ledger.head.height, current_peers(ledger, ""))
 
     def _on_commit(self, committed: NewBlock) -> None:
         ids = [transaction.id for transaction in committed.transactions]
@@ -510,7 +527,7 @@ class Parts(Replica):
             follower.on_block(block)
         self.named.on_block(committed.transactions)
         if committed.members_changed:
-            self._note_members()
+            self._save_members()
             self.address_book.on_members_changed()
             self.adoptions.on_members_changed()
         if self._invite is not None and committed.header.height == self._invite.header.height:
@@ -524,6 +541,6 @@ class Parts(Replica):
             raise DivergedError(detail)
 
 
-def new_start_number() -> bytes:
+def new_start_nonce() -> bytes:
     """Return a new nonce that identifies this start, so that the node ignores responses to an earlier one."""
-    return randomness.token_bytes(START_NUMBER_BYTES)
+    return randomness.token_bytes(START_NONCE_BYTES)

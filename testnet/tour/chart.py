@@ -5,7 +5,7 @@ from datetime import date, datetime, time, timedelta
 from typing import Any, NamedTuple
 from uuid import NAMESPACE_URL, uuid5
 
-from testnet.people import NUMBER_SYSTEM, PATIENT_NUMBER
+from testnet.people import MRN_SYSTEM, PATIENT_MRN
 
 Resource = dict[str, Any]
 
@@ -15,7 +15,7 @@ ADMITTED, DISCHARGED = 6, 2
 _TERMS = "http://terminology.hl7.org/CodeSystem"
 _LOINC = "http://loinc.org"
 _ICD = "http://hl7.org/fhir/sid/icd-10-cm"
-_PATIENT_URL = f"urn:uuid:{uuid5(NAMESPACE_URL, NUMBER_SYSTEM)}"
+_PATIENT_URL = f"urn:uuid:{uuid5(NAMESPACE_URL, MRN_SYSTEM)}"
 _SUBJECT = {"reference": _PATIENT_URL}
 _LETTER = """Discharge letter
 
@@ -52,14 +52,14 @@ _DAILY = {
 }
 
 
-def moment(today: date, days_ago: int, hour: int, minute: int = 0) -> str:
+def local_timestamp(today: date, days_ago: int, hour: int, minute: int = 0) -> str:
     """Return a time of day in this machine's time zone."""
     return datetime.combine(today - timedelta(days=days_ago), time(hour, minute)).astimezone().isoformat()
 
 
-def stay(today: date) -> Resource:
+def inpatient_stay_bundle(today: date) -> Resource:
     """Return a Bundle of the hospital at which the patient has spent five days."""
-    admitted, discharged = moment(today, ADMITTED, 7), moment(today, DISCHARGED, 11)
+    admitted, discharged = local_timestamp(today, ADMITTED, 7), local_timestamp(today, DISCHARGED, 11)
     letter = {"contentType": "text/plain", "data": b64encode(_LETTER.encode()).decode()}
     return _bundle(
         "stay",
@@ -79,32 +79,35 @@ def stay(today: date) -> Resource:
         _medicine("Doxycycline 100 mg tablet", admitted, 100, "mg", 2, until=today + timedelta(days=3)),
         _medicine("Insulin glargine 100 units/mL", discharged, 14, "U", 1),
         *(
-            _measured(analyte, moment(today, ADMITTED - day, 7, 30), value)
+            _measured(analyte, local_timestamp(today, ADMITTED - day, 7, 30), value)
             for analyte, values in _DAILY.items()
             for day, value in enumerate(values)
         ),
     )
 
 
-def clinic(today: date) -> Resource:
+def clinic_visits_bundle(today: date) -> Resource:
     """Return a Bundle of the hospital whose diabetes clinic the patient visits."""
     visits = {700: 138, 200: 151, 110: 158, 21: 112}  # Days ago, and the result.
-    operated = moment(today, 420, 9)
+    operated = local_timestamp(today, 420, 9)
     return _bundle(
         "clinic",
-        *(_encounter("AMB", "Diabetes clinic", moment(today, ago, 9), moment(today, ago, 10)) for ago in visits),
-        *(_measured(_LDL, moment(today, ago, 9), value) for ago, value in visits.items()),
-        _encounter("IMP", "Hip replacement", operated, moment(today, 414, 11)),
+        *(
+            _encounter("AMB", "Diabetes clinic", local_timestamp(today, ago, 9), local_timestamp(today, ago, 10))
+            for ago in visits
+        ),
+        *(_measured(_LDL, local_timestamp(today, ago, 9), value) for ago, value in visits.items()),
+        _encounter("IMP", "Hip replacement", operated, local_timestamp(today, 414, 11)),
         _resource("Procedure", status="completed", code={"text": "Hip replacement, left"}, performedDateTime=operated),
         {"resourceType": "Device", "status": "active", "type": {"text": "Hip prosthesis, left"}, "patient": _SUBJECT},
-        _medicine("Atorvastatin 20 mg tablet", moment(today, 110, 9), 20, "mg", 1),
+        _medicine("Atorvastatin 20 mg tablet", local_timestamp(today, 110, 9), 20, "mg", 1),
     )
 
 
 def _bundle(name: str, *resources: Resource) -> Resource:
     patient = {
         "resourceType": "Patient",
-        "identifier": [{"system": NUMBER_SYSTEM, "value": PATIENT_NUMBER}],
+        "identifier": [{"system": MRN_SYSTEM, "value": PATIENT_MRN}],
         "name": [{"use": "official", "family": "Dummett", "given": ["Ives"]}],
         "gender": "female",
         "birthDate": "1961-06-03",

@@ -4,8 +4,8 @@ import sys
 import time
 from pathlib import Path
 
-from caretrace.client.locator import pid_holding
-from cli.home import end_holder, start_holding
+from caretrace.client.locator import pid_holding_lock
+from cli.home import start_with_pid_file, stop_by_pid_file
 from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError
 
 TOUR_PORTS = 5
@@ -35,13 +35,13 @@ def start_tour(cluster: Cluster, first_port: int | None) -> None:
     """Start the tour in the background, unless it runs already. With ``first_port``, it starts again on these ports."""
     if first_port is not None:
         stop_tour(cluster)
-    if pid_holding(_pid_file(cluster)):
+    if pid_holding_lock(_pid_file(cluster)):
         return
     tour_folder(cluster).mkdir(mode=0o700, exist_ok=True)
     address_file(cluster).unlink(missing_ok=True)
     command = [sys.executable, "-P", "-m", "testnet.tour.server", str(cluster.folder), str(first_port or 0)]
     with _log_file(cluster).open("ab") as output:
-        start_holding(_pid_file(cluster), command, output, cluster.folder)
+        start_with_pid_file(_pid_file(cluster), command, output, cluster.folder)
 
 
 def await_tour(cluster: Cluster) -> str:
@@ -52,7 +52,7 @@ def await_tour(cluster: Cluster) -> str:
     """
     deadline = time.monotonic() + READY_TIMEOUT_S
     while (address := tour_address(cluster)) is None:
-        if pid_holding(_pid_file(cluster)) is None or time.monotonic() > deadline:
+        if pid_holding_lock(_pid_file(cluster)) is None or time.monotonic() > deadline:
             lines = _log_file(cluster).read_text(errors="replace").strip().splitlines()
             raise ClusterError(f"the nodes run, but the tour does not start: {lines[-1] if lines else 'no answer'}")
         time.sleep(_LOOK_S)
@@ -62,11 +62,11 @@ def await_tour(cluster: Cluster) -> str:
 def tour_address(cluster: Cluster) -> str | None:
     """Return the address of the tour, if it runs. Anybody on this machine who has it can operate the network."""
     try:
-        return address_file(cluster).read_text() if pid_holding(_pid_file(cluster)) else None
+        return address_file(cluster).read_text() if pid_holding_lock(_pid_file(cluster)) else None
     except FileNotFoundError:
         return None
 
 
 def stop_tour(cluster: Cluster) -> None:
     """Stop the tour, and wait until it has ended."""
-    end_holder(_pid_file(cluster))
+    stop_by_pid_file(_pid_file(cluster))

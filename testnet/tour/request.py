@@ -7,12 +7,12 @@ import msgspec
 
 from caretrace.answers.messages import ReceivedRequest, SentRequest
 from caretrace.answers.status import Status
-from caretrace.client.http import DistantNode, parse_address
+from caretrace.client.http import RemoteNodeClient, parse_address
 from caretrace.keys.did import parse_did
 from caretrace.keys.encryption import seal_message
 from caretrace.keys.request_text import request_preimage
 from caretrace.protocol.signatures import sign
-from testnet.tour.cast import PATIENT, Cast
+from testnet.tour.cast import PATIENT, TourActors
 
 _ID = b"the tour's first"
 _KIND = "complaint"
@@ -22,7 +22,7 @@ _LIFETIME_S = 600
 _TIMEOUT_S = 30.0
 
 
-def ask_and_answer(cast: Cast) -> None:
+def send_and_answer_complaint(cast: TourActors) -> None:
     """Send the request, and answer it. A second call changes nothing."""
     place, did, key = cast.place(PATIENT.hospital), cast.did(PATIENT), cast.key_file(PATIENT)
     cast.catch_up(place)
@@ -46,7 +46,7 @@ def ask_and_answer(cast: Cast) -> None:
     }
     address = parse_address(f"http://{place.http}")
     assert address is not None, "it is a URL"
-    DistantNode(address, lambda: (key.public["signing"], seed), lambda: None, _TIMEOUT_S).post(
+    RemoteNodeClient(address, lambda: (key.public["signing"], seed), lambda: None, _TIMEOUT_S).post(
         "/v1/messages", body, SentRequest
     )
     cast.node(place).post("/v1/officer/answer", about | {"outcome": "agreed", "words": _ANSWER}, ReceivedRequest)

@@ -20,14 +20,14 @@ import msgspec
 from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Connection, DistantConnection, Node
+from caretrace.client.http import Connection, NodeClient, TcpConnection
 from caretrace.keys.keyfile import KeyFileMissingError
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.versions import PROTOCOL_HEADER
-from cli.commands.web import Exchange, Relay, RelayRequest, relayed_answers
+from cli.commands.web import Exchange, LocalWebProxy, WebProxyHandler, build_local_routes
 from node.home import Home
-from testnet.cluster import HOST, ClusterError, NodePlace, load_cluster
-from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, VISITOR, Character
+from testnet.cluster import HOST, ClusterError, ClusterNode, load_cluster
+from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, VISITOR, TourPersona
 from testnet.tour.process import TOUR_PORTS, address_file
 from testnet.tour.state import WEEK, Tour
 from testnet.tour.steps import STEPS
@@ -47,11 +47,11 @@ _TIMEOUT_S = 30.0
 _LOOK_S = 1.0
 
 
-class _TourRelay(Relay):
+class _TourRelay(LocalWebProxy):
     first_page = "/"
     how_to_enter = 'Open the whole address that "caretrace testnet status" prints.'
 
-    def __init__(self, port: int, exchange: Exchange, tour: Tour, request: type[RelayRequest]) -> None:
+    def __init__(self, port: int, exchange: Exchange, tour: Tour, request: type[WebProxyHandler]) -> None:
         super().__init__(port, exchange, {})
         self.RequestHandlerClass = request
         self.tour = tour
@@ -62,7 +62,7 @@ class _TourRelay(Relay):
         return compare_digest(code.encode(), self.tour.state.code.encode())
 
 
-class _FileRequest(RelayRequest):
+class _FileRequest(WebProxyHandler):
     def send_file(self, path: str, policy: str = "frame-ancestors 'none'") -> None:
         """Send a file of the pages from the disk, so that the tour's page also loads while a node is stopped."""
         file = _ROOT / path.lstrip("/")
@@ -80,11 +80,11 @@ class _FileRequest(RelayRequest):
 class _Page(_TourRelay):
     def __init__(self, port: int, tour: Tour) -> None:
         place = tour.cast.place(0)
-        node = Node(place.name, place.socket, _TIMEOUT_S)
+        node = NodeClient(place.name, place.socket, _TIMEOUT_S)
         super().__init__(port, node.exchange, tour, _PageRequest)
         self.doors: dict[str, str] = {}
         self.answers = {
-            **relayed_answers(Home(place.home), node),
+            **build_local_routes(Home(place.home), node),
             "/tour": lambda: tour.describe() | {"doors": self.doors},
         }
 
@@ -119,20 +119,20 @@ class _PageRequest(_FileRequest):
 # --- The doors --------------------------------------------------------------------------------------------------------
 
 
-class _PublicPort(Node):
+class _PublicPort(NodeClient):
     """A node's port for people. There it checks their signatures, and shows them only what they may see."""
 
-    def __init__(self, place: NodePlace) -> None:
+    def __init__(self, place: ClusterNode) -> None:
         super().__init__(place.name, Path(place.http), _TIMEOUT_S)
         self._port = int(place.http.rpartition(":")[2])
 
     @override
     def _connection(self, timeout_s: float) -> Connection:
-        return DistantConnection(HOST, self._port, timeout_s, is_encrypted=False)
+        return TcpConnection(HOST, self._port, timeout_s, is_encrypted=False)
 
 
 class _Door(_TourRelay):
-    def __init__(self, port: int, page: _Page, person: Character) -> None:
+    def __init__(self, port: int, page: _Page, person: TourPersona) -> None:
         self.place = page.tour.cast.place(person.hospital)
         super().__init__(port, _PublicPort(self.place).exchange, page.tour, _DoorRequest)
         self.person = person
@@ -160,7 +160,7 @@ class _DoorRequest(_FileRequest):
     @override
     def headers_for_node(self) -> dict[str, str]:
         signed = {name: value for name in _SIGNED_HEADERS if (value := self.headers.get(name))}
-        return self.sent_on() | signed
+        return self.forwarded_headers() | signed
 
     def _send_person(self) -> None:
         person = self.server.person
@@ -195,14 +195,14 @@ class _DoorRequest(_FileRequest):
 # --- The process ------------------------------------------------------------------------------------------------------
 
 
-def _listen(tour: Tour, ports: list[int]) -> list[Relay]:
+def _listen(tour: Tour, ports: list[int]) -> list[LocalWebProxy]:
     page = _Page(ports[0], tour)
     doors = {name: _Door(port, page, person) for (name, person), port in zip(_DOORS.items(), ports[1:], strict=True)}
     page.doors = {name: door.origin for name, door in doors.items()}
     return [page, *doors.values()]
 
 
-def _open_servers(tour: Tour, first_port: int) -> list[Relay]:
+def _open_servers(tour: Tour, first_port: int) -> list[LocalWebProxy]:
     """Listen on the ports that the user wants. Otherwise prefer those of the last time, which open pages still use."""
     if first_port:
         try:

@@ -13,28 +13,28 @@ from msgspec import Struct, field
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
 from testnet.cluster import Cluster, ClusterError
-from testnet.tour.cast import PATIENT, Cast
+from testnet.tour.cast import PATIENT, TourActors
 from testnet.tour.process import tour_folder
-from testnet.tour.steps import STEPS, Event
-from testnet.tour.week import CHAPTERS, Week
+from testnet.tour.steps import STEPS, TourEvent
+from testnet.tour.week import CHAPTERS, SampleWeek
 
 log = logging.getLogger("caretrace.tour")
 
 WEEK = "week"
 
 
-class Failure(Struct):
+class StepFailure(Struct):
     """Why a step or a chapter has ended early."""
 
     code: str
     message: str
 
 
-class Outcome(Struct):
+class StepOutcome(Struct):
     """What a step, or a chapter of the week, did when it last ran."""
 
-    events: list[Event] = []
-    failure: Failure | None = None
+    events: list[TourEvent] = []
+    failure: StepFailure | None = None
 
 
 class TourState(Struct, kw_only=True):
@@ -43,9 +43,9 @@ class TourState(Struct, kw_only=True):
     code: str = field(default_factory=partial(secrets.token_urlsafe, 16))
     session: str = field(default_factory=partial(secrets.token_urlsafe, 32))
     ports: list[int] = []
-    week: Week | None = None
-    chapters: dict[str, Outcome] = {}
-    steps: dict[str, Outcome] = {}
+    week: SampleWeek | None = None
+    chapters: dict[str, StepOutcome] = {}
+    steps: dict[str, StepOutcome] = {}
 
 
 class Tour:
@@ -57,7 +57,7 @@ class Tour:
         Raises:
             ClusterError: the file is damaged.
         """
-        self.cast = Cast(cluster)
+        self.cast = TourActors(cluster)
         self._file = tour_folder(cluster) / "state.json"
         try:
             self.state = msgspec.json.decode(self._file.read_bytes(), type=TourState)
@@ -91,7 +91,7 @@ class Tour:
                 return False
             if name != WEEK:
                 self.state.steps.pop(name, None)  # The newest step is the last.
-                self.state.steps[name] = Outcome()
+                self.state.steps[name] = StepOutcome()
             self._running = name
         threading.Thread(target=self._run, args=(name,), daemon=True).start()
         return True
@@ -107,7 +107,7 @@ class Tour:
         finally:
             self._running = None
 
-    def _take_step(self, name: str, outcome: Outcome) -> None:
+    def _take_step(self, name: str, outcome: StepOutcome) -> None:
         for event in STEPS[name](self.cast):
             outcome.events.append(event)
         # The page now shows the patient's phone, which asks the first hospital.
@@ -115,23 +115,23 @@ class Tour:
 
     def _live_week(self) -> None:
         """Run the chapters that have not succeeded yet. One that fails does not hold up the others."""
-        week = self.state.week = self.state.week or Week(date.today())  # noqa: DTZ011 (the hospital's own day)
+        week = self.state.week = self.state.week or SampleWeek(date.today())  # noqa: DTZ011 (the hospital's own day)
         self.state.chapters = {name: each for name, each in self.state.chapters.items() if each.failure is None}
         self.save()
         for name, chapter in CHAPTERS.items():
             if name not in self.state.chapters:
-                self.state.chapters[name] = Outcome(failure=_failure_of(partial(chapter, self.cast, week)))
+                self.state.chapters[name] = StepOutcome(failure=_failure_of(partial(chapter, self.cast, week)))
                 self.save()
 
 
-def _failure_of(act: Callable[[], None]) -> Failure | None:
+def _failure_of(act: Callable[[], None]) -> StepFailure | None:
     try:
         act()
     except CareTraceError as error:
-        return Failure(error.code, error.message)
+        return StepFailure(error.code, error.message)
     except Exception as error:
         log.exception("internal error")
-        return Failure(
+        return StepFailure(
             "internal", f"{type(error).__name__}; the file tour/tour.log of the test network has the details"
         )
     return None

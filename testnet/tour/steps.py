@@ -14,17 +14,17 @@ from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.transaction import decode_transaction
-from testnet.cluster import READY_TIMEOUT_S, ClusterError, NodePlace, kill_node, wait_for, why_not_ready
-from testnet.population import Person, forged_grant
+from testnet.cluster import READY_TIMEOUT_S, ClusterError, ClusterNode, kill_node, wait_for, why_not_ready
+from testnet.population import BenchSigner, forged_grant
 from testnet.tampering import tamper_with
-from testnet.tour.cast import PATIENT, VISITOR, Cast, Character
+from testnet.tour.cast import PATIENT, VISITOR, TourActors, TourPersona
 
 _CONSENT_LASTS = timedelta(days=7)
 _SHOWN_S = 6.0
 """How long a failed hospital stays away after the others have gone on, so that people see it on the map."""
 
 
-class Event(Struct):
+class TourEvent(Struct):
     """Something that has happened. The page has a sentence for each ``kind``, and fills it with the ``facts``."""
 
     kind: str
@@ -32,34 +32,34 @@ class Event(Struct):
     facts: dict[str, str | int] = {}
 
 
-def refusal(cast: Cast) -> Iterator[Event]:
+def refusal(cast: TourActors) -> Iterator[TourEvent]:
     """Have the physician ask for a result without a consent."""
     for each in cast.consents_for(VISITOR):
-        yield Event("revoked", cast.client(PATIENT).consents.revoke(each.consent).height)
+        yield TourEvent("revoked", cast.client(PATIENT).consents.revoke(each.consent).height)
     yield from _ask(cast)
 
 
-def consent(cast: Cast) -> Iterator[Event]:
+def consent(cast: TourActors) -> Iterator[TourEvent]:
     """Have the patient permit the physician to read."""
     if active := cast.consents_for(VISITOR):
-        yield Event("granted_before", active[0].height)
+        yield TourEvent("granted_before", active[0].height)
     else:
         yield from _grant_if_missing(cast)
 
 
-def read(cast: Cast) -> Iterator[Event]:
+def read(cast: TourActors) -> Iterator[TourEvent]:
     """Have the physician read a result with the patient's consent."""
     yield from _grant_if_missing(cast)
     yield from _ask(cast)
 
 
-def forgery(cast: Cast) -> Iterator[Event]:
+def forgery(cast: TourActors) -> Iterator[TourEvent]:
     """Have the physician sign a consent in the patient's name, and send it to each node that runs."""
     forged = forged_grant(cast.cluster.genesis().chain_id, _signer(cast, PATIENT), _signer(cast, VISITOR))
     running = [place for place in cast.cluster.places if place.pid is not None]
     if not running:
         raise ClusterError("no hospital is running")
-    yield Event("forged")
+    yield TourEvent("forged")
     for place in running:
         try:
             cast.node(place).post_msgpack("/v1/transactions", [forged], Json)
@@ -70,56 +70,56 @@ def forgery(cast: Cast) -> Iterator[Event]:
             raise ClusterError(
                 f"{place.name} has accepted the forged transaction {decode_transaction(forged).id.hex()}"
             )
-    yield Event("rejected", facts={"rejecting": len(running), "hospitals": len(cast.cluster.places)})
+    yield TourEvent("rejected", facts={"rejecting": len(running), "hospitals": len(cast.cluster.places)})
 
 
-def failure(cast: Cast) -> Iterator[Event]:
+def failure(cast: TourActors) -> Iterator[TourEvent]:
     """Kill a hospital's node, read a result without it, and start it again."""
     place, voting = _spare_hospital(cast)
     kill_node(place)
     try:
-        yield Event("killed", facts={"hospital": place.name})
+        yield TourEvent("killed", facts={"hospital": place.name})
         yield from read(cast)
         time.sleep(_SHOWN_S)
-        yield Event("starting", facts={"hospital": place.name})
+        yield TourEvent("starting", facts={"hospital": place.name})
     finally:
         cast.start(place)
-    yield Event("caught_up", _await_return(cast, place, voting), {"hospital": place.name})
+    yield TourEvent("caught_up", _await_return(cast, place, voting), {"hospital": place.name})
 
 
-def tampering(cast: Cast) -> Iterator[Event]:
+def tampering(cast: TourActors) -> Iterator[TourEvent]:
     """Tamper with a hospital's stored ledger, detect it, and let the node fetch the true ledger."""
     place, voting = _spare_hospital(cast)
     cast.catch_up(place)
-    yield Event("stopping", facts={"hospital": place.name})
+    yield TourEvent("stopping", facts={"hospital": place.name})
     try:
         with cast.uninterrupted:
             tampered, found = tamper_with(cast.cluster, place)
-        yield Event("tampered", tampered.height, {"hospital": place.name})
-        yield Event("found", found.height)
+        yield TourEvent("tampered", tampered.height, {"hospital": place.name})
+        yield TourEvent("found", found.height)
     finally:
         cast.start(place)
-    yield Event("healed", _await_return(cast, place, voting), {"hospital": place.name})
+    yield TourEvent("healed", _await_return(cast, place, voting), {"hospital": place.name})
 
 
-def restart(cast: Cast) -> Iterator[Event]:
+def restart(cast: TourActors) -> Iterator[TourEvent]:
     """Start the nodes that do not run."""
     cast.start(*cast.cluster.places)
-    yield Event("started")
+    yield TourEvent("started")
 
 
-STEPS: dict[str, Callable[[Cast], Iterator[Event]]] = {
+STEPS: dict[str, Callable[[TourActors], Iterator[TourEvent]]] = {
     step.__name__: step for step in (refusal, consent, read, forgery, failure, tampering, restart)
 }
 
 
-def _grant_if_missing(cast: Cast) -> Iterator[Event]:
+def _grant_if_missing(cast: TourActors) -> Iterator[TourEvent]:
     if not cast.consents_for(VISITOR):
         granted = cast.client(PATIENT).consents.grant(to=VISITOR.key, purposes="TREAT", until=_CONSENT_LASTS)
-        yield Event("granted", granted.receipt.height)
+        yield TourEvent("granted", granted.receipt.height)
 
 
-def _ask(cast: Cast) -> Iterator[Event]:
+def _ask(cast: TourActors) -> Iterator[TourEvent]:
     """Request the newest result, and yield what the ledger decides. People may have changed the patient's rules."""
     records = cast.client(PATIENT).records.of_patient()
     holder = cast.place(PATIENT.hospital).name
@@ -135,14 +135,14 @@ def _ask(cast: Cast) -> Iterator[Event]:
             raise
         height = client.receipts.verify(error.receipt).height
         if error.code == "consent.denied":
-            yield Event("refused", height)
+            yield TourEvent("refused", height)
         else:
-            yield Event("refused_otherwise", height, {"why": error.message})
+            yield TourEvent("refused_otherwise", height, {"why": error.message})
     else:
-        yield Event("permitted", reading.permitted.height)
+        yield TourEvent("permitted", reading.permitted.height)
         signing = {"signers": len(reading.served.validators), "hospitals": len(cast.cluster.places)}
-        yield Event("served", reading.served.height, {"hospital": holder, **signing})
-        yield Event("opened", facts={"content": _result_in(reading.content)})
+        yield TourEvent("served", reading.served.height, {"hospital": holder, **signing})
+        yield TourEvent("opened", facts={"content": _result_in(reading.content)})
 
 
 def _result_in(content: bytes) -> str:
@@ -154,12 +154,12 @@ def _result_in(content: bytes) -> str:
         return f"{len(content)} bytes"
 
 
-def _signer(cast: Cast, person: Character) -> Person:
+def _signer(cast: TourActors, person: TourPersona) -> BenchSigner:
     file = cast.key_file(person)
-    return Person(file.open_secrets(None)["signing"], file.public["signing"], cast.place(person.hospital).name)
+    return BenchSigner(file.open_secrets(None)["signing"], file.public["signing"], cast.place(person.hospital).name)
 
 
-def _spare_hospital(cast: Cast) -> tuple[NodePlace, int]:
+def _spare_hospital(cast: TourActors) -> tuple[ClusterNode, int]:
     """Return the last hospital, and how many validators vote now.
 
     Raises:
@@ -173,10 +173,10 @@ def _spare_hospital(cast: Cast) -> tuple[NodePlace, int]:
     return cast.place(-1), quorum.have
 
 
-def _await_return(cast: Cast, place: NodePlace, voting: int) -> int:
+def _await_return(cast: TourActors, place: ClusterNode, voting: int) -> int:
     """Wait until a node has caught up and votes again, and return its height."""
 
-    def why_not_back(_: NodePlace) -> str:
+    def why_not_back(_: ClusterNode) -> str:
         have = cast.node(cast.place(0)).get("/v1/status", Status).quorum.have
         return why_not_ready(place) or ("" if have >= voting else "it does not vote yet")
 

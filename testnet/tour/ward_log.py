@@ -10,8 +10,8 @@ from datetime import date
 from io import StringIO
 from typing import NamedTuple
 
-from testnet.people import PATIENT_NUMBER
-from testnet.tour.chart import ADMITTED, DISCHARGED, moment
+from testnet.people import PATIENT_MRN
+from testnet.tour.chart import ADMITTED, DISCHARGED, local_timestamp
 
 
 class _Employee(NamedTuple):
@@ -44,7 +44,7 @@ _STAFF = (
     _CURIOUS,
 )
 _PATIENTS = (
-    _Inpatient(PATIENT_NUMBER, "Ives Dummett", "1961-06-03", _CURIOUS.street, _WARD, (ADMITTED, DISCHARGED)),
+    _Inpatient(PATIENT_MRN, "Ives Dummett", "1961-06-03", _CURIOUS.street, _WARD, (ADMITTED, DISCHARGED)),
     _Inpatient("1002", "Karl Roth", "1948-02-11", "7 Station Road", _WARD, (7, 4)),
     _Inpatient("1003", "Yusuf Demir", "1955-09-27", "22 Linden Avenue", _WARD, (5, 1)),
     _Inpatient("1004", "Greta Holm", "1939-12-05", "1 Harbour View", _WARD, (3, 1)),
@@ -57,21 +57,26 @@ _CURIOSITY = ((5, 2, 14, "Diagnoses"), (3, 3, 2, "Laboratory results"), (1, 1, 4
 _TOWN = ("10115", "Northtown")
 
 
-def accesses(today: date) -> str:
+def access_log_csv(today: date) -> str:
     """Return the log of the seven days before today."""
     curious = [
-        _line(moment(today, days_ago, hour, minute), PATIENT_NUMBER, _CURIOUS, what)
+        _line(local_timestamp(today, days_ago, hour, minute), PATIENT_MRN, _CURIOUS, what)
         for days_ago, hour, minute, what in _CURIOSITY
     ]
     return _table(("time", "patient", "login", "name", "role", "what"), sorted([*_rounds(today), *curious]))
 
 
-def tables(today: date) -> dict[str, str]:
+def officer_tables_csv(today: date) -> dict[str, str]:
     """Return the tables for ``caretrace officer import``, by their kind."""
     staff = [(each.login, *each.name.split(), each.born, each.department, each.street, *_TOWN) for each in _STAFF]
     patients = [(each.number, *each.name.split(), each.born, each.street, *_TOWN) for each in _PATIENTS]
     stays = [
-        (each.number, moment(today, each.stay[0], 7), moment(today, each.stay[1], 11), each.department)
+        (
+            each.number,
+            local_timestamp(today, each.stay[0], 7),
+            local_timestamp(today, each.stay[1], 11),
+            each.department,
+        )
         for each in _PATIENTS
     ]
     return {
@@ -87,7 +92,10 @@ def _rounds(today: date) -> Iterator[tuple[str, ...]]:
         for days_ago in range(patient.stay[1], patient.stay[0] + 1):
             for turn, employee in enumerate(team):
                 yield _line(
-                    moment(today, days_ago, 8 + turn, 7 * bed + 4), patient.number, employee, _TASKS[employee.role]
+                    local_timestamp(today, days_ago, 8 + turn, 7 * bed + 4),
+                    patient.number,
+                    employee,
+                    _TASKS[employee.role],
                 )
 
 

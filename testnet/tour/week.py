@@ -12,22 +12,22 @@ from datetime import date, timedelta
 from msgspec import Struct
 
 from caretrace.answers.members import ProposalPage
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, response_field
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.gs1 import check_digit
 from node.home import Home, load_config
-from testnet.cluster import NodePlace
-from testnet.people import NUMBER_SYSTEM, is_registered, wallet_of
+from testnet.cluster import ClusterNode
+from testnet.people import MRN_SYSTEM, is_registered, people_wallet_folder
 from testnet.tour import chart, ward_log
-from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, RESCUER, VISITOR, Cast, Character
+from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, RESCUER, VISITOR, TourActors, TourPersona
 from testnet.tour.process import tour_folder
-from testnet.tour.request import ask_and_answer
+from testnet.tour.request import send_and_answer_complaint
 
 _CONSENT_LASTS = timedelta(days=180)
 _SOURCE = "test-ehr"
 _SOURCE_SETTINGS = f"""
 [log_sources.{_SOURCE}]
-system = "{NUMBER_SYSTEM}"
+system = "{MRN_SYSTEM}"
 silent_hours = 0
 columns = {{ time = "time", patient = "patient", who = "login", name = "name", role = "role", what = "what" }}
 """
@@ -38,16 +38,16 @@ _MAKER = -2
 _PACKS_PER_LOT = 6
 
 
-class Week(Struct):
+class SampleWeek(Struct):
     """The week's last day, and the barcodes of a ``genuine`` and a ``recalled`` pack on the pharmacy's shelf."""
 
     today: date
     packs: dict[str, str] = {}
 
 
-def people(cast: Cast, _week: Week) -> None:
+def people(cast: TourActors, _week: SampleWeek) -> None:
     """Enrol two more physicians and a pharmacist."""
-    wallet = Wallet(wallet_of(cast.cluster))
+    wallet = Wallet(people_wallet_folder(cast.cluster))
     for person in (VISITOR, RESCUER, PHARMACIST):
         place = cast.place(person.hospital)
         if not wallet.path_of(person.key).exists():
@@ -57,45 +57,50 @@ def people(cast: Cast, _week: Week) -> None:
         cast.run(place, "staff", "name", person.key, person.name)
 
 
-def records(cast: Cast, week: Week) -> None:
+def records(cast: TourActors, week: SampleWeek) -> None:
     """Add a stay at the patient's hospital, and visits to her physician's clinic, which she permits to add them."""
     clinic, patient = cast.place(PHYSICIAN.hospital), cast.client(PATIENT)
     rules = [each.provision for each in patient.consents.of_patient() if each.status == "active"]
     may_add = any(clinic.name in each.members and "correct" in each.actions for each in rules)
     if not may_add and clinic != cast.place(PATIENT.hospital):
         patient.consents.grant(to=clinic.name, purposes="TREAT", actions="correct", until=_CONSENT_LASTS)
-    for person, bundle in ((PATIENT, chart.stay(week.today)), (PHYSICIAN, chart.clinic(week.today))):
+    for person, bundle in (
+        (PATIENT, chart.inpatient_stay_bundle(week.today)),
+        (PHYSICIAN, chart.clinic_visits_bundle(week.today)),
+    ):
         file = _write(cast, f"records-{person.key}.json", json.dumps(bundle))
         cast.run(cast.place(person.hospital), "record", "import", file, "--patient", PATIENT.key)
 
 
-def own_log(cast: Cast, week: Week) -> None:
+def own_log(cast: TourActors, week: SampleWeek) -> None:
     """Import the access log of the hospital's EHR, and the tables that the privacy officer needs."""
     place = cast.place(PATIENT.hospital)
     home = Home(place.home)
     if _SOURCE not in load_config(home, {}).log_sources:
         with home.config_file.open("a", encoding="utf-8") as settings:
             settings.write(_SOURCE_SETTINGS)
-    cast.run(place, "audit", "import", _write(cast, "log.csv", ward_log.accesses(week.today)), "--source", _SOURCE)
-    for name, table in ward_log.tables(week.today).items():
+    cast.run(
+        place, "audit", "import", _write(cast, "log.csv", ward_log.access_log_csv(week.today)), "--source", _SOURCE
+    )
+    for name, table in ward_log.officer_tables_csv(week.today).items():
         cast.run(place, "officer", "import", name, _write(cast, f"{name}.csv", table), "--source", _SOURCE)
 
 
-def consent(cast: Cast, _week: Week) -> None:
+def consent(cast: TourActors, _week: SampleWeek) -> None:
     """Have the patient permit her physician to read, and have him read."""
     if not cast.consents_for(PHYSICIAN):
         cast.client(PATIENT).consents.grant(to=PHYSICIAN.key, purposes="TREAT", until=_CONSENT_LASTS)
     _read_newest(cast, PHYSICIAN, {"laboratory": 3, "medication": 1}, purpose="TREAT")
 
 
-def emergency(cast: Cast, _week: Week) -> None:
+def emergency(cast: TourActors, _week: SampleWeek) -> None:
     """Have a physician of another hospital read without a consent."""
     words = "Fainted at the railway station and is confused. I need her allergies and medicines."
     opened = cast.client(RESCUER).emergencies.open(PATIENT.key, reason="OVRER", words=words)
     _read_newest(cast, RESCUER, {"allergy": 2, "medication": 2}, case=opened.id)
 
 
-def recall(cast: Cast, week: Week) -> None:
+def recall(cast: TourActors, week: SampleWeek) -> None:
     """Have a hospital make two lots for the pharmacy, and recall one after the patient has got a pack of it."""
     maker, pharmacy = cast.place(_MAKER), cast.place(PHARMACIST.hospital)
     _grant_prefix(cast, maker)
@@ -115,24 +120,29 @@ def recall(cast: Cast, week: Week) -> None:
     week.packs = {kind: f"(01){_GTIN}(17){expiry:%y%m%d}(10){lot}(21){serials[lot][0]}" for kind, lot in lots.items()}
 
 
-def request(cast: Cast, _week: Week) -> None:
+def request(cast: TourActors, _week: SampleWeek) -> None:
     """Have the patient ask her hospital about the emergency, and have its officer answer."""
-    ask_and_answer(cast)
+    send_and_answer_complaint(cast)
 
 
-CHAPTERS: dict[str, Callable[[Cast, Week], None]] = {
+CHAPTERS: dict[str, Callable[[TourActors, SampleWeek], None]] = {
     chapter.__name__: chapter for chapter in (people, records, own_log, consent, emergency, request, recall)
 }
 
 
-def _write(cast: Cast, name: str, content: str) -> str:
+def _write(cast: TourActors, name: str, content: str) -> str:
     path = tour_folder(cast.cluster) / name
     path.write_text(content, encoding="utf-8")
     return str(path)
 
 
 def _read_newest(
-    cast: Cast, reader: Character, counts: dict[str, int], *, purpose: str | None = None, case: str | None = None
+    cast: TourActors,
+    reader: TourPersona,
+    counts: dict[str, int],
+    *,
+    purpose: str | None = None,
+    case: str | None = None,
 ) -> None:
     """Read the newest records of some categories that the patient's own hospital holds."""
     holder = cast.place(PATIENT.hospital).name
@@ -147,7 +157,7 @@ def _packs(serials: list[str]) -> list[str]:
     return ["--gtin", _GTIN, *(f"--serial={serial}" for serial in serials)]
 
 
-def _grant_prefix(cast: Cast, maker: NodePlace) -> None:
+def _grant_prefix(cast: TourActors, maker: ClusterNode) -> None:
     """Have the members vote that a hospital makes products, unless they have already."""
     for voter in (place for place in cast.cluster.places if place.pid is not None):
         cast.catch_up(voter)
@@ -162,6 +172,6 @@ def _grant_prefix(cast: Cast, maker: NodePlace) -> None:
             cast.run(voter, "members", "vote", proposal.proposal, *key)
 
 
-def _has_prefix(cast: Cast, place: NodePlace) -> bool:
-    prefixes = part_of(cast.node(place).get("/v1/products/rights", Json), "prefixes", list[Json])
+def _has_prefix(cast: TourActors, place: ClusterNode) -> bool:
+    prefixes = response_field(cast.node(place).get("/v1/products/rights", Json), "prefixes", list[Json])
     return any(each["prefix"] == _PREFIX for each in prefixes)

@@ -16,7 +16,7 @@ HTTP_CLIENT = re.compile(r"httpx\.(Client|AsyncClient|get|post|put|delete|reques
 LONG_LIVED = re.compile(r"fixture\([^)]*scope=.(session|package)")
 ALLOWED = {
     "tests/architecture/test_no_stopwatches.py": "it names what it looks for",
-    "tests/hostile/test_noise.py": "it allows more requests, the more time has passed",
+    "tests/hostile/test_malformed_peer_messages.py": "it allows more requests, the more time has passed",
     "tests/hostile/test_censorship.py": "the dishonest primary sends its blocks no faster than a given pace",
 }
 

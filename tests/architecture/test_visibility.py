@@ -8,7 +8,7 @@ import msgspec
 from caretrace.protocol.block import Event, Header, Outcome
 from caretrace.protocol.transaction import METHODS, Body, Envelope
 from tests.support.source_tree import ROOT
-from tests.support.state_forms import FORMS
+from tests.support.state_tables import FORMS
 
 
 def fields_of(described: Any, inside: frozenset[type] = frozenset()) -> set[str]:

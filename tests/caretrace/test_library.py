@@ -29,7 +29,7 @@ from caretrace import (
     Wallet,
 )
 from caretrace.client import trail as trail_module
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from caretrace.client.locator import Locator
 from caretrace.keys.did import parse_did
 from caretrace.operations import officer
@@ -41,7 +41,7 @@ from caretrace.protocol.consent import CareTeamChanged, ChangeCareTeam, Period
 from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import RecordRegistered
 from caretrace.protocol.transaction import METHODS
-from cli.session import CommandLocator
+from cli.session import CliNodeLocator
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
 from tests.support.source_tree import ROOT
@@ -244,14 +244,14 @@ def test_a_refusal_has_a_receipt_that_any_node_verifies_and_a_changed_one_fails(
 def test_a_trail_is_proved_complete_or_the_node_is_found_out(cast: Cast, monkeypatch, forge) -> None:
     cast.pia.records.read(cast.record)
     if forge:
-        real = trail_module.whole_trail
+        real = trail_module.fetch_whole_trail
 
         def forged(*arguments, **query):
             page = real(*arguments, **query)
             page.entries = forge(page.entries)
             return page
 
-        monkeypatch.setattr(trail_module, "whole_trail", forged)
+        monkeypatch.setattr(trail_module, "fetch_whole_trail", forged)
         assert code_of(VerificationError, cast.ben.trails.of_patient, "pia") == "receipt.invalid"
         return
 
@@ -424,7 +424,7 @@ def test_ctrl_c_is_not_turned_into_an_error_that_a_program_may_catch(cast: Cast,
     def interrupted(*_, **__):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(Node, "post_msgpack", interrupted)
+    monkeypatch.setattr(NodeClient, "post_msgpack", interrupted)
 
     with pytest.raises(KeyboardInterrupt):
         cast.pia.consents.grant(to="ben", purposes="TREAT")
@@ -436,7 +436,7 @@ def test_the_library_finds_the_socket_that_the_node_uses(tmp_path: Path, monkeyp
     if variable:
         monkeypatch.setenv("CARETRACE_SOCKET", variable)
 
-    assert Locator().socket_of(tmp_path) == CommandLocator().socket_of(tmp_path)
+    assert Locator().socket_of(tmp_path) == CliNodeLocator().socket_of(tmp_path)
 
 
 def test_the_whole_library_loads_no_other_package_of_ours_and_no_server() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client import locator
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
 
@@ -45,7 +45,7 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
 @pytest.fixture
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let ``--timeout`` bound what never comes, and none of the answers that a busy node gives before."""
-    monkeypatch.setattr(locator, "NodeClient", lambda name, socket, _, find: Node(name, socket, PATIENCE_S, find))
+    monkeypatch.setattr(locator, "NodeClient", lambda name, socket, _, find: NodeClient(name, socket, PATIENCE_S, find))
 
 
 def enrol(network: Operated) -> None:

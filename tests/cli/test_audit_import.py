@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from caretrace.keys.did import parse_did
 from cli.commands import doctor
-from cli.commands.doctor import check_sources
+from cli.commands.doctor import check_log_source_states
 from node.config import parse_config
 from node.hospital.access_log.entries import SourceState
 from tests.support.ehr_events import MRN, audit_event
@@ -61,7 +61,7 @@ def test_two_looks_in_one_second_are_two_lines_and_an_overlapping_extract_adds_n
     answers = [take(hospital, each, "--source", "ehr") for each in files]
 
     assert [counts(each)[:2] for each in (tried, *answers)] == [[3, 0], [3, 0], [0, 3], [2, 2]]
-    lines = hospital.nodes["north"].own_log.lines_of([f"{MRN}|1"]).lines
+    lines = hospital.nodes["north"].own_log.entries_of([f"{MRN}|1"]).lines
     assert [each.line.time_ms // 1000 % 60 for each in lines] == [3, 2, 2, 2, 1]
 
 
@@ -74,7 +74,7 @@ def test_a_dry_run_shows_that_a_spreadsheet_has_changed_an_extract(hospital: Ope
 
     assert [(each["known_lines"], each["shortened"]) for each in (same, changed)] == [(2, 0), (0, 1)]
     assert stays["shortened"] == 1
-    assert len(hospital.nodes["north"].own_log.lines_of([f"{MRN}|0077", f"{MRN}|77"]).lines) == 2
+    assert len(hospital.nodes["north"].own_log.entries_of([f"{MRN}|0077", f"{MRN}|77"]).lines) == 2
 
 
 def test_a_number_with_separators_of_thousands_is_named_if_the_log_has_it_without(hospital: Operated) -> None:
@@ -106,7 +106,7 @@ def test_a_dry_run_needs_no_running_node(tmp_path: Path) -> None:
 def test_doctor_asks_a_running_node_for_its_sources(hospital: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
     take(hospital, extract("9", 1), "--source", "ehr")
     # This node has no process of its own, which the other checks look for.
-    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.Finding("node", "good", "")])
+    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.DoctorFinding("node", "good", "")])
 
     _, *findings = hospital.ask("doctor", "--node", "north")["findings"]
 
@@ -172,7 +172,7 @@ def test_a_patient_is_forgotten_with_all_numbers_and_only_after_a_confirmation(h
     answers = [hospital.ask(*command, *each, "--yes") for each in (("--patient", "pia"), (f"{MRN}|5",))]
 
     assert (unconfirmed["code"], [each["forgotten_in_log"] for each in answers]) == ("log.not_confirmed", [1, 1])
-    assert [each.patient for each in north.own_log.lines_of([f"{MRN}|{n}" for n in "456"]).lines] == [f"{MRN}|6"]
+    assert [each.patient for each in north.own_log.entries_of([f"{MRN}|{n}" for n in "456"]).lines] == [f"{MRN}|6"]
 
 
 @pytest.mark.parametrize(
@@ -184,4 +184,4 @@ def test_doctor_warns_of_a_source_that_is_silent_or_refused(hours: int, refused_
     ehr = SourceState(name="ehr", since_ms=0, delivered_ms=0, refused=0, refused_ms=None, refusal="")
     known = [ehr, replace(ehr, name="pacs", refused=1, refused_ms=refused_ms, refusal="XML: it is malformed")]
 
-    assert [state for state, _, _ in check_sources(config, known, hours * HOUR_MS)] == states.split()
+    assert [state for state, _, _ in check_log_source_states(config, known, hours * HOUR_MS)] == states.split()

@@ -15,11 +15,11 @@ from caretrace.protocol.consent import Grant
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import derived_id
 from tests.cli.conftest import enrol
+from tests.support.audit_trail_ledger import holder, tell
 from tests.support.fhir_profiles import faults
 from tests.support.operated_nodes import Operated, operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
-from tests.support.told import holder, tell
 
 HOUR_MS = 3600 * 1000
 
@@ -31,7 +31,7 @@ def ids() -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def told(tmp_path_factory: pytest.TempPathFactory, ids: dict[str, str]) -> Iterator[Operated]:
-    """The story of ``tests.support.told``, with all permits over."""
+    """The story of ``tests.support.audit_trail_ledger``, with all permits over."""
     with operated(tmp_path_factory.mktemp("told")) as network:
         enrol(network)
         ids |= tell(network)

@@ -12,14 +12,14 @@ import pyrage
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from cli.passphrases import Passphrases
-from node.hospital.vault.folder import Folder
+from cli.passphrases import CliPassphraseSource
+from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import Vault
 from tests.cli.test_homes_and_founding import founded
-from tests.support.homes_of_others import SERVICE, home_of_service, not_of_service, only_for_root
 from tests.support.lying_node import flipped
 from tests.support.patience import pause
 from tests.support.program import answer_of, caretrace
+from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
 
 SEALED = ("--passphrase-file", "secret")
 # A key of backups under that passphrase, with scrypt's work factor 10. A new key takes seconds to seal and to open.
@@ -186,7 +186,7 @@ def test_no_backup_goes_into_a_home_whose_records_it_would_remove(place: Path) -
 def test_a_damaged_file_of_a_backup_is_copied_again_once_it_is_removed_as_advised(place: Path) -> None:
     recipient = new_key(place)
     create = ("backup", "create", "b", "--to", recipient, "--home", "north", "--json")
-    blob, file = Vault(Folder(place / "north" / "vault")).begin()
+    blob, file = Vault(PrivateFolder(place / "north" / "vault")).begin()
     with file:
         file.write(b"a record")
         file.keep()
@@ -256,6 +256,6 @@ def test_a_full_disk_of_backups_is_named_with_what_to_do(place: Path, monkeypatc
 
 def test_who_gives_no_passphrase_of_the_node_is_told_the_option_that_takes_it(tmp_path: Path) -> None:
     with pytest.raises(CareTraceError) as refused:
-        Passphrases(option="--node-passphrase-file").of("the node's keys")
+        CliPassphraseSource(option="--node-passphrase-file").of("the node's keys")
 
     assert (refused.value.hint or "").startswith("--node-passphrase-file")

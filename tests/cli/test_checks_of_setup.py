@@ -13,13 +13,13 @@ from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.protocol.versions import FOUNDING
 from node.config import parse_config
 from node.home import Home
-from node.hospital.access_log.formats import KINDS, read_fields
-from node.hospital.sso.provider import ProviderError, fetch
+from node.hospital.access_log.formats import KINDS, read_table_fields
+from node.hospital.sso.provider import ProviderError, request_provider
 from node.runtime.login_checks import check_gateway
 from testnet.openid_provider import OpenIdProvider
 from tests.support.operated_nodes import operated
 from tests.support.terminal import on_screen
-from tests.support.tls_front import tls_front
+from tests.support.tls_proxy import tls_front
 
 HOST = "fhir.north.example"
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -68,7 +68,7 @@ def test_the_titles_of_active_directory_are_recognised() -> None:
     ]
     titles = {field: each.split(",") for field, each in KINDS["staff"].titles.items()}
 
-    columns, _ = read_fields(iter(lines), titles, ["id"])
+    columns, _ = read_table_fields(iter(lines), titles, ["id"])
 
     assert [*columns.values()] == ["SamAccountName", "GivenName", "Surname", "StreetAddress", "PostalCode"]
 
@@ -78,9 +78,9 @@ def test_the_providers_issuing_authority_is_trusted_without_its_root(tmp_path: P
     (tmp_path / "front.key").write_bytes(KEY.private_bytes(*plain))
     (certificate := tmp_path / "front.pem").write_bytes(issued("localhost", "issuing"))
     with OpenIdProvider() as provider, tls_front(certificate, int(provider.issuer.rpartition(":")[2])) as port:
-        assert b"keys" in fetch(f"https://localhost:{port}/jwks", issued("issuing", "root").decode())
+        assert b"keys" in request_provider(f"https://localhost:{port}/jwks", issued("issuing", "root").decode())
         with pytest.raises(ProviderError, match="not trusted"):
-            fetch(f"https://localhost:{port}/jwks", issued("other", "root").decode())
+            request_provider(f"https://localhost:{port}/jwks", issued("other", "root").decode())
 
 
 def test_status_asks_for_the_vote_that_the_founders_have_missed(tmp_path: Path) -> None:

@@ -12,14 +12,14 @@ import pytest
 
 from caretrace.client import http
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from cli.command import CommandError
 from tests.support.patience import PATIENCE_S, taking_at_least
 from tests.support.raw_server import Behaviour, answering, raw_server, read_head, saying
 
 
-def node_at(path: Path, timeout_s: float = PATIENCE_S) -> Node:
-    return Node("north", path, timeout_s)
+def node_at(path: Path, timeout_s: float = PATIENCE_S) -> NodeClient:
+    return NodeClient("north", path, timeout_s)
 
 
 def error_of(call: Callable[[], object]) -> CareTraceError:
@@ -206,7 +206,7 @@ def test_ciphertext_is_waited_for_longer_because_it_may_come_over_a_slow_line(tm
     released = threading.Event()
 
     with raw_server(tmp_path / "s", lambda _: released.wait(PATIENCE_S) and None), taking_at_least(0.6):
-        error = error_of(node_at(tmp_path / "s", timeout_s=0.1).rest("/", 0).__enter__)
+        error = error_of(node_at(tmp_path / "s", timeout_s=0.1).get_range("/", 0).__enter__)
         released.set()
 
     assert error.code == "node.timeout"

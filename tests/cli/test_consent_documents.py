@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from caretrace.protocol.record import RegisterRecord
+from tests.support.audit_trail_ledger import holder
 from tests.support.operated_nodes import Operated
 from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
-from tests.support.told import holder
 
 EXAMPLES = ROOT.parent / "shared" / "data" / "fhir-r4-pcf-basic"
 

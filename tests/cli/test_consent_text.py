@@ -12,7 +12,7 @@ from caretrace.protocol.codes import ACTIONS
 from caretrace.protocol.consent import Provision
 from cli.consent_text import CONSENT_COLUMNS, consent_row, consent_sentence
 from node.ledger.contracts.entries import ConsentEntry
-from node.ledger.contracts.policy import Request, decide
+from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
 from tests.support.json_views import show_provision
 
 WALLET = SimpleNamespace(shown=str)
@@ -97,8 +97,8 @@ def test_a_reader_of_the_row_decides_as_the_policy_does(kind: str, effect: str) 
         )
         for member, purpose, category, action in product(*VALUES.values()):
             fields = {"practitioner": None, "role": "", "records": (), "tags": (), "days": (0, 0), "time_s": 0}
-            asked = Request(member=member, purpose=purpose, category=category, action=action, **fields)
-            is_decided = decide([(b"c", entry)], asked).reason in ("granted", "excluded")
+            asked = PolicyRequest(member=member, purpose=purpose, category=category, action=action, **fields)
+            is_decided = evaluate_consents([(b"c", entry)], asked).reason in ("granted", "excluded")
             assert applies(row, {member, purpose, category, action}) is is_decided, (row, asked)
 
 

@@ -18,17 +18,17 @@ from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from consensus.replica import LOG_LOST
 from node.home import Home, load_config
-from node.hospital.backup.sets import read_note
-from node.hospital.vault.mounts import MARKER, mounts_of
-from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, Proposals
+from node.hospital.backup.sets import read_backup_status
+from node.hospital.vault.mounts import MARKER, mount_guards
+from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, ProposalIndex
 from node.runtime.ledger import LEDGER_FOLDER, open_ledger
 from testnet.openid_provider import OpenIdProvider
 from tests.support.full_disk import refusing_writes
-from tests.support.homes_of_others import SERVICE, only_for_root
 from tests.support.object_store import CREDENTIALS
 from tests.support.patched_node import write_state
 from tests.support.patience import PATIENCE_S
 from tests.support.program import answer_of, caretrace
+from tests.support.service_user_homes import SERVICE, only_for_root
 from tests.support.tinyproxy import PASSWORD, USER, tinyproxy
 
 NAMES = ("east", "north", "south", "west")
@@ -62,7 +62,7 @@ def examined(folder: Path, exit_code: int = 0) -> dict[str, dict[str, Any]]:
     return {finding["subject"]: finding for finding in answer["findings"]}
 
 
-def findings_if(folder: Path, stated: dict[str, Any]) -> list[cli.commands.doctor.Finding]:
+def findings_if(folder: Path, stated: dict[str, Any]) -> list[cli.commands.doctor.DoctorFinding]:
     """Examine north, whose node says these things about itself."""
     home = Home(folder / "north")
     status = {f"{name}_key": key.hex() for name, key in load_key_file(home.key_file).public.items()}
@@ -70,7 +70,7 @@ def findings_if(folder: Path, stated: dict[str, Any]) -> list[cli.commands.docto
     status |= dict.fromkeys(("epoch", "height", "time_ms", "view", "mempool"), 0)
     status |= {"primary": None, "validators": [], "quorum": {"have": 3, "need": 3}, "ready": "why_not" not in stated}
     peers = [{"connected": False, "height": None, "latency_ms": None} | each for each in stated.get("peers", ())]
-    return list(cli.commands.doctor.examine(home, lambda: status | stated | {"peers": peers}))
+    return list(cli.commands.doctor.diagnose_node(home, lambda: status | stated | {"peers": peers}))
 
 
 def test_a_whole_home_whose_node_does_not_run_is_called_doubtful_not_bad(folder: Path) -> None:
@@ -120,7 +120,7 @@ def accept_upgrade(home: Path, upgrade: Upgrade) -> None:
         previous=None,
     )
     prefixes = COMPANY_PREFIXES.put((CompanyPrefix(upgrade.prefix, "south"),))
-    write_state(home, PROPOSALS.put(entry, proposal) | PROPOSAL_LIST.put(Proposals(proposal, ())) | prefixes)
+    write_state(home, PROPOSALS.put(entry, proposal) | PROPOSAL_LIST.put(ProposalIndex(proposal, ())) | prefixes)
 
 
 def test_a_node_that_stopped_at_an_upgrade_is_told_the_release_to_install(folder: Path) -> None:
@@ -157,7 +157,7 @@ def test_another_program_at_the_nodes_port_is_found(folder: Path, taken_port: in
 
 def test_a_missing_disk_is_found_and_not_written_to(folder: Path) -> None:
     home = Home(folder / "north")
-    mount = mounts_of(home, load_config(home, {}))["vault"]
+    mount = mount_guards(home, load_config(home, {}))["vault"]
     mount.claim()
     (mount.path / MARKER).unlink()
 
@@ -248,9 +248,7 @@ def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-    replaced = (
-        "its node key is not the one that the ledger states, so it is non-voting, but 4 of 4 members refuse "
-    )
+    replaced = "its node key is not the one that the ledger states, so it is non-voting, but 4 of 4 members refuse "
 
     found = findings_if(folder, {"name": "north", "why_not": [replaced]})
 
@@ -278,7 +276,7 @@ def test_members_behind_a_firewall_are_waited_for_together(folder: Path, monkeyp
 
     monkeypatch.setattr(cli.commands.doctor, "is_port_open", dials)
 
-    found = {each.subject: each.state for each in cli.commands.doctor.examine(Home(folder / "north"), dict)}
+    found = {each.subject: each.state for each in cli.commands.doctor.diagnose_node(Home(folder / "north"), dict)}
 
     assert [found[name] for name in NAMES if name != "north"] == ["doubtful"] * 3
 
@@ -413,7 +411,7 @@ def test_a_folder_that_takes_no_writes_is_bad(name: str, folder: Path) -> None:
     path = folder / "north" / name
     path.mkdir(exist_ok=True)
     with refusing_writes(path):
-        findings = list(cli.commands.doctor.examine(Home(path.parent), dict))
+        findings = list(cli.commands.doctor.diagnose_node(Home(path.parent), dict))
 
     assert [each.subject for each in findings if each.state == "bad"] == [name]
 
@@ -421,11 +419,11 @@ def test_a_folder_that_takes_no_writes_is_bad(name: str, folder: Path) -> None:
 def test_a_failed_backup_is_noted_for_the_node_beside_the_last_good_one(folder: Path) -> None:
     key = answer_of(caretrace("backup", "key", "backup.key", "--no-passphrase", "--json", folder=folder))["recipient"]
     create, home = ("backup", "create", "backups", "--home", "north", "--json", "--to"), Home(folder / "north")
-    for mount in mounts_of(home, load_config(home, {})).values():
+    for mount in mount_guards(home, load_config(home, {})).values():
         mount.claim()
     answer_of(caretrace(*create, key, folder=folder))
-    good = read_note(home)
+    good = read_backup_status(home)
     caretrace(*create, "no key", folder=folder)
 
     assert (good.failure, bool(good.made_ms)) == ("", True)
-    assert (read_note(home).failure, read_note(home).made_ms) == ("backup.recipient", good.made_ms)
+    assert (read_backup_status(home).failure, read_backup_status(home).made_ms) == ("backup.recipient", good.made_ms)

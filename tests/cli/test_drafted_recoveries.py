@@ -7,8 +7,8 @@ from caretrace.protocol.block import Validator, ValidatorSet
 from caretrace.protocol.epochs import Reopening
 from cli.commands.members.recover import (
     _check_reached,
-    warning_without_vote,
-    warnings_of,
+    format_non_voting_warning,
+    format_reopening_warnings,
 )
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import Operated
@@ -44,9 +44,9 @@ def test_who_only_follows_is_warned_of_unless_it_goes_or_gets_new_keys(tmp_path:
     )
     chain.close()
 
-    assert "--without north" in warning_without_vote(standing, stays)
-    assert warning_without_vote(standing, goes) == warning_without_vote(standing, begins_anew) == ""
-    assert warning_without_vote(status_with(member="north"), stays) == ""
+    assert "--without north" in format_non_voting_warning(standing, stays)
+    assert format_non_voting_warning(standing, goes) == format_non_voting_warning(standing, begins_anew) == ""
+    assert format_non_voting_warning(status_with(member="north"), stays) == ""
 
 
 def test_a_recovery_of_a_network_that_has_a_quorum_is_warned_of(tmp_path: Path) -> None:
@@ -57,8 +57,8 @@ def test_a_recovery_of_a_network_that_has_a_quorum_is_warned_of(tmp_path: Path) 
 
     well, stuck = (status_with(quorum={"have": have, "need": 3}) for have in (3, 2))
 
-    assert "STILL HAS A QUORUM" in warnings_of(well, named)
-    assert warnings_of(stuck, named) == ""
+    assert "STILL HAS A QUORUM" in format_reopening_warnings(well, named)
+    assert format_reopening_warnings(stuck, named) == ""
 
 
 def test_three_of_five_raft_nodes_are_enough_for_a_draft() -> None:

@@ -9,9 +9,9 @@ import pytest
 
 from caretrace.client import fetching
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.fetching import asked_again, ciphertext_file, fetch_ciphertext, fetch_copy
-from caretrace.client.http import Json, Node
-from cli.command import Terminal
+from caretrace.client.fetching import ciphertext_file, fetch_ciphertext, fetch_copy, retry_on_transient_errors
+from caretrace.client.http import Json, NodeClient
+from cli.command import TerminalFeedback
 from tests.support.program import PATIENCE_S
 from tests.support.raw_server import Behaviour, answering, raw_server, read_head
 
@@ -46,8 +46,8 @@ def fetched(folder: Path, behave: Behaviour, patience_s: float = PATIENCE_S) -> 
     with raw_server(folder / "s", behave):
         try:
             with ciphertext_file(RECORD, folder / "scan.dcm") as file:
-                node = Node("south", folder / "s", PATIENCE_S)
-                node.feedback = Terminal()
+                node = NodeClient("south", folder / "s", PATIENCE_S)
+                node.feedback = TerminalFeedback()
                 fetch_ciphertext(node, ACCESS, file, patience_s)
                 file.seek(0)
                 return file.read()
@@ -130,14 +130,14 @@ def test_a_copy_comes_on_though_whoever_has_it_breaks_off_on_the_way(tmp_path: P
         answering(status, json.dumps(content).encode())(connection)
 
     with raw_server(tmp_path / "s", behave):
-        said = fetch_copy(Node("west", tmp_path / "s", PATIENCE_S), RECORD, PATIENCE_S)
+        said = fetch_copy(NodeClient("west", tmp_path / "s", PATIENCE_S), RECORD, PATIENCE_S)
 
     assert (said["bytes"], len(told)) == (size, 3)
 
 
 def test_a_node_that_never_answers_is_named_at_once(tmp_path: Path) -> None:
     with ciphertext_file(RECORD, tmp_path / "out") as file:
-        error = refusal(lambda: fetch_ciphertext(Node("south", tmp_path / "none", PATIENCE_S), ACCESS, file, 60))
+        error = refusal(lambda: fetch_ciphertext(NodeClient("south", tmp_path / "none", PATIENCE_S), ACCESS, file, 60))
 
     assert error.code == "node.not_reachable"
 
@@ -162,8 +162,8 @@ def test_what_is_sent_and_fetched_is_told_on_a_terminal_alone(
     for is_terminal in (False, True):
         monkeypatch.setattr(sys.stderr, "isatty", lambda is_terminal=is_terminal: is_terminal)
         with raw_server(tmp_path / "n", answering("202 Accepted", b"{}")), (tmp_path / "scan.dcm").open("rb") as file:
-            node = Node("north", tmp_path / "n", PATIENCE_S)
-            node.feedback = Terminal()
+            node = NodeClient("north", tmp_path / "n", PATIENCE_S)
+            node.feedback = TerminalFeedback()
             node.upload("/v1/records", file, len(CIPHERTEXT) * 3, Json)
         (tmp_path / "n").unlink()
         fetched(tmp_path, giving(CIPHERTEXT, len(CIPHERTEXT), []))
@@ -185,6 +185,6 @@ def test_what_fails_in_passing_is_asked_again_and_a_refusal_is_not() -> None:
             raise answer
         return answer
 
-    assert asked_again(lambda: next_of(answers), 60) == "the key"
-    assert refusal(lambda: asked_again(lambda: next_of(refusals), 60)).code == "consent.denied"
+    assert retry_on_transient_errors(lambda: next_of(answers), 60) == "the key"
+    assert refusal(lambda: retry_on_transient_errors(lambda: next_of(refusals), 60)).code == "consent.denied"
     assert refusals == ["never asked for"]

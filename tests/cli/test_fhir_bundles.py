@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from caretrace.protocol.codes import CATEGORIES, SENSITIVITIES
-from cli.commands.record.bundle_reader import BundleError, Resource, read_file, read_folder
+from cli.commands.record.bundle_reader import BundleError, ClassifiedResource, read_patient_bundle, read_patient_bundles
 from tests.support.source_tree import ROOT
 
 PATIENT = {"resourceType": "Patient", "name": [{"given": ["Pia", "Maria"], "family": "Nord"}]}
@@ -22,8 +22,8 @@ def bundle_in(folder: Path, *resources: Any, name: str = "bundle.json") -> Path:
     return path
 
 
-def only(folder: Path, resource: dict[str, Any]) -> Resource:
-    (found,) = read_file(bundle_in(folder, PATIENT, resource)).resources
+def only(folder: Path, resource: dict[str, Any]) -> ClassifiedResource:
+    (found,) = read_patient_bundle(bundle_in(folder, PATIENT, resource)).resources
     return found
 
 
@@ -33,7 +33,7 @@ def test_what_is_sealed_are_the_bytes_of_the_bundle_to_the_last_digit_of_a_numbe
     path = tmp_path / "bundle.json"
     path.write_bytes(bundle % (json.dumps(PATIENT).encode(), source))
 
-    (resource,) = read_file(path).resources
+    (resource,) = read_patient_bundle(path).resources
 
     assert resource.content == source
 
@@ -51,11 +51,11 @@ def test_a_resource_of_no_type_is_kept_as_it_is_and_half_a_character_is_no_json(
     bundle = b'{"resourceType":"Bundle","entry":[{"resource":{"resourceType":"Patient"}},{"resource":%s}]}'
 
     path.write_bytes(bundle % b'{"resourceType":["x"]}')
-    assert [resource.content for resource in read_file(path).resources] == [b'{"resourceType":["x"]}']
+    assert [resource.content for resource in read_patient_bundle(path).resources] == [b'{"resourceType":["x"]}']
 
     path.write_bytes(bundle % b'{"resourceType":"Observation","code":{"text":"\\ud800"}}')
     with pytest.raises(BundleError, match="is not JSON"):
-        read_file(path)
+        read_patient_bundle(path)
 
 
 def test_a_bundle_gives_its_patient_its_physician_and_every_clinical_resource(tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ def test_a_bundle_gives_its_patient_its_physician_and_every_clinical_resource(tm
     condition = {"resourceType": "Condition", "code": {"text": "Asthma"}, "onsetDateTime": "2019-04-03T10:00:00Z"}
     elsewhere = {"resourceType": "Organization", "name": "North"}
 
-    bundle = read_file(bundle_in(tmp_path, physician, elsewhere, PATIENT, condition))
+    bundle = read_patient_bundle(bundle_in(tmp_path, physician, elsewhere, PATIENT, condition))
 
     assert (bundle.petname, bundle.physician) == ("pia", "ada")
     (resource,) = bundle.resources
@@ -99,7 +99,7 @@ def test_what_lies_in_a_resource_labels_it_too_and_labels_of_the_whole_hold_for_
     path = tmp_path / "bundle.json"
     path.write_text(json.dumps({"resourceType": "Bundle", **labelled("HIV", "PSY"), "entry": entries}))
 
-    assert [resource.labels for resource in read_file(path).resources] == [("HIV", "PSY"), ("PSY",)]
+    assert [resource.labels for resource in read_patient_bundle(path).resources] == [("HIV", "PSY"), ("PSY",)]
 
 
 def letter(**fields: Any) -> dict[str, Any]:
@@ -114,7 +114,7 @@ def test_a_letter_and_its_pdf_are_one_record_with_the_labels_of_both(tmp_path: P
         type={"coding": [{"code": "51969-4"}]}, securityLabel=[{"coding": [{"code": "PSY"}]}], date="2019-01-02"
     )
 
-    (found,) = read_file(bundle_in(tmp_path, PATIENT, pdf, genetic)).resources
+    (found,) = read_patient_bundle(bundle_in(tmp_path, PATIENT, pdf, genetic)).resources
 
     assert json.loads(found.content)["content"] == [{"attachment": {"contentType": "application/pdf", "data": "eA=="}}]
     assert (found.filed.categories, {*found.filed.labels}, found.filed.days) == (
@@ -122,7 +122,7 @@ def test_a_letter_and_its_pdf_are_one_record_with_the_labels_of_both(tmp_path: P
         {"HIV", "PSY"},
         "2019-01-02",
     )
-    assert not read_file(bundle_in(tmp_path, PATIENT, pdf, letter(docStatus="entered-in-error"))).resources
+    assert not read_patient_bundle(bundle_in(tmp_path, PATIENT, pdf, letter(docStatus="entered-in-error"))).resources
 
 
 def test_a_binary_that_names_its_letter_is_filed_like_it_and_two_that_name_each_other_as_documents(
@@ -134,7 +134,7 @@ def test_a_binary_that_names_its_letter_is_filed_like_it_and_two_that_name_each_
     labelled = letter(meta={"security": [{"code": "HIV"}]})
     entries = (binary("x", "DocumentReference/d"), labelled, binary("y", "Binary/z"), binary("z", "Binary/y"))
 
-    found = {each.name: each.filed for each in read_file(bundle_in(tmp_path, PATIENT, *entries)).resources}
+    found = {each.name: each.filed for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *entries)).resources}
 
     assert found["Binary/x"].labels == ("HIV",)
     assert found["Binary/y"].categories == found["Binary/z"].categories == ("document",)
@@ -153,7 +153,9 @@ def test_results_take_over_the_labels_and_genetics_of_their_report_through_every
         for name, member in members.items()
     ]
 
-    found = {each.name: each.filed for each in read_file(bundle_in(tmp_path, PATIENT, *results, report)).resources}
+    found = {
+        each.name: each.filed for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *results, report)).resources
+    }
 
     for name in ("Observation/panel", "Observation/one"):
         assert (found[name].categories, found[name].labels) == (("genetics", "laboratory"), ("TBOO",))
@@ -179,7 +181,9 @@ def test_a_prescription_is_labelled_like_the_medicine_and_a_result_like_its_repo
         },
     )
 
-    found = {each.type: each.filed.labels for each in read_file(bundle_in(tmp_path, PATIENT, *entries)).resources}
+    found = {
+        each.type: each.filed.labels for each in read_patient_bundle(bundle_in(tmp_path, PATIENT, *entries)).resources
+    }
 
     assert found == dict.fromkeys(found, ("HIV",)) | {"Condition": ()}
 
@@ -188,7 +192,9 @@ def test_entries_of_a_confidential_document_are_confidential_but_keep_their_cate
     section = {"title": "Genetics", "section": [{"entry": [{"reference": "Condition/c"}]}]}
     document = {"resourceType": "Composition", "confidentiality": "V", "section": [section]}
 
-    found = read_file(bundle_in(tmp_path, PATIENT, document, {"resourceType": "Condition", "id": "c"})).resources
+    found = read_patient_bundle(
+        bundle_in(tmp_path, PATIENT, document, {"resourceType": "Condition", "id": "c"})
+    ).resources
 
     assert [(each.filed.categories, each.filed.labels) for each in found] == [
         (("genetics", "document"), ("V",)),
@@ -210,7 +216,7 @@ def test_a_resource_nested_deeper_than_anybody_reads_is_refused_or_read_whole(tm
     for levels in (100, 900, 990, 5_000):
         path.write_bytes(bundle % (b'{"x":' * levels + b'{"meta":{"security":[{"code":"PSY"}]}}' + b"}" * levels))
         with suppress(BundleError):
-            labels |= {resource.labels for resource in read_file(path).resources}
+            labels |= {resource.labels for resource in read_patient_bundle(path).resources}
 
     assert labels == {("PSY",)}
 
@@ -223,7 +229,7 @@ def test_a_name_that_stands_twice_is_refused_since_either_might_be_read(tmp_path
     )
 
     with pytest.raises(BundleError, match="meta: appears twice"):
-        read_file(path)
+        read_patient_bundle(path)
 
 
 @pytest.mark.parametrize(
@@ -255,10 +261,10 @@ def test_a_record_of_somebody_else_is_not_filed_under_the_bundles_patient(
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": [patient, record]}))
 
     if is_taken:
-        assert len(read_file(path).resources) == 1
+        assert len(read_patient_bundle(path).resources) == 1
     else:
         with pytest.raises(BundleError, match="who is not the Bundle's patient"):
-            read_file(path)
+            read_patient_bundle(path)
 
 
 @pytest.mark.parametrize(
@@ -274,7 +280,7 @@ def test_a_record_of_somebody_else_is_not_filed_under_the_bundles_patient(
 def test_a_petname_is_one_that_a_file_may_have(tmp_path: Path, names: object, file: str, petname: str) -> None:
     path = bundle_in(tmp_path, {"resourceType": "Patient", "name": names}, name=file)
 
-    assert read_file(path).petname == petname
+    assert read_patient_bundle(path).petname == petname
 
 
 def test_a_file_that_is_no_bundle_of_one_patient_is_refused_and_named(tmp_path: Path) -> None:
@@ -282,10 +288,10 @@ def test_a_file_that_is_no_bundle_of_one_patient_is_refused_and_named(tmp_path: 
     for content in (b"", b"\xff", b"[]", b'{"resourceType": "Patient"}', b'{"resourceType": "Bundle"}', b"[" * 100_000):
         path.write_bytes(content)
         with pytest.raises(BundleError, match=r"x\.json"):
-            read_file(path)
+            read_patient_bundle(path)
     bundle_in(tmp_path, PATIENT, PATIENT, name="x.json")
     with pytest.raises(BundleError, match="2 patients"):
-        read_file(path)
+        read_patient_bundle(path)
 
 
 def test_of_a_folder_every_bundle_is_read_in_order_and_the_rest_passed_over(tmp_path: Path) -> None:
@@ -296,7 +302,7 @@ def test_of_a_folder_every_bundle_is_read_in_order_and_the_rest_passed_over(tmp_
     (tmp_path / "notes.txt").write_text("no JSON")
     passed: list[str] = []
 
-    bundles = read_folder(tmp_path, passed.append)
+    bundles = read_patient_bundles(tmp_path, passed.append)
 
     assert [bundle.petname for bundle in bundles] == ["pia", "zoe"]
     assert [Path(words.split()[0]).name for words in passed] == ["0.json", "3.json"]
@@ -305,12 +311,12 @@ def test_of_a_folder_every_bundle_is_read_in_order_and_the_rest_passed_over(tmp_
 def test_a_folder_without_bundles_is_refused_and_named(tmp_path: Path) -> None:
     for folder in (tmp_path, tmp_path / "nowhere"):
         with pytest.raises(BundleError, match=str(folder)) as refused:
-            read_folder(folder, lambda _: None)
+            read_patient_bundles(folder, lambda _: None)
         assert refused.value.code == "input.no_bundle"
 
 
 def test_the_patients_of_the_demo_are_whole() -> None:
-    bundles = read_folder(ROOT / "cli" / "patients", lambda _: None)
+    bundles = read_patient_bundles(ROOT / "cli" / "patients", lambda _: None)
 
     assert len(bundles) == 4
     assert all({"laboratory", "condition"} <= {each.category for each in bundle.resources} for bundle in bundles)

@@ -14,15 +14,15 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.genesis import Parameters, load_file
-from cli import questions
+from cli import prompts
 from cli.founding import admission, ceremony, meeting
-from cli.founding.draft import Draft, draft_genesis, load_draft, sign_draft
+from cli.founding.draft import GenesisDraft, draft_genesis, load_draft, sign_draft
 from cli.founding.invitation import Invitation, read_invitation
-from cli.founding.new_member import HomeOptions, Newcomer, prepare
-from cli.founding.spoken_words import WORDS, promise_of, words_of
-from cli.home import Card
+from cli.founding.new_member import HomeOptions, JoiningMember, prepare_member_home
+from cli.founding.spoken_words import WORDS, authentication_words, commit_to_nonce
+from cli.home import MemberCard
 from node.config import parse_multiaddr
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 
 NO_OPTIONS = HomeOptions(**dict.fromkeys(each.name for each in fields(HomeOptions)))
@@ -37,20 +37,22 @@ class Call:
     """The founders on their telephone call: what each command has said, and who answers no."""
 
     def __init__(self, folder: Path, pool: ThreadPoolExecutor) -> None:
-        self.homes = {name: prepare(options_of(folder, name), signs=True) for name in ("north", "east", "west")}
+        self.homes = {
+            name: prepare_member_home(options_of(folder, name), signs=True) for name in ("north", "east", "west")
+        }
         self.said: list[str] = []
         self.doubters: set[str] = set()
         self._pool = pool
 
-    def host(self, change: Callable[[Card], Card] = lambda card: card) -> tuple[Future, Invitation]:
-        def write(cards: Sequence[Card]) -> Draft:
+    def host(self, change: Callable[[MemberCard], MemberCard] = lambda card: card) -> tuple[Future, Invitation]:
+        def write(cards: Sequence[MemberCard]) -> GenesisDraft:
             return draft_genesis("test", [*map(change, cards)], Parameters(), allow_fewer=True)
 
         self.said.clear()
         typed = self._type("north", lambda: ceremony.host_founding(self.homes["north"], 3, write, yes=False))
         return typed, read_invitation(self.hear(r"ct1-\w+"), "founding")
 
-    def join(self, who: str | Newcomer, invitation: Invitation) -> Future:
+    def join(self, who: str | JoiningMember, invitation: Invitation) -> Future:
         me = self.homes[who] if isinstance(who, str) else who
         return self._type(me.card.name, lambda: ceremony.join_founding(me, invitation, yes=False))
 
@@ -120,7 +122,7 @@ def test_mistakes_and_strangers_are_refused_and_the_host_keeps_waiting(call: Cal
 
         assert "no longer valid" in failure(call.join(east, replace(invitation, secret=bytes(10))))
         assert "wrong identity" in failure(call.join(east, replace(invitation, node_key=east.card.member().node_key)))
-        namesake = prepare(options_of(tmp_path / "other", "north"), signs=True)
+        namesake = prepare_member_home(options_of(tmp_path / "other", "north"), signs=True)
         assert "the name north is taken" in failure(call.join(namesake, invitation))
         assert "another machine" in failure(call.join(replace(east, card=call.homes["west"].card), invitation))
         for addresses, cause in ((("nowhere",), "no valid address"), ((invitation.address,), "or a key of north")):
@@ -132,9 +134,9 @@ def test_mistakes_and_strangers_are_refused_and_the_host_keeps_waiting(call: Cal
 def test_a_founder_who_leaves_frees_the_seat(call: Call) -> None:
     host, invitation = call.host()
     east = call.homes["east"]
-    with meeting.meeting_of(east.node_seed, invitation.secret) as leaving:
+    with meeting.open_founding_session(east.node_seed, invitation.secret) as leaving:
         leaving.send(
-            leaving.lines.call(invitation.address, invitation.node_key, None), meeting.Hello(east.card, bytes(32))
+            leaving.lines.dial(invitation.address, invitation.node_key, None), meeting.Hello(east.card, bytes(32))
         )
         call.hear("east has come")
     call.hear("east has left")
@@ -159,7 +161,7 @@ def test_a_stranger_with_the_invitation_is_seen_and_one_no_ends_the_founding_for
 ) -> None:
     call.doubters = {"east"}
     host, invitation = call.host()
-    stranger = prepare(options_of(tmp_path, "stranger"), signs=True)
+    stranger = prepare_member_home(options_of(tmp_path, "stranger"), signs=True)
 
     east, *others = call.join("east", invitation), call.join(stranger, invitation), host
 
@@ -178,7 +180,7 @@ def test_a_founder_whose_line_broke_after_signing_fetches_the_genesis(
 ) -> None:
     store, broken = ceremony._store, ["west"]
 
-    def store_unless_broken(me: Newcomer, founded: meeting.Founded) -> None:
+    def store_unless_broken(me: JoiningMember, founded: meeting.SignedGenesis) -> None:
         if me.card.name in broken:
             raise ConnectionError(broken.pop())
         store(me, founded)
@@ -195,17 +197,19 @@ def test_a_founder_whose_line_broke_after_signing_fetches_the_genesis(
 def test_a_line_that_breaks_after_signing_does_not_stop_those_who_still_compare(
     call: Call, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expect, broken, is_back = meeting.Meeting.expect, ["west"], Event()
+    expect, broken, is_back = meeting.FoundingSession.expect, ["west"], Event()
 
-    def expect_unless_broken(self: meeting.Meeting, kind: type, *rest: object) -> object:
+    def expect_unless_broken(self: meeting.FoundingSession, kind: type, *rest: object) -> object:
         if current_thread().name == "west" and not broken:
             is_back.set()
-        if kind is meeting.Founded and current_thread().name in broken:
+        if kind is meeting.SignedGenesis and current_thread().name in broken:
             raise ConnectionError(broken.pop())
         return expect(self, kind, *rest)
 
-    monkeypatch.setattr(meeting.Meeting, "expect", expect_unless_broken)
-    monkeypatch.setattr(meeting, "ask_yes_or_no", lambda *_: current_thread().name != "east" or is_back.wait(PATIENCE_S))
+    monkeypatch.setattr(meeting.FoundingSession, "expect", expect_unless_broken)
+    monkeypatch.setattr(
+        meeting, "ask_yes_or_no", lambda *_: current_thread().name != "east" or is_back.wait(PATIENCE_S)
+    )
     host, invitation = call.host()
     call.join("east", invitation)
     assert isinstance(call.join("west", invitation).exception(PATIENCE_S), ConnectionError)
@@ -217,7 +221,7 @@ def test_an_organisation_key_can_sign_on_another_machine(
     call: Call, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     online = call.homes["west"]
-    call.homes["west"] = prepare(replace(NO_OPTIONS, home=online.home.path, offline=True), signs=True)
+    call.homes["west"] = prepare_member_home(replace(NO_OPTIONS, home=online.home.path, offline=True), signs=True)
 
     def carry_and_sign(_question: str, _option: str, file: str) -> str:
         signed, _ = sign_draft(load_draft(Path(file)), online.organisation_seed, online.card.member().organisation_key)
@@ -225,7 +229,7 @@ def test_an_organisation_key_can_sign_on_another_machine(
         return file
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(questions, "prompt_user", carry_and_sign)
+    monkeypatch.setattr(prompts, "prompt_user", carry_and_sign)
     host, invitation = call.host()
 
     call.finish(host, invitation, "east", "west")
@@ -234,12 +238,12 @@ def test_an_organisation_key_can_sign_on_another_machine(
 
 def test_the_words_depend_on_the_content_and_on_each_promised_number() -> None:
     numbers = {"north": bytes(32), "east": b"\1" * 32}
-    promises = {name: promise_of(number) for name, number in numbers.items()}
+    promises = {name: commit_to_nonce(number) for name, number in numbers.items()}
 
     assert len(set(WORDS)) == len(WORDS) == 256
-    assert words_of(b"one", promises, numbers) != words_of(b"two", promises, numbers)
+    assert authentication_words(b"one", promises, numbers) != authentication_words(b"two", promises, numbers)
     with pytest.raises(CareTraceError, match="does not match its commitment"):
-        words_of(b"one", promises, numbers | {"north": b"\2" * 32})
+        authentication_words(b"one", promises, numbers | {"north": b"\2" * 32})
 
 
 def test_the_organisation_key_never_gets_the_nodes_passphrase(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -248,4 +252,4 @@ def test_the_organisation_key_never_gets_the_nodes_passphrase(tmp_path: Path, mo
     both = {"passphrase_file": file, "organisation_passphrase_file": file, "no_passphrase": False}
 
     with pytest.raises(CareTraceError, match="must not have the node's passphrase"):
-        prepare(replace(options_of(tmp_path, "north"), **both), signs=True)
+        prepare_member_home(replace(options_of(tmp_path, "north"), **both), signs=True)

@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from caretrace.keys.did import encode_did
-from tests.cli.test_packs_at_the_till import make_packs
+from tests.cli.test_dispensing_exit_codes import make_packs
 from tests.support.operated_nodes import Operated, operated
+from tests.support.product_ledger import GTIN, LOT
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
-from tests.support.supply import GTIN, LOT
 from tests.support.terminal import on_screen
-from tests.support.traders import SSCC
+from tests.support.trading_members import SSCC
 
 PIA = Actor("pia")
 PATIENT = ("--patient", encode_did(PIA.key))
@@ -174,14 +174,14 @@ def test_a_node_cannot_call_a_recalled_lot_genuine(
     network: Operated, monkeypatch: pytest.MonkeyPatch, shown_lot: str
 ) -> None:
     product(network, "north", "recall", *SCREWS)
-    honest = Node.get
+    honest = NodeClient.get
 
-    def lying(node: Node, path: str, answer: type, /, **query: object) -> object:
+    def lying(node: NodeClient, path: str, answer: type, /, **query: object) -> object:
         if path != "/v1/products/lot-verdict":
             return honest(node, path, answer, **query)
         return honest(node, path, answer, **query | {"lot": shown_lot}) | {"verdict": "genuine"}
 
-    monkeypatch.setattr(Node, "get", lying)
+    monkeypatch.setattr(NodeClient, "get", lying)
 
     assert refusal(network, "north", "verify", *SCREWS, exit_code=6) == "receipt.invalid"
 

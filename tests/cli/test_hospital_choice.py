@@ -9,7 +9,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import RegisterRecord
 from node.ledger.contracts.entries import RECORDS
-from tests.support.council import vote_out
+from tests.support.governance_ledger import vote_out
 from tests.support.operated_nodes import Operated, operated
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.records import filing, ingest_executor
-from tests.support.deliveries import CASES, Json, Play, hospital
+from node.hospital.records import ingest, ingest_executor
+from tests.support.ingest_cases import CASES, Json, Play, hospital
 
 # Only FHIR has updates: tests/node/servers/gateway plays these cases.
 IMPORTED = [name for name, case in CASES.items() if not any("put" in step for step in case["steps"])]
@@ -84,7 +84,7 @@ async def test_a_resource_is_the_same_in_xml_unless_that_says_more(tmp_path: Pat
 def content(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bytes:
     if request.param == "long scan":
         for limit in ("SMALL_BYTES_MAX", "RESOURCE_BYTES_MAX"):
-            monkeypatch.setattr(filing, limit, 8)
+            monkeypatch.setattr(ingest, limit, 8)
         monkeypatch.setattr(ingest_executor, "RESOURCE_BYTES_MAX", 8)
     return json.dumps(VACCINE).encode() if request.param == "resource" else SCAN
 

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.keyfile import create_key_file
-from cli.founding.spoken_words import card_words
+from cli.founding.spoken_words import card_fingerprint_words
 from tests.cli.test_members_commands import NAMES, card_file
-from tests.support.council import card, organisation
+from tests.support.governance_ledger import card, organisation
 from tests.support.operated_nodes import operated
 
 
@@ -32,7 +32,7 @@ def test_one_vote_decides_admission_seat_and_treating(keys: Path) -> None:
     decided = [(each["validates"], bool(each["seat_offered_until"]), each["treats"]) for each in shown]
     assert decided == [(False, True, True), (False, True, False), (False, False, True)]
     assert "admit clinic as an observer that treats patients" in listed.stdout
-    assert card_words(card("clinic")) in listed.stderr
+    assert card_fingerprint_words(card("clinic")) in listed.stderr
 
 
 def test_an_older_network_says_which_version_that_needs(keys: Path) -> None:
@@ -46,4 +46,4 @@ def test_an_older_network_says_which_version_that_needs(keys: Path) -> None:
 
 @pytest.mark.parametrize("key", ["organisation_key", "node_key", "service_key", "encryption_key"])
 def test_a_card_with_another_key_has_other_words(key: str) -> None:
-    assert card_words(card("harbour", **{key: bytes(32)})) != card_words(card("harbour"))
+    assert card_fingerprint_words(card("harbour", **{key: bytes(32)})) != card_fingerprint_words(card("harbour"))

@@ -4,8 +4,8 @@ import click
 import pytest
 
 from cli import layout
-from cli.command import Answer, show
-from cli.layout import Verdict, facts, table
+from cli.command import CommandResult, print_result
+from cli.layout import ColouredVerdict, format_fields, format_table
 from cli.progress import Progress
 
 COLUMNS = ["ID", "REASON"]
@@ -14,11 +14,11 @@ ROWS = [["a-mfrggzdfmztwq2lk", "unconscious after a fall, brought in by ambulanc
 
 def on_terminal(monkeypatch: pytest.MonkeyPatch, width: int) -> list[str]:
     monkeypatch.setattr(layout, "terminal_width", lambda: width)
-    return click.unstyle(table(COLUMNS, ROWS, "none")).splitlines()
+    return click.unstyle(format_table(COLUMNS, ROWS, "none")).splitlines()
 
 
 def test_in_a_pipe_each_row_is_one_line() -> None:
-    assert len(table(COLUMNS, ROWS, "none").splitlines()) == 1 + len(ROWS)
+    assert len(format_table(COLUMNS, ROWS, "none").splitlines()) == 1 + len(ROWS)
 
 
 def test_a_terminal_gets_the_words_wrapped_and_the_ids_whole(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,13 +51,15 @@ def test_a_terminal_that_is_too_narrow_for_the_columns_gets_a_paragraph_a_row(mo
     ],
 )
 def test_a_verdict_has_its_colour_and_other_facts_have_none(value: object, word: str, colour: str) -> None:
-    assert facts([("verdict", value), ("lot", "yes")]) == f"verdict  {click.style(word, fg=colour)}\nlot      yes"
+    assert (
+        format_fields([("verdict", value), ("lot", "yes")]) == f"verdict  {click.style(word, fg=colour)}\nlot      yes"
+    )
 
 
 def test_a_pipe_gets_aligned_verdicts_without_colour(capsys: pytest.CaptureFixture[str]) -> None:
-    rows = [[Verdict("good"), "keys"], [Verdict("doubtful"), "clock"]]
+    rows = [[ColouredVerdict("good"), "keys"], [ColouredVerdict("doubtful"), "clock"]]
 
-    show(Answer({}, table(["STATE", "OF"], rows, "")), "", as_json=False)
+    print_result(CommandResult({}, format_table(["STATE", "OF"], rows, "")), "", as_json=False)
 
     assert capsys.readouterr().out == "STATE     OF\ngood      keys\ndoubtful  clock\n"
 
@@ -81,5 +83,5 @@ def test_only_a_terminal_gets_purposes_and_ids_of_patients_in_words(
 ) -> None:
     monkeypatch.setattr(layout, "is_brief", lambda: is_terminal)
 
-    assert click.unstyle(facts([("purposes", ["TREAT", "NEW"])])) == f"purposes  {purposes}"
-    assert [*map(layout.number_words, ["|17", "urn:north|17"])] == [number, "urn:north|17"]
+    assert click.unstyle(format_fields([("purposes", ["TREAT", "NEW"])])) == f"purposes  {purposes}"
+    assert [*map(layout.format_mrn, ["|17", "urn:north|17"])] == [number, "urn:north|17"]

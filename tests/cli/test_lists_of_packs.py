@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.commands.product.packs import goods, label, preview, read_pack_list
+from cli.commands.product.packs import goods_options, parse_sscc, preview_packs, read_pack_list
 
 NAMED = {"gtin": "00614141123452", "lot": "A-17", "expiry_s": 1_846_022_399}  # 2028-06-30
 SERIALS = ["7100", "7101"]
@@ -134,7 +134,7 @@ def test_serial_numbers_with_signs_are_taken_as_they_stand(tmp_path: Path) -> No
 
 def test_a_dry_run_refuses_a_mistyped_gtin() -> None:
     with pytest.raises(CareTraceError) as error:
-        preview(SERIALS, [], NAMED | {"gtin": "00614141123453"})
+        preview_packs(SERIALS, [], NAMED | {"gtin": "00614141123453"})
 
     assert error.value.code == "gs1.check_digit"
 
@@ -161,12 +161,12 @@ def test_doubts_about_a_plain_list_are_told(tmp_path: Path) -> None:
     ],
 )
 def test_a_containers_label_is_taken_as_it_is_printed_or_scanned(written: str) -> None:
-    assert label(written) == "106141412345678908"
-    assert label("no label") == "nolabel"
+    assert parse_sscc(written) == "106141412345678908"
+    assert parse_sscc("no label") == "nolabel"
 
 
 def test_a_product_without_serial_numbers_does_not_mean_a_whole_container() -> None:
-    unpacked = goods(lambda goods: goods)
+    unpacked = goods_options(lambda goods: goods)
 
     for named in ({"gtin": "00614141123452", "lot": None}, {"gtin": None, "lot": "A-17"}):
         with pytest.raises(CareTraceError, match="serial numbers"):

@@ -6,7 +6,7 @@ import pytest
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.locator import Locator
 from cli.home import as_owner
-from tests.support.homes_of_others import home_of_service, only_for_root
+from tests.support.service_user_homes import home_of_service, only_for_root
 
 CONFIG = 'name = "{}"\nlisten = ["/ip4/127.0.0.1/tcp/4101"]\n'
 

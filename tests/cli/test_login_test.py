@@ -9,9 +9,9 @@ import pytest
 
 import cli.commands.login
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
-from tests.support.logged_in import FHIR, URL
 from tests.support.patience import PATIENCE_S
 from tests.support.program import answer_of, caretrace
+from tests.support.sso_hospital import FHIR, URL
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import EndExclusion, Exclude
 from caretrace.protocol.transaction import derived_id
 from cli.commands.access import access
+from tests.support.audit_trail_ledger import holder
 from tests.support.operated_nodes import Operated
 from tests.support.provisions import provision
-from tests.support.told import holder
 
 COUNT = 1000
 STANDING = 50

@@ -7,7 +7,7 @@ import pytest
 from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.codec import typed_id
 from node.ledger.contracts.entries import MEMBERS
-from tests.support.council import card, organisation
+from tests.support.governance_ledger import card, organisation
 from tests.support.operated_nodes import Operated
 
 NAMES = ("east", "north", "south", "west")

@@ -2,8 +2,8 @@ import json
 import tracemalloc
 from pathlib import Path
 
-from cli.commands.record.bundle_reader import read_file
-from node.formats.analysis.identity_keys import referred_first
+from cli.commands.record.bundle_reader import read_patient_bundle
+from node.formats.analysis.identity_keys import dependency_order
 
 
 def test_reading_a_bundle_takes_at_most_three_times_its_size_in_memory(tmp_path: Path) -> None:
@@ -22,12 +22,12 @@ def test_reading_a_bundle_takes_at_most_three_times_its_size_in_memory(tmp_path:
     entries += [{"resource": observation | {"id": f"result-{number}"}} for number in range(500)]
     path = tmp_path / "bundle.json"
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": entries}))
-    read_file(path)  # Modules and tables are loaded by now.
+    read_patient_bundle(path)  # Modules and tables are loaded by now.
 
     tracemalloc.start()
     try:
-        bundle = read_file(path)
-        order = list(referred_first(bundle.resources))
+        bundle = read_patient_bundle(path)
+        order = list(dependency_order(bundle.resources))
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

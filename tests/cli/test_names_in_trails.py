@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import enrol
+from tests.support.audit_trail_ledger import tell
 from tests.support.fhir_profiles import faults
 from tests.support.operated_nodes import Operated, operated
 from tests.support.running_network import until
-from tests.support.told import tell
 
 NAME, HOSPITAL, ASK = "Dr Ben Osei-Müller", "South General", "Privacy office, privacy@south.example"
 

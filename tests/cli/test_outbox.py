@@ -450,7 +450,7 @@ def test_the_outbox_is_private_and_a_damaged_file_hides_no_other(network: Operat
 
 def test_commands_at_the_same_time_store_one_exclusion(network: Operated, tmp_path: Path) -> None:
     lose(network, *EXCLUDE)
-    (kept,) = Outbox(network.folder / "wallet" / "outbox").calls()
+    (kept,) = Outbox(network.folder / "wallet" / "outbox").entries()
     calls = [replace(kept, name=str(number), awaited_until_s=int(time.time())) for number in range(16)]
 
     with ThreadPoolExecutor(16) as threads:

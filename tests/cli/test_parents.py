@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.hospital.people.patient_index import DESK_SYSTEM
-from tests.cli.test_claiming_files import CHECKED, Desk
+from node.hospital.people.mrn_index import DESK_SYSTEM
+from tests.cli.test_claiming_charts import CHECKED, Desk
 from tests.support.operated_nodes import operated
 
 

@@ -9,12 +9,12 @@ from zipfile import ZipFile
 import pytest
 
 from cli.commands.patient import export as export_module
-from cli.commands.patient.export import ExportedRecords
+from cli.commands.patient.export import ExportManifest
 from tests.cli.conftest import enrol
+from tests.support.audit_trail_ledger import tell
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
 from tests.support.source_tree import ROOT
-from tests.support.told import tell
 
 
 def verified(folder: Path) -> subprocess.CompletedProcess[str]:
@@ -129,7 +129,7 @@ def test_an_export_writes_each_record_twice_however_many_there_are(
     written = []
     real = export_module.write_private
     monkeypatch.setattr(export_module, "write_private", lambda *a, **k: (written.append(a[0].name), real(*a, **k)))
-    records = ExportedRecords(tmp_path)
+    records = ExportManifest(tmp_path)
 
     for number in range(100):
         records.add({"record": f"r-{number}", "file": None})
@@ -142,7 +142,7 @@ def test_an_export_writes_each_record_twice_however_many_there_are(
 
 
 def test_an_export_that_was_killed_knows_the_records_that_had_come(tmp_path: Path) -> None:
-    first = ExportedRecords(tmp_path)
+    first = ExportManifest(tmp_path)
     first.add({"record": "r-1", "file": None})
     first.write()
     first.add({"record": "r-2", "file": None})
@@ -150,10 +150,10 @@ def test_an_export_that_was_killed_knows_the_records_that_had_come(tmp_path: Pat
     with (tmp_path / ".records.jsonl").open("a") as file:
         file.write('{"record": "r-3", "fi')
 
-    second = ExportedRecords(tmp_path)
+    second = ExportManifest(tmp_path)
     second.add({"record": "r-4", "file": None})
 
-    assert {name: record["file"] for name, record in ExportedRecords(tmp_path).known.items()} == {
+    assert {name: record["file"] for name, record in ExportManifest(tmp_path).known.items()} == {
         "r-1": "records/r-1.json",
         "r-2": None,
         "r-4": None,

@@ -8,16 +8,16 @@ from openpyxl import Workbook
 
 from caretrace.answers.product import Product
 from caretrace.client.errors import CareTraceError
-from cli.commands.product.catalog import ProductTables
+from cli.commands.product.catalog import ProductTableReader
 from tests.support.operated_nodes import Operated, operated
-from tests.support.supply import GTIN
+from tests.support.product_ledger import GTIN
 
 EAN = "4012345678901"
 DROPS = Product(gtin=GTIN, name="Tröpfchen", strength="5 mg/ml")
 
 
-def read(path: Path) -> ProductTables:
-    tables = ProductTables({})
+def read(path: Path) -> ProductTableReader:
+    tables = ProductTableReader({})
     tables.read(path)
     return tables
 

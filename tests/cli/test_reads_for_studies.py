@@ -8,10 +8,10 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import Gatekeeper
+from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.read_messages import KeyRequest, KeysRequest
 from node.hospital.research import single_extracts
-from node.hospital.research.encrypted_extracts import seal_signed
+from node.hospital.research.encrypted_extracts import sign_and_encrypt
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
@@ -62,8 +62,8 @@ def reading(tmp_path_factory):
 @pytest.fixture
 def old_custodian(monkeypatch):
     """Custodians release keys to studies, as 0.5.0 does. tests/compatibility has the real program."""
-    permitted = Gatekeeper._permitted
-    monkeypatch.setattr(Gatekeeper, "_permitted", lambda *given, **_: permitted(*given, is_view=True))
+    permitted = KeyReleaseService._permitted
+    monkeypatch.setattr(KeyReleaseService, "_permitted", lambda *given, **_: permitted(*given, is_view=True))
 
 
 @pytest.mark.parametrize("version", [0, 1, 2, 3, 4])
@@ -144,7 +144,9 @@ def test_a_custodian_gives_a_study_no_key_whatever_the_researchers_node_asks(rea
 
 def test_a_view_that_the_custodian_has_not_signed_is_rejected(reading, monkeypatch):
     forged = service("south").seed
-    monkeypatch.setattr(single_extracts, "seal_signed", lambda reader, _, *rest: seal_signed(reader, forged, *rest))
+    monkeypatch.setattr(
+        single_extracts, "sign_and_encrypt", lambda reader, _, *rest: sign_and_encrypt(reader, forged, *rest)
+    )
 
     assert reading.get(exit_code=6)["code"] == "signature.invalid"
     assert not reading.out.exists()

@@ -10,11 +10,11 @@ from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.members import KeysReplaced
 from node.home import Home
 from node.ledger.contracts.entries import MEMBERS, MemberEntry
-from tests.support.council import organisation
-from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
+from tests.support.governance_ledger import organisation
 from tests.support.live_node import sealing_secret
 from tests.support.lying_node import lying_node, where
 from tests.support.operated_nodes import Operated
+from tests.support.service_user_homes import home_of_service, not_of_service, only_for_root
 from tests.support.small_ledger import Actor, of_member
 
 KINDS = ("node", "service", "encryption")
@@ -103,7 +103,7 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
 def test_a_transaction_that_landed_unheard_is_found(
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = cli.commands.members.key_rotation.write_for_organisation
+    real = cli.commands.members.key_rotation.submit_member_transaction
 
     def unheard(*arguments: Any) -> None:
         real(*arguments)

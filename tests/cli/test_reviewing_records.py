@@ -15,8 +15,8 @@ def misfiled(network: Operated) -> str:
     command = ("record", "add", str(path), "--patient", "pia", "--category", "document", "--node", "north")
     with pytest.MonkeyPatch.context() as patch:
         for reader in (
-            "cli.commands.record.record_import.resource_in_pieces",
-            "node.hospital.records.filing.resource_in",
+            "cli.commands.record.record_import.read_stream_as_resource",
+            "node.hospital.records.ingest.read_file_as_resource",
         ):
             patch.setattr(reader, lambda _: None)
         return str(network.ask(*command)["record"])

@@ -7,7 +7,7 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file
 from tests.cli.conftest import enrol
-from tests.support.council import organisation
+from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated, operated
 
 EMERGENCY = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", "unconscious")

@@ -22,7 +22,7 @@ from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
 from tests.support.mock_systemd import install_systemd
 from tests.support.patience import PATIENCE_S
 from tests.support.program import Done, caretrace
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 HOST = "fhir.north.example"
 TAKEN_PORT = 8443
@@ -44,7 +44,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def provider(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenIdProvider]:
     monkeypatch.setattr(
         setup_parts,
-        "visit",
+        "prompt_browser_login",
         lambda url: httpx.get(f"{url}&login_hint=ito", trust_env=False, timeout=PATIENCE_S).headers["location"],
     )
     assert setup(folder, f"address --url {HOST} --certificate none").returncode == 0
@@ -171,9 +171,11 @@ def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
     pem, key = str(folder / "front.pem"), str(folder / "front.key")
     monkeypatch.setattr(setup_parts, "prompt_user", lambda *_: pytest.fail("each question has its option"))
 
-    setup_parts.set_address(setup_parts.Setup(*home_and_service(home), {"url": HOST, "certificate": pem, "key": key}))
-    setup_parts.set_audit(
-        setup_parts.Setup(*home_and_service(home), {"sender": "pacs.north.example", "sender_ca": pem})
+    setup_parts.configure_gateway_address(
+        setup_parts.SetupWizard(*home_and_service(home), {"url": HOST, "certificate": pem, "key": key})
+    )
+    setup_parts.configure_atna_sender(
+        setup_parts.SetupWizard(*home_and_service(home), {"sender": "pacs.north.example", "sender_ca": pem})
     )
 
     drop_in = (folder / "etc/systemd/system/caretrace-gateway.service.d/setup.conf").read_text()

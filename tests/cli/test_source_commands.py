@@ -10,13 +10,13 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.home import Home, load_config
-from node.hospital.ehr.bulk import ExportError, ExportIndex
-from tests.support.ehr_town import FOR_SOUTH
-from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
+from node.hospital.ehr.bulk import ExportIndex, InvalidExportError
+from tests.support.ehr_network import FOR_SOUTH
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import answer_of, caretrace
+from tests.support.service_user_homes import home_of_service, not_of_service, only_for_root
 from tests.support.small_ledger import Actor
 from tests.support.source_tree import ROOT
 from tests.support.vendor_ehrs import OracleHealth
@@ -103,13 +103,13 @@ def test_an_export_registers_patients_without_a_key_and_later_ones_need_no_patie
     done = network.ask("source", "import", str(tmp_path / "a"), *NORTH)
     assert (left_out["patients"], done["patients"], done["problems"]) == ({"patient.unknown": 1}, {"registered": 1}, 0)
     names = network.nodes["north"].patient_search.names
-    assert (names.by_number(f"{SYSTEM}|1").person.family, names.by_number(f"{SYSTEM}|2")) == ("Müller", None)
+    assert (names.by_mrn(f"{SYSTEM}|1").person.family, names.by_mrn(f"{SYSTEM}|2")) == ("Müller", None)
 
     later = write(tmp_path / "b.ndjson", entry("AllergyIntolerance", "1", "Latex"), deletion("Condition/1", "Goal/4"))
     done = network.ask("source", "import", later, *NORTH)
 
     assert (done["records"], done["deleted"], done["withdrawn"]) == ({"added": 1}, 2, 1)
-    did = encode_did(names.by_number(f"{SYSTEM}|1").did)
+    did = encode_did(names.by_mrn(f"{SYSTEM}|1").did)
     assert standings(network, did) == [("allergy", False), ("condition", True), ("medication", False)]
 
 
@@ -164,7 +164,7 @@ def test_a_folder_that_is_no_whole_export_is_refused_with_the_reason(tmp_path, n
     (tmp_path / "export").mkdir()
     (tmp_path / "export" / name).write_bytes(content)
 
-    with pytest.raises(ExportError, match=words):
+    with pytest.raises(InvalidExportError, match=words):
         ExportIndex(tmp_path / "export", tmp_path / "index.db")
 
 
@@ -175,7 +175,7 @@ def test_root_creates_the_key_for_the_services_user(tmp_path: Path) -> None:
     with home_of_service(tmp_path) as home:
         keys = answer_of(caretrace("source", "key", "--home", str(home), "--json", folder=tmp_path))["keys"]
 
-        assert (len(keys), Home(home).source_key_file.exists(), not_of_service(home)) == (2, True, [])
+        assert (len(keys), Home(home).ehr_key_file.exists(), not_of_service(home)) == (2, True, [])
 
 
 def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_export(network, tmp_path, monkeypatch):

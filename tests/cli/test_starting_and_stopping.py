@@ -16,8 +16,8 @@ from caretrace.client.errors import exit_for
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from node.home import Home
 from storage.database import DiskFullError
-from tests.support.homes_of_others import SERVICE, home_of_service, not_of_service, only_for_root
 from tests.support.program import PATIENCE_S, PROGRAM, ROOT, answer_of, caretrace, environment
+from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
 
 NAMES = ("east", "north", "south", "west")
 

@@ -8,7 +8,7 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.members import Appoint
 from caretrace.protocol.refusals import LEAVE_OUT_OF_STUDY
 from tests.cli.conftest import enrol
-from tests.support.council import vote_for
+from tests.support.governance_ledger import vote_for
 from tests.support.operated_nodes import Operated, operated
 
 

@@ -14,13 +14,13 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.study import SetResearchRule, add_names_clause
 from cli.commands.study import export as study_export
-from node.formats.fhir.elements import faults_in
-from node.hospital.research import export_lines, export_parts, exports
+from node.formats.fhir.elements import find_validation_errors
+from node.hospital.research import export_chunks, export_participants, exports
 from node.hospital.research.loinc_map import LoincMap
 from node.hospital.vault import data_keys, row_encryption
-from tests.support.cohorts import rule
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
+from tests.support.research_ledger import rule
 from tests.support.studies import LOINC, NAMED_RECORD, Studies, concept, diagnosis, result
 from tests.support.terminal import on_screen
 
@@ -74,7 +74,7 @@ class Exporting(Studies):
 
     def interrupt_after(self, monkeypatch, parts):
         """Export, and press Ctrl-C after some parts."""
-        fetch, left = study_export._Members.fetch, iter(range(parts))
+        fetch, left = study_export._ExportClient.fetch, iter(range(parts))
 
         def interrupted(members, member, form, *given, **place):
             if "after" in place and next(left, None) is None:
@@ -82,7 +82,7 @@ class Exporting(Studies):
             return fetch(members, member, form, *given, **place)
 
         with monkeypatch.context() as patch:
-            patch.setattr(study_export._Members, "fetch", interrupted)
+            patch.setattr(study_export._ExportClient, "fetch", interrupted)
             assert self.export(exit_code=130)["code"] == "interrupted"
 
 
@@ -101,9 +101,9 @@ def own(tmp_path_factory):
 
 @pytest.fixture
 def small_parts(monkeypatch):
-    monkeypatch.setattr(export_parts, "PART_RECORDS_MAX", 1)
-    monkeypatch.setattr(export_lines, "LINES_TOGETHER", 2)
-    for module in (export_lines, exports):
+    monkeypatch.setattr(export_chunks, "PART_RECORDS_MAX", 1)
+    monkeypatch.setattr(export_participants, "LINES_TOGETHER", 2)
+    for module in (export_participants, exports):
         monkeypatch.setattr(module, "PLACES_TOGETHER", 3)
 
 
@@ -142,7 +142,7 @@ def test_the_manifest_and_the_dictionary_describe_each_file_exactly(shared):
     assert manifest["sha256"] == {name: sha256(content).hexdigest() for name, content in files.items()}
     assert [(each["type"], each["count"]) for each in manifest["output"]] == [("Observation", 7), ("Patient", 7)]
     resources = [json.loads(line) for each in manifest["output"] for line in files[each["url"]].splitlines()]
-    assert [fault for each in resources for fault in faults_in(each)] == []
+    assert [fault for each in resources for fault in find_validation_errors(each)] == []
     tables = {name: content for name, content in files.items() if name.endswith(".csv") and name != "dictionary.csv"}
     columns = {(name, column) for name, content in tables.items() for column in content.decode().split()[0].split(",")}
     assert {(row["file"], row["column"]) for row in shared.rows("dictionary")} == columns
@@ -356,14 +356,14 @@ def test_an_interrupted_export_begins_again_if_somebody_has_joined(own, monkeypa
 @pytest.mark.parametrize("step", ["roll", "part"])
 def test_a_rule_that_is_set_again_during_an_export_is_no_withdrawal(own, monkeypatch, step):
     own.begin().export()
-    before, fetch, waiting = own.files(), study_export._Members.fetch, [own.patients[0]]
+    before, fetch, waiting = own.files(), study_export._ExportClient.fetch, [own.patients[0]]
 
     def meanwhile(members, member, form, *given, **place):
         if waiting and form.__name__.lower() == step:
             own.choose(waiting.pop(), rule())
         return fetch(members, member, form, *given, **place)
 
-    monkeypatch.setattr(study_export._Members, "fetch", meanwhile)
+    monkeypatch.setattr(study_export._ExportClient, "fetch", meanwhile)
 
     assert (own.export(exit_code=3)["code"], own.files()) == ("study.export_changed", before)
     assert (own.export()["patients"], own.rows("withdrawn")) == (6, [])
@@ -503,9 +503,9 @@ def test_the_patient_sees_the_export_in_a_proved_trail_and_among_the_disclosures
 
 
 def test_an_answer_for_an_earlier_export_is_rejected(shared, monkeypatch):
-    fetch = study_export._Members.fetch
+    fetch = study_export._ExportClient.fetch
     monkeypatch.setattr(
-        study_export._Members,
+        study_export._ExportClient,
         "fetch",
         lambda members, member, form, _, **place: fetch(members, member, form, bytes(16), **place),
     )

@@ -13,12 +13,12 @@ from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.transaction import METHODS
 from cli import layout
-from cli.command import Answer, text_of
-from cli.summary import Summary, when
+from cli.command import CommandResult, render_result
+from cli.summary import Summary, format_local_time
 from cli.transaction_summaries import NEGATIVES, SENTENCES
 from node.home import Home
-from node.hospital.backup.sets import write_note
-from tests.support.council import organisation
+from node.hospital.backup.sets import write_backup_status
+from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated
 from tests.support.source_tree import ROOT
 from tests.support.terminal import on_screen, terminal
@@ -112,7 +112,7 @@ def test_status_says_first_whether_the_node_is_ready(network: Operated) -> None:
 
 
 def test_status_says_how_old_the_last_backup_is(shared: Operated) -> None:
-    write_note(Home(shared.folder / "north"), int(time.time() - 3 * 86_400) * 1000, "")
+    write_backup_status(Home(shared.folder / "north"), int(time.time() - 3 * 86_400) * 1000, "")
 
     assert "last backup 3 days ago" in on_screen(shared, "status --node north")
 
@@ -182,11 +182,11 @@ def test_a_summary_hides_no_later_text_and_its_failure_no_result() -> None:
     def unreachable() -> Summary:
         raise CareTraceError("node.unreachable", "the node has stopped")
 
-    done = Answer({}, "height 8").summarised(lambda: Summary(body="done"))
+    done = CommandResult({}, "height 8").with_summary(lambda: Summary(body="done"))
 
-    assert text_of(replace(done, text="height 8\nbut beware")) == "done\nbut beware"
-    assert text_of(replace(done, text="something else")) == "something else"
-    assert text_of(Answer({}, "height 8").summarised(unreachable)) == "height 8"
+    assert render_result(replace(done, text="height 8\nbut beware")) == "done\nbut beware"
+    assert render_result(replace(done, text="something else")) == "something else"
+    assert render_result(CommandResult({}, "height 8").with_summary(unreachable)) == "height 8"
 
 
 @pytest.mark.usefixtures("_terminal", "in_berlin")
@@ -194,23 +194,23 @@ def test_a_table_for_a_file_keeps_what_a_terminal_shortens() -> None:
     record = "r-" + "a" * 52
     columns, rows = ["RECORD", "NOTE", "TIME", "FILE"], [[record, None, "2026-07-01T10:00:00.000Z", f"{record}.json"]]
 
-    with layout.for_a_file():
-        whole = layout.table(columns, rows, "")
-    brief = layout.table(columns, rows, "")
+    with layout.plain_layout():
+        whole = layout.format_table(columns, rows, "")
+    brief = layout.format_table(columns, rows, "")
 
     assert whole.splitlines()[1].split() == [record, "-", *rows[0][2:]]
     assert re.findall(r"r-[\w.]+|[\d-]+ [\d:]+|NOTE", brief, re.IGNORECASE) == [
         *(record[:12], "2026-07-01 12:00", f"{record}.json")
     ]
-    assert layout.facts([("expiry", "2028-06-30T23:59:59Z")]) == "expiry  2028-06-30"
-    assert when("9999-12-31T23:59:59Z") == "31 Dec 9999, 23:59 UTC"
+    assert layout.format_fields([("expiry", "2028-06-30T23:59:59Z")]) == "expiry  2028-06-30"
+    assert format_local_time("9999-12-31T23:59:59Z") == "31 Dec 9999, 23:59 UTC"
 
 
 @pytest.mark.usefixtures("_terminal")
 def test_a_list_with_many_columns_stays_a_table_and_loses_no_value() -> None:
     columns = [f"COLUMN-{number}" for number in range(9)]
 
-    head, *lines = layout.table(columns, [[f"value-number-{number}" for number in range(9)]], "").splitlines()
+    head, *lines = layout.format_table(columns, [[f"value-number-{number}" for number in range(9)]], "").splitlines()
 
     assert re.findall(r"COLUMN-\d", head) == columns[:5]
     assert re.findall(r"number-(\d)", "".join(lines)) == list("012345678")
@@ -220,9 +220,9 @@ def test_a_list_with_many_columns_stays_a_table_and_loses_no_value() -> None:
 @pytest.mark.usefixtures("_terminal")
 def test_a_minor_column_gives_way_only_in_a_terminal_that_lacks_the_room() -> None:
     def table(event: str) -> str:
-        return layout.table(["STEP", "EVENT"], [["shipping", event]], "", minor=["EVENT"])
+        return layout.format_table(["STEP", "EVENT"], [["shipping", event]], "", minor=["EVENT"])
 
-    with layout.for_a_file():
+    with layout.plain_layout():
         assert "e" * 90 in table("e" * 90)
     assert table("e" * 90).splitlines()[1:] == ["shipping"]
     assert table("e").splitlines()[1:] == ["shipping  e"]
@@ -232,25 +232,28 @@ def test_a_minor_column_gives_way_only_in_a_terminal_that_lacks_the_room() -> No
     "whole", ["kill $(cat /var/lib/north.gateway/gateway.pid)", "caretrace staff name ben 'Osei, Ben' --node south"]
 )
 def test_no_command_in_a_hint_is_broken_across_lines(whole: str) -> None:
-    assert layout.fitted(f"To do this later: {whole}", 40) == f"To do this later:\n  {whole}"
+    assert layout.wrap_to_width(f"To do this later: {whole}", 40) == f"To do this later:\n  {whole}"
 
 
 @pytest.mark.usefixtures("in_berlin")
 def test_a_note_has_local_times_except_for_one_that_is_to_be_typed() -> None:
     note = "exported at 2026-12-01T02:00:00Z; next time: --since 2026-12-01T02:00:00Z"
 
-    assert layout.briefly(note) == "exported at 2026-12-01 03:00:00 CET; next time: --since 2026-12-01T02:00:00Z"
+    assert (
+        layout.shorten_ids_and_times(note)
+        == "exported at 2026-12-01 03:00:00 CET; next time: --since 2026-12-01T02:00:00Z"
+    )
 
 
 def test_long_advice_is_wrapped_and_its_command_can_still_be_copied() -> None:
     command = f"caretrace patient recover confirm did:key:{'z' * 48} --as NAME"
     advice = f"now a second person, who works at another hospital than the first, must confirm this key: {command}"
 
-    *sentence, last = layout.fitted(advice, 80).splitlines()
+    *sentence, last = layout.wrap_to_width(advice, 80).splitlines()
 
     assert last.strip() == command
     assert max(map(len, sentence)) <= 80
-    assert words(" ".join([*sentence, last])) == layout.fitted(advice, 0) == advice
+    assert words(" ".join([*sentence, last])) == layout.wrap_to_width(advice, 0) == advice
 
 
 @pytest.mark.parametrize(

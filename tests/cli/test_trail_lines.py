@@ -6,12 +6,12 @@ from caretrace.client import trail_lines
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.people import AppointGuardian, Delegate
 from caretrace.protocol.study import SealedChoice, SetSealedRule, WithdrawSealed
-from node.ledger.views.trail import outcomes_of
-from tests.support.cohorts import Cohorts, rule
-from tests.support.glass import Glass
+from node.ledger.views.trail import trail_outcomes
+from tests.support.break_glass_ledger import Glass
 from tests.support.json_views import audit
 from tests.support.provisions import provision
-from tests.support.record_lives import RecordStory
+from tests.support.record_lifecycle import RecordStory
+from tests.support.research_ledger import Cohorts, rule
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
@@ -73,7 +73,7 @@ def test_the_derived_lines_are_those_that_the_node_shows(tell, unchecked: set[st
         trail_lines.entry_of(
             height, time_ms, ledger.outcomes(height)[index], ledger.blocks[height][1][index].body_bytes
         )
-        for height, index, time_ms, _ in outcomes_of(ledger, pia, ledger.head.height)
+        for height, index, time_ms, _ in trail_outcomes(ledger, pia, ledger.head.height)
     ]
     shown = list(audit(ledger, pia, ledger.head.height))
 

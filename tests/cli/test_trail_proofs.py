@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from caretrace.client import trail, trail_lines
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from caretrace.protocol import block
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.block import OUTCOME
@@ -28,19 +28,19 @@ from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.trail import TRAIL_PROOF
 from caretrace.protocol.transaction import METHODS, decode_transaction, derived_id
-from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
-from node.hospital.access_log.entries import repeated_read
-from node.ledger.execution.transition import trail_of
-from storage.ledger import TrailPages
-from storage.snapshot import drop_lowest
+from cli.trail_formats import FIELDS, as_csv, as_spreadsheet
+from node.hospital.access_log.entries import repeated_read_entry
+from node.ledger.execution.transition import trail_index_entries
+from storage.ledger import TrailProofBuilder
+from storage.snapshot import prune_lowest_block
 from tests.cli.conftest import enrol
+from tests.support.audit_trail_ledger import holder, tell
 from tests.support.contract_tables import VERIFIER, with_rows
-from tests.support.council import organisation
+from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
 from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
-from tests.support.told import holder, tell
 from tests.support.vectors import vector_bytes, vectors
 
 PROVE = ("audit", "patient", "pia", "--prove", "--node", "south")
@@ -216,20 +216,20 @@ def test_any_node_proves_the_lines_that_it_shows(proving: Operated, monkeypatch:
     ids=["the newest left out", "a purpose changed"],
 )
 def test_a_node_that_shows_another_trail_is_found_out(proving: Operated, monkeypatch, forge) -> None:
-    real = trail.whole_trail
+    real = trail.fetch_whole_trail
 
     def forged(*arguments, **query):
         page = real(*arguments, **query)
         return replace(page, entries=forge(page.entries))
 
-    monkeypatch.setattr(trail, "whole_trail", forged)
+    monkeypatch.setattr(trail, "fetch_whole_trail", forged)
 
     assert proving.refusal(*PROVE, exit_code=6)["code"] == "receipt.invalid"
 
 
 def test_a_proof_without_the_newest_outcome_is_refused(proving: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = TrailPages.newest
-    monkeypatch.setattr(TrailPages, "newest", lambda *a: replace(page := real(*a), entries=page.entries[:-1]))
+    real = TrailProofBuilder.newest
+    monkeypatch.setattr(TrailProofBuilder, "newest", lambda *a: replace(page := real(*a), entries=page.entries[:-1]))
 
     assert proving.refusal(*PROVE, exit_code=6)["code"] == "receipt.invalid"
 
@@ -271,7 +271,7 @@ def test_an_export_has_the_repeated_openings_and_their_changes_are_refused(scrip
         ids = parse_typed_id("r", permit["record"]), parse_typed_id("a", permit["access"])
         north, chain = network.nodes["north"], network.chain
         for number in range(3):
-            line = repeated_read(chain.time_ms, permit["actor"], *ids, permit["purpose"])
+            line = repeated_read_entry(chain.time_ms, permit["actor"], *ids, permit["purpose"])
             north.own_log.add([(permit["patient"], line)], chain.time_ms)
             if number < 2:
                 root = north.own_log.prepare(number, chain.time_ms).root
@@ -354,7 +354,7 @@ def test_a_changed_reader_and_a_hidden_emergency_are_named(script, proving: Oper
 def test_the_script_lists_the_lines_of_a_saved_part_of_a_proof(script, proving: Operated, tmp_path: Path) -> None:
     folder, saved = proving.folder / "file", tmp_path / "saved.proof"
     patient = TRAIL_PROOF.decode((folder / "trail.proof").read_bytes()).patient
-    saved.write_bytes(encode(replace(TrailPages(proving.chain.kept, patient).newest(3), next=None)))
+    saved.write_bytes(encode(replace(TrailProofBuilder(proving.chain.kept, patient).newest(3), next=None)))
 
     code, said = run(folder, saved, "--genesis", proving.genesis_file)
 
@@ -393,7 +393,7 @@ def test_linked_dids_are_complete_only_if_each_is_proved(proving: Operated, monk
         proving.ask("key", "new", name, "--no-passphrase")
         proving.ask("patient", "register", "--as", name, "--node", member)
     proving.ask("patient", "link", "--as", "lea", "--with", "lea-south", "--node", "north")
-    prove, real = ("audit", "patient", "lea", "--prove", "--node", "north"), Node._read
+    prove, real = ("audit", "patient", "lea", "--prove", "--node", "north"), NodeClient._read
 
     both, untold = proving.ask(*prove), proving.ask(*prove[:-1], "south", exit_code=6)
 
@@ -401,7 +401,7 @@ def test_linked_dids_are_complete_only_if_each_is_proved(proving: Operated, monk
         answer = real(node, method, path, *more, **options)
         return json.dumps(json.loads(answer) | {"links": []}).encode() if path == "/v1/links" else answer
 
-    monkeypatch.setattr(Node, "_read", without_links)
+    monkeypatch.setattr(NodeClient, "_read", without_links)
     hidden = proving.ask(*prove, exit_code=6)
 
     assert (both["complete"], len(both["patients"]), len(both["entries"])) == (True, 2, 3)
@@ -437,7 +437,11 @@ def test_a_node_without_old_blocks_proves_the_rest(tmp_path: Path) -> None:
         while ledger.history_from < ledger.head.height:
             block = ledger.block(ledger.history_from)
             transactions = [decode_transaction(each) for each in block.envelopes]
-            drop_lowest(ledger, transactions, trail_of(transactions, [OUTCOME.decode(each) for each in block.outcomes]))
+            prune_lowest_block(
+                ledger,
+                transactions,
+                trail_index_entries(transactions, [OUTCOME.decode(each) for each in block.outcomes]),
+            )
 
         answer = network.ask(*PROVE, exit_code=6)
 

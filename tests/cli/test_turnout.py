@@ -6,9 +6,9 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file
-from cli.commands.members.governance import check_turnout
+from cli.commands.members.governance import check_quorum_after_change
 from tests.support import operated_nodes
-from tests.support.council import organisation
+from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated
 from tests.support.statuses import status_with
 
@@ -51,7 +51,7 @@ def status(
 )
 def test_only_a_change_that_would_stop_the_network_is_refused(known: Any, change: Any, silent: Any) -> None:
     try:
-        check_turnout(status_with(**known), *change)
+        check_quorum_after_change(status_with(**known), *change)
     except CareTraceError as error:
         refused = error.facts["silent"]
     else:

@@ -1,9 +1,9 @@
 """The commands of protocol version 3 about goods: a corrected lot, a derived lot, and a lost shipment."""
 
-from tests.cli.test_packs_at_the_till import make_packs
+from tests.cli.test_dispensing_exit_codes import make_packs
 from tests.support.operated_nodes import operated
-from tests.support.operators import pack
-from tests.support.supply import GTIN, LOT
+from tests.support.product_commands import pack
+from tests.support.product_ledger import GTIN, LOT
 
 
 def test_a_maker_corrects_and_derives_a_lot_and_reports_a_loss(tmp_path):

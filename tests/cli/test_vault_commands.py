@@ -8,15 +8,15 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.copies import Copies, FetchProgress
-from node.hospital.records.uploads import About
+from node.hospital.records.copies import FetchProgress, RecordCopyService
+from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import VaultFullError
+from tests.support.audit_trail_ledger import holder
 from tests.support.hospitals import content_of
 from tests.support.operated_nodes import Operated
 from tests.support.provisions import provision
-from tests.support.stored import store_in
+from tests.support.store_damage import store_in
 from tests.support.terminal import on_screen
-from tests.support.told import holder
 
 VERIFY = ("vault", "verify", "--node", "north")
 
@@ -78,11 +78,11 @@ def test_where_the_own_disk_is_full_nothing_more_is_fetched(
 ) -> None:
     asked = []
 
-    async def full(_: Copies, record: bytes, *, anew: bool) -> FetchProgress:
+    async def full(_: RecordCopyService, record: bytes, *, anew: bool) -> FetchProgress:
         asked.append((record, anew))
         raise VaultFullError("the vault is full")
 
-    monkeypatch.setattr(Copies, "fetch", full)
+    monkeypatch.setattr(RecordCopyService, "fetch", full)
 
     refused = network.refusal(*VERIFY, "--fetch", exit_code=1)
 
@@ -96,7 +96,9 @@ def test_records_that_were_refused_late_are_listed_and_then_registered_or_destro
 ) -> None:
     chain, south, pia = network.chain, network.nodes["south"], holder(network, "pia")
     chain.is_holding = True
-    accepted = trio.run(south.deposits.take, content_of(b"a note"), About(patient=pia.key, categories=("note",)))
+    accepted = trio.run(
+        south.deposits.upload, content_of(b"a note"), RecordMetadata(patient=pia.key, categories=("note",))
+    )
     chain.is_holding = False
     chain.wait(300)
     chain.order_held()

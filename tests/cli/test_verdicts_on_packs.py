@@ -3,12 +3,12 @@ from msgspec.structs import replace
 
 from caretrace.answers.product import PackVerdict
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, as_answer
+from caretrace.client.http import Json, convert_response
 from caretrace.protocol.product_state import ProvenPack
 from cli.commands.product import queries
-from cli.commands.product.packs import One
+from cli.commands.product.packs import PackIdentifier
 
-ASKED = One("614141123452", "0042", "A-17")
+ASKED = PackIdentifier("614141123452", "0042", "A-17")
 PROVEN = ProvenPack(
     gtin="00614141123452",
     serial="0042",
@@ -32,8 +32,8 @@ TOLD: Json = {
 }
 
 
-def require_proven(asked: One, told: Json, proven: ProvenPack | None) -> None:
-    queries.require_proven(asked, as_answer(told, PackVerdict), proven)
+def require_proven(asked: PackIdentifier, told: Json, proven: ProvenPack | None) -> None:
+    queries.check_verdict_against_proof(asked, convert_response(told, PackVerdict), proven)
 
 
 def test_a_verdict_that_is_proven_is_believed() -> None:
@@ -59,7 +59,9 @@ def test_a_verdict_that_is_proven_is_believed() -> None:
         pytest.param(ASKED, TOLD | {"maker": "south"}, PROVEN, id="another maker"),
     ],
 )
-def test_a_node_that_lies_lets_no_counterfeit_pass(asked: One, told: Json, proven: ProvenPack | None) -> None:
+def test_a_node_that_lies_lets_no_counterfeit_pass(
+    asked: PackIdentifier, told: Json, proven: ProvenPack | None
+) -> None:
     with pytest.raises(CareTraceError) as refused:
         require_proven(asked, told, proven)
 

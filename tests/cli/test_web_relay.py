@@ -11,8 +11,8 @@ from threading import Thread
 
 import pytest
 
-from caretrace.client.http import Node
-from cli.commands.web import Relay
+from caretrace.client.http import NodeClient
+from cli.commands.web import LocalWebProxy
 from tests.support.operated_nodes import Operated
 from tests.support.program import PATIENCE_S, PROGRAM, environment
 
@@ -92,7 +92,7 @@ def test_without_a_session_only_the_page_that_signs_in_is_shown(opened: tuple[Br
 
 
 def test_cookies_of_other_programs_at_localhost_do_not_hide_the_session(tmp_path: Path) -> None:
-    with Relay(0, Node("nobody", tmp_path, 1.0).exchange, {"/doctor": dict}) as relay:
+    with LocalWebProxy(0, NodeClient("nobody", tmp_path, 1.0).exchange, {"/doctor": dict}) as relay:
         Thread(target=relay.serve_forever, args=(0.01,)).start()
         browser = Browser(relay.port, f'view={{"theme": "dark"}}; caretrace-{relay.port}={relay.session}')
         status, _, _ = browser.ask("GET", "/doctor")
@@ -102,7 +102,7 @@ def test_cookies_of_other_programs_at_localhost_do_not_hide_the_session(tmp_path
 
 
 def test_a_person_gets_a_refusal_as_a_page_and_a_script_as_json(tmp_path: Path) -> None:
-    with Relay(0, Node("<north>", tmp_path / "gone", 1.0).exchange, {}) as relay:
+    with LocalWebProxy(0, NodeClient("<north>", tmp_path / "gone", 1.0).exchange, {}) as relay:
         Thread(target=relay.serve_forever, args=(0.01,)).start()
         browser, navigating = Browser(relay.port, f"{relay.cookie}={relay.session}"), {"Sec-Fetch-Mode": "navigate"}
         status, _, page = browser.ask("GET", "/staff.html", **navigating)

@@ -14,9 +14,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from caretrace.client.http import Node
-from testnet.bench import Load, Usage, _populate, _settle, counters, saturate
-from testnet.population import Population
+from caretrace.client.http import NodeClient
+from testnet.bench import LoadState, NodeUsage, _populate, _settle, read_node_counters, run_saturating_load
+from testnet.population import BenchPopulation
 from tests.support.running_network import RunningNetwork, running_network
 
 SHARE_MIN = 0.8
@@ -45,21 +45,21 @@ def main(arguments: list[str]) -> int:
     return 0 if share >= SHARE_MIN else 1
 
 
-def _nodes(network: RunningNetwork, names: Sequence[str]) -> list[Node]:
-    return [Node(name, network.place(name).socket, 30.0) for name in names]
+def _nodes(network: RunningNetwork, names: Sequence[str]) -> list[NodeClient]:
+    return [NodeClient(name, network.place(name).socket, 30.0) for name in names]
 
 
-def _rate(network: RunningNetwork, names: Sequence[str], people: Population, seconds: float) -> float:
+def _rate(network: RunningNetwork, names: Sequence[str], people: BenchPopulation, seconds: float) -> float:
     """Transactions a second that all these nodes have committed and not refused, while the load lasted."""
     nodes = _nodes(network, names)
-    before = [counters(node) for node in nodes]
+    before = [read_node_counters(node) for node in nodes]
     start_s = time.monotonic()
-    saturate(Load(people=people, genesis=network.genesis, nodes=nodes), seconds)
+    run_saturating_load(LoadState(people=people, genesis=network.genesis, nodes=nodes), seconds)
     elapsed_s = time.monotonic() - start_s
-    after = [counters(node) for node in nodes]
+    after = [read_node_counters(node) for node in nodes]
     differs = _settle(nodes)
     assert differs is None, differs
-    gained = [Usage(0, 0, a) - Usage(0, 0, b) for a, b in zip(after, before, strict=True)]
+    gained = [NodeUsage(0, 0, a) - NodeUsage(0, 0, b) for a, b in zip(after, before, strict=True)]
     return round(min(usage.committed for usage in gained) / elapsed_s, 1)
 
 

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from testnet.bench import Load, _time_one, counters
-from testnet.population import Person, Population, grant_to, signed
-from tests.support.cohorts import HMB, rule
-from tests.support.crowd import crowd
+from testnet.bench import LoadState, _time_one, read_node_counters
+from testnet.population import BenchPopulation, BenchSigner, grant_to, make_signed_envelope
+from tests.support.research_ledger import HMB, rule
+from tests.support.research_participants import crowd
 from tests.support.running_network import RunningNetwork, running_network
 
 PATIENTS = 10_000
@@ -28,11 +28,11 @@ def main() -> None:
         people = crowd(network, "north", count, rule(HMB))
         study, protocol = stated(network)
         quiet = during(network, people, lambda: time.sleep(QUIET_S))
-        refused = counters(network.node("north"))["transactions_refused"]
+        refused = read_node_counters(network.node("north"))["transactions_refused"]
         started = time.monotonic()
         busy = during(network, people, lambda: approve_and_wait(network, study, protocol))
         enrolled_s = time.monotonic() - started
-        refused = counters(network.node("north"))["transactions_refused"] - refused
+        refused = read_node_counters(network.node("north"))["transactions_refused"] - refused
         shown = network.ask("study", "enrolled", study, "--node", "north")
     result = {
         "patients": count,
@@ -67,11 +67,11 @@ def approve_and_wait(network: RunningNetwork, study: str, protocol: str) -> None
         time.sleep(0.1)
 
 
-def during(network: RunningNetwork, people: list[Person], work: Callable[[], None]) -> list[float]:
+def during(network: RunningNetwork, people: list[BenchSigner], work: Callable[[], None]) -> list[float]:
     """Do something, and have grants committed at each node one after the other meanwhile; their times in ms."""
     nodes = [network.node(name) for name in network.names]
-    load = Load(
-        people=Population(network.genesis.chain_id, tuple(people), (), ()), genesis=network.genesis, nodes=nodes
+    load = LoadState(
+        people=BenchPopulation(network.genesis.chain_id, tuple(people), (), ()), genesis=network.genesis, nodes=nodes
     )
     threads = [threading.Thread(target=grant_on, args=(load, number)) for number in range(len(nodes))]
     for thread in threads:
@@ -85,12 +85,12 @@ def during(network: RunningNetwork, people: list[Person], work: Callable[[], Non
     return load.latencies_ms
 
 
-def grant_on(load: Load, node: int) -> None:
+def grant_on(load: LoadState, node: int) -> None:
     """Have one patient after the other grant something at a node; each waits for the commit of the one before."""
     for person in load.people.patients[node :: len(load.nodes)]:
         if load.stop.wait(EVERY_S):
             return
-        call = signed(load.people.chain_id, person, "consent.grant", grant_to(person.key))
+        call = make_signed_envelope(load.people.chain_id, person, "consent.grant", grant_to(person.key))
         _time_one(load, load.nodes[node], call)
 
 

@@ -23,11 +23,11 @@ import trio
 
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.study import SetSealedRule
-from node.hospital.records.uploads import About
-from node.hospital.research.export_parts import ExportParts
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.research.export_chunks import ExportChunkBuilder
 from storage import database, state
-from tests.support.cohorts import rule
 from tests.support.operated_nodes import operated
+from tests.support.research_ledger import rule
 from tests.support.running_network import installed_program
 from tests.support.small_ledger import Actor, service
 from tests.support.studies import Studies, result, sealed_choice
@@ -55,12 +55,12 @@ async def store(network, patients, count):
     for number, (patient, home) in enumerate(patients, 1):
         deposits, about, left = (
             network.nodes[home].deposits,
-            About(patient=patient.key, categories=("laboratory",)),
+            RecordMetadata(patient=patient.key, categories=("laboratory",)),
             iter(contents),
         )
         for group in await deposits.plan(patient.key, [about] * count):
             some = [next(left) for _ in group.planned]
-            await deposits.take_together(group, [about] * len(some), some, lambda: None)
+            await deposits.upload_group(group, [about] * len(some), some, lambda: None)
         if number % 10 == 0 or number == len(patients):
             chain.order_held()
     chain.is_holding = False
@@ -68,7 +68,7 @@ async def store(network, patients, count):
 
 def invent(count):
     sources = [(bytes(n), source) for n, source in enumerate(results_of(count))]
-    ExportParts._views = lambda _self, _state, _id, _study, _patient, by: [by.view(*each) for each in sources]
+    ExportChunkBuilder._views = lambda _self, _state, _id, _study, _patient, by: [by.view(*each) for each in sources]
 
 
 def megabytes(process="self", field="RssAnon"):

@@ -21,7 +21,7 @@ import requests
 
 from caretrace.client.http import Json
 from caretrace.protocol.record import REGISTERED_MAX
-from node.servers.api.responses import StatedRecord
+from node.servers.api.responses import RecordUpload
 from tests.support.running_network import RunningNetwork, running_network
 
 TIMES = 3
@@ -126,7 +126,7 @@ def add_records(network: RunningNetwork, patient: str, records: int) -> None:
     node, sent = network.node("north", PATIENCE_S), 0
     while sent < records:
         some = [
-            StatedRecord(content=b'{"resourceType": "Observation", "id": "%d"}' % each, category="laboratory")
+            RecordUpload(content=b'{"resourceType": "Observation", "id": "%d"}' % each, category="laboratory")
             for each in range(sent, min(sent + REGISTERED_MAX, records))
         ]
         node.post_msgpack("/v1/records", some, Json, several="true", patient=patient)

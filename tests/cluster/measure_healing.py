@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.protocol.genesis import load_file
-from testnet.bench import Load, _populate, _tell, counters, saturate
-from testnet.cluster import Cluster, NodePlace, kill_node, start_node, stop_node
+from testnet.bench import LoadState, _populate, _tell, read_node_counters, run_saturating_load
+from testnet.cluster import Cluster, ClusterNode, kill_node, start_node, stop_node
 from testnet.commands import close_network, open_network
 from testnet.machine import describe_machine
 
@@ -54,7 +54,7 @@ def measured(folder: Path, transactions: int, signers: int) -> dict[str, Any]:
         whole = until(lambda: said(west), lambda status: "history_from" not in status)
         return {
             "machine": {"cpus": machine.cpus, "filesystem": machine.filesystem, "fsync_ms": machine.fsync_ms},
-            "transactions": counters(nodes[0])["transactions_committed"],
+            "transactions": read_node_counters(nodes[0])["transactions_committed"],
             "blocks": height,
             "votes_again_without_its_ledger_s": round(lost, 1),
             "level_again_without_any_data_s": round(wiped, 1),
@@ -65,18 +65,18 @@ def measured(folder: Path, transactions: int, signers: int) -> dict[str, Any]:
         close_network(cluster)
 
 
-def fill(cluster: Cluster, transactions: int, signers: int) -> list[Node]:
-    nodes = [Node(place.name, place.socket, 30.0) for place in cluster.places]
+def fill(cluster: Cluster, transactions: int, signers: int) -> list[NodeClient]:
+    nodes = [NodeClient(place.name, place.socket, 30.0) for place in cluster.places]
     genesis = load_file((cluster.folder / "genesis.json").read_bytes())
     people = _populate(nodes, genesis, signers)
-    while (done := counters(nodes[0])["transactions_committed"]) < transactions:
+    while (done := read_node_counters(nodes[0])["transactions_committed"]) < transactions:
         _tell(f"{done} of {transactions} transactions")
-        saturate(Load(people=people, genesis=genesis, nodes=nodes), 10)
+        run_saturating_load(LoadState(people=people, genesis=genesis, nodes=nodes), 10)
     until(lambda: [node.get("/v1/status", Json) for node in nodes], lambda told: len({s["height"] for s in told}) == 1)
     return nodes
 
 
-def with_new_keys(cluster: Cluster, place: NodePlace) -> float:
+def with_new_keys(cluster: Cluster, place: ClusterNode) -> float:
     """Have the organisation appoint new keys, and start the node with them; returns the seconds until it votes."""
     start = time.monotonic()
     cold = cluster.folder / "cold" / f"{place.name}-organisation.key"
@@ -89,7 +89,7 @@ def with_new_keys(cluster: Cluster, place: NodePlace) -> float:
     return time.monotonic() - start
 
 
-def came_back(place: NodePlace, hurt: Callable[[], None], is_back: Callable[[Json], object]) -> float:
+def came_back(place: ClusterNode, hurt: Callable[[], None], is_back: Callable[[Json], object]) -> float:
     """Kill a node, hurt it, start it; returns the seconds from its start until it is back."""
     kill_node(place)
     hurt()
@@ -97,9 +97,9 @@ def came_back(place: NodePlace, hurt: Callable[[], None], is_back: Callable[[Jso
     return until(lambda: said(place), is_back)
 
 
-def said(place: NodePlace) -> Json:
+def said(place: ClusterNode) -> Json:
     try:
-        return Node(place.name, place.socket, 30.0).get("/v1/status", Json)
+        return NodeClient(place.name, place.socket, 30.0).get("/v1/status", Json)
     except CareTraceError:
         return {"ready": False, "height": -1, "history_from": 0}
 

@@ -12,7 +12,7 @@ from functools import partial
 import trio
 
 from node.ledger.network.peers import NetworkLimits
-from tests.support.members import SERVICE, Member, Node, make_node, running, until
+from tests.support.libp2p_members import SERVICE, Member, Node, make_node, running, until
 
 PEERS = 499
 MEASURED_S = 32.0

@@ -19,7 +19,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from caretrace.protocol.consent import Grant
-from tests.support.raw_calls import caller, ordered, provision
+from tests.support.raw_transactions import caller, ordered, provision
 from tests.support.running_network import RunningNetwork, running_network
 
 MIB = 1 << 20

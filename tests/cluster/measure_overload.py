@@ -28,7 +28,7 @@ from caretrace.protocol.access import RequestReads
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.ids import IdKind
 from testnet import bench
-from testnet.population import Person, add_records, enrol, grant_to, post_and_wait, signed, workload
+from testnet.population import BenchSigner, add_records, enrol, grant_to, make_signed_envelope, post_and_wait, workload
 from tests.support.running_network import RunningNetwork, running_network
 
 BATCH = 200
@@ -49,14 +49,14 @@ class Scene:
         self._records = cycle(add_records(self.nodes["north"], patients))
         self._patients = cycle(patients)
         self._grant = grant_to(self._reader.key)
-        grants = [signed(self._chain_id, each, "consent.grant", self._grant) for each in patients]
+        grants = [make_signed_envelope(self._chain_id, each, "consent.grant", self._grant) for each in patients]
         post_and_wait(self.nodes["north"], grants)
         network.settle()
         self.refusals = 0
         self.revocations: list[bytes] = []
         """Signed in advance, because a grant is ordinary work and waits in a burst."""
 
-    def _enrol(self, name: str, patients: int) -> tuple[list[Person], list[Person]]:
+    def _enrol(self, name: str, patients: int) -> tuple[list[BenchSigner], list[BenchSigner]]:
         key = bytes.fromhex(self.network.status(name)["service_key"])
         return enrol(self._chain_id, self.nodes[name], key, name, patients)
 
@@ -69,7 +69,7 @@ class Scene:
         return max(self.network.status(name)["view"] for name in self.nodes)
 
     def committed(self) -> int:
-        return bench.counters(next(iter(self.nodes.values())))["transactions_committed"]
+        return bench.read_node_counters(next(iter(self.nodes.values())))["transactions_committed"]
 
     def commit(self, name: str, envelope: bytes) -> Json:
         (tx_id,) = self.nodes[name].post_msgpack("/v1/transactions", [envelope], Json)["transactions"]
@@ -80,9 +80,9 @@ class Scene:
     def revocation(self, name: str = "north") -> bytes:
         """Commit a grant, and return its signed revocation."""
         patient = next(self._patients)
-        granted = self.commit(name, signed(self._chain_id, patient, "consent.grant", self._grant))
+        granted = self.commit(name, make_signed_envelope(self._chain_id, patient, "consent.grant", self._grant))
         consent = IdKind.CONSENT.parse(granted["events"][0]["consent"])
-        return signed(self._chain_id, patient, "consent.revoke", Revoke(consent))
+        return make_signed_envelope(self._chain_id, patient, "consent.revoke", Revoke(consent))
 
     def time_revocation(self) -> float:
         revocation = self.revocations.pop() if self.revocations else self.revocation()
@@ -90,7 +90,9 @@ class Scene:
 
     def time_read(self) -> float:
         """Return how long it takes from the request until the physician has the key and the ciphertext."""
-        call = signed(self._chain_id, self._reader, "access.request/2", RequestReads((next(self._records),), "TREAT"))
+        call = make_signed_envelope(
+            self._chain_id, self._reader, "access.request/2", RequestReads((next(self._records),), "TREAT")
+        )
         began_s = time.monotonic()
         answer = self.nodes["south"]._read("POST", "/v1/accesses", {"contents": "true"}, call, "application/msgpack")
         assert len(json.loads(answer)["reads"]) == 1, answer
@@ -125,8 +127,8 @@ class Scene:
 
     def capacity(self, seconds: float) -> float:
         """Return how many calls a second the network commits under the benchmark's full load."""
-        load = bench.Load(people=self._people, genesis=self.network.genesis, nodes=list(self.nodes.values()))
-        before, taken_s = self.committed(), seconds_of(lambda: bench.saturate(load, seconds))
+        load = bench.LoadState(people=self._people, genesis=self.network.genesis, nodes=list(self.nodes.values()))
+        before, taken_s = self.committed(), seconds_of(lambda: bench.run_saturating_load(load, seconds))
         rate = (self.committed() - before) / taken_s
         self.network.settle()
         return rate

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 import trio
 
 from node.hospital.supply_chain.epcis.document import EpcisError, read_document
-from tests.support.captures import Partners
+from tests.support.epcis_captures import Partners
 
 SUFFIXES = (".xml", ".json", ".jsonld")
 WHOLE, INVALID, OTHER = "captured whole", "refused as invalid EPCIS", "refused for another reason"
@@ -23,7 +23,7 @@ WHOLE, INVALID, OTHER = "captured whole", "refused as invalid EPCIS", "refused f
 async def refusals(partners: Partners, data: bytes) -> Counter[tuple[str, str]]:
     """Capture a file, and count its refusals by their code and text."""
     try:
-        results = await partners.captures["west"].take(read_document(data), {})
+        results = await partners.captures["west"].capture_document(read_document(data), {})
     except EpcisError as error:
         return Counter([("epcis.invalid", str(error))])
     return Counter((each["code"], each["detail"]) for each in results if each["status"] == "refused")

@@ -23,10 +23,10 @@ from caretrace.protocol.product import SERIES_UNITS_MAX
 from node.hospital.supply_chain.epcis.document import read_event
 from node.hospital.supply_chain.epcis.model import event_id
 from node.hospital.supply_chain.epcis.store import EventStore, NewEvent
-from tests.support.captures import ITEM, MADE
-from tests.support.partners import CONTEXT, document, object_event
+from tests.support.epcis_captures import ITEM, MADE
+from tests.support.partner_documents import CONTEXT, document, object_event
+from tests.support.product_ledger import GTIN, PREFIX
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.supply import GTIN, PREFIX
 
 SERIES = 25
 LOOKED_UP = 500

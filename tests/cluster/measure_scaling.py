@@ -18,24 +18,24 @@ from statistics import mean
 
 import trio
 
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from scripts.scaling_model import SIGNATURE, WATCHED_PEERS, Costs, Network, country
 from testnet.bench import (
-    Load,
-    Population,
+    BenchPopulation,
+    LoadState,
     _populate,
     _settle,
     _tell,
-    counters,
     cpu_seconds,
     describe_machine,
     disk_bytes,
     measure_window,
-    pace,
     post_and_wait,
+    read_node_counters,
+    run_paced_load,
     workload,
 )
-from testnet.cluster import Cluster, taking_down_when_ended
+from testnet.cluster import Cluster, interrupting_on_termination
 from testnet.commands import close_network, open_network
 from tests.cluster import measure_idle_peers
 from tests.simulation.whole.many_members import ManyMembers
@@ -64,29 +64,29 @@ class Run:
     disk: float = 0.0
 
 
-def idle_run(cluster: Cluster, nodes: list[Node]) -> Run:
-    sent = mean(counters(node)["sent_bytes"] for node in nodes)
+def idle_run(cluster: Cluster, nodes: list[NodeClient]) -> Run:
+    sent = mean(read_node_counters(node)["sent_bytes"] for node in nodes)
     cpu_s = mean(map(cpu_seconds, cluster.places))
     time.sleep(IDLE_S)
     cpu_s = mean(map(cpu_seconds, cluster.places)) - cpu_s
-    sent = mean(counters(node)["sent_bytes"] for node in nodes) - sent
+    sent = mean(read_node_counters(node)["sent_bytes"] for node in nodes) - sent
     return Run(len(nodes), 0, 0, cpu_s / IDLE_S, sent / IDLE_S)
 
 
-def send_batches(load: Load) -> None:
+def send_batches(load: LoadState) -> None:
     """Send the next batch when the last one is committed. A backlog would be sent again, which the model leaves out."""
     calls, nodes = workload(load.people, 0, 1), cycle(load.nodes)
     while not load.stop.is_set():
         post_and_wait(next(nodes), list(islice(calls, BATCH)))
 
 
-def loaded_run(cluster: Cluster, nodes: list[Node], people: Population, *, is_full: bool) -> Run:
-    load = Load(people=people, genesis=cluster.genesis(), nodes=nodes)
-    disk, committed = disk_bytes(cluster), counters(nodes[0])["transactions_committed"]
-    run = partial(send_batches, load) if is_full else partial(pace, load, SLOW_PER_S)
+def loaded_run(cluster: Cluster, nodes: list[NodeClient], people: BenchPopulation, *, is_full: bool) -> Run:
+    load = LoadState(people=people, genesis=cluster.genesis(), nodes=nodes)
+    disk, committed = disk_bytes(cluster), read_node_counters(nodes[0])["transactions_committed"]
+    run = partial(send_batches, load) if is_full else partial(run_paced_load, load, SLOW_PER_S)
     window, _ = measure_window(load, cluster.places, run, 0.5, WINDOW_S)
     assert _settle(nodes) is None
-    disk_per_tx = (disk_bytes(cluster) - disk) / (counters(nodes[0])["transactions_committed"] - committed)
+    disk_per_tx = (disk_bytes(cluster) - disk) / (read_node_counters(nodes[0])["transactions_committed"] - committed)
     transactions, blocks, sent = (
         mean(usage.counted[name] / usage.seconds for usage in window)
         for name in ("transactions_committed", "blocks_committed", "sent_bytes")
@@ -100,7 +100,7 @@ def real_runs(count: int, folder: Path) -> tuple[list[Run], float]:
     _tell(f"measuring {count} nodes")
     cluster = open_network(folder / str(count), count, "pbft", None, lambda _: None)
     try:
-        nodes = [Node(place.name, place.socket, 30.0) for place in cluster.places]
+        nodes = [NodeClient(place.name, place.socket, 30.0) for place in cluster.places]
         people = _populate(nodes, cluster.genesis(), PATIENTS)
         slow = loaded_run(cluster, nodes, people, is_full=False)
         runs = [idle_run(cluster, nodes), slow, loaded_run(cluster, nodes, people, is_full=True)]
@@ -247,7 +247,7 @@ def country_table(costs: Costs) -> str:
     return table(heads, rows)
 
 
-@taking_down_when_ended()
+@interrupting_on_termination()
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--write", action="store_true", help="replace the tables in docs/scaling.md")

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 from caretrace.client.http import Json
 from caretrace.protocol.record import REGISTERED_MAX
-from node.servers.api.responses import StatedRecord
+from node.servers.api.responses import RecordUpload
 from tests.cluster.measure_gateway import PATIENCE_S, Software, tell, timed
 from tests.support.running_network import RunningNetwork, running_network
 
@@ -32,11 +32,11 @@ def add_results(network: RunningNetwork, patient: str, numbers: list[int]) -> No
     network.settle()
 
 
-def _result(number: int) -> StatedRecord:
+def _result(number: int) -> RecordUpload:
     moment = datetime(2020, 1, 1, tzinfo=UTC) + timedelta(hours=3 * number)
     resource = {"resourceType": "Observation", "status": "final", "category": LAB, "code": {"text": "Potassium"}}
     resource |= {"effectiveDateTime": moment.isoformat(), "valueInteger": number}
-    return StatedRecord(content=json.dumps(resource).encode(), category="laboratory", date=moment.date().isoformat())
+    return RecordUpload(content=json.dumps(resource).encode(), category="laboratory", date=moment.date().isoformat())
 
 
 def new_patient(network: RunningNetwork, name: str, results: int) -> str:

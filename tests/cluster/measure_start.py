@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from pathlib import Path
 
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file, public_key
 from caretrace.protocol.block import Certificate, Header, Result
@@ -28,10 +28,10 @@ from node.runtime.ledger import LEDGER_FOLDER
 from testnet.bench import _tell
 from testnet.cluster import Cluster, load_cluster, start_node
 from testnet.commands import close_network, open_network
-from testnet.population import Person, grant_to, make_person
+from testnet.population import BenchSigner, grant_to, make_person
 from tests.cluster.measure_idle import used_s
 from tests.support.chain import certify_by
-from tests.support.kept_ledger import KeptLedger
+from tests.support.persistent_ledger import KeptLedger
 
 GRANTS_PER_PATIENT = 9
 BLOCK_MS = 10_000
@@ -83,7 +83,7 @@ def start_measured(cluster: Cluster) -> dict[str, float]:
     try:
         since = time.monotonic()
         start_node(place)
-        node = Node(place.name, place.socket, 30.0)
+        node = NodeClient(place.name, place.socket, 30.0)
         while not place.socket.exists() or not node.get("/v1/status", Json)["ready"]:
             time.sleep(0.02)
         ready_s = time.monotonic() - since
@@ -115,13 +115,13 @@ def fill(home: Path, genesis: Genesis, count: int) -> None:
     ledger.close()
 
 
-Call = tuple[list[Person], str, Value]
+Call = tuple[list[BenchSigner], str, Value]
 
 
 def calls_of(genesis: Genesis, service_seed: bytes, count: int) -> Iterator[Call]:
     """Yield so many calls, each with its signers."""
     member = genesis.body.members[0]
-    hospital = Person(service_seed, member.service_key, member.name)
+    hospital = BenchSigner(service_seed, member.service_key, member.name)
     sealing_key, now_s = public_key("sealing", os.urandom(32)), int(time.time())
     staff = [make_person(member.name) for _ in range(8)]
     patients = [make_person(member.name) for _ in range((count - len(staff)) // (GRANTS_PER_PATIENT + 1))]
@@ -139,7 +139,7 @@ def calls_of(genesis: Genesis, service_seed: bytes, count: int) -> Iterator[Call
     return chain(enrolled, registered, granted)
 
 
-def signed(genesis: Genesis, time_ms: int, signers: list[Person], method: str, arguments: Value) -> Transaction:
+def signed(genesis: Genesis, time_ms: int, signers: list[BenchSigner], method: str, arguments: Value) -> Transaction:
     """Sign a call for a block of this time."""
     keys = [signer.key for signer in signers]
     not_after_s = time_ms // 1000 + LIFETIME_S

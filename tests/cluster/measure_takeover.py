@@ -22,10 +22,10 @@ from tempfile import TemporaryDirectory
 from threading import Event, Thread
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from node.runtime.disk_proof import SILENT_S
 from testnet.cluster import Cluster, describe_gateway, gateway_pid, load_cluster, physician_token, stop_node
-from testnet.gateway_bench import Chart, FhirClient, invented, new_charts
+from testnet.gateway_bench import BenchPatient, FhirClient, make_synthetic_resource, register_bench_patients
 from tests.support.ceph import MountedImage, ceph, fence, run
 from tests.support.patience import PATIENCE_S, until
 
@@ -57,7 +57,7 @@ class Machine:
         self._folder = cluster.folder.parent / f"machine-{number}"
         self.disk = MountedImage(self._folder, is_new=number == 0)
         self.home, self.programs = self.disk.path / "north", []
-        self.node = Node("north", self.home / "run" / "node.sock", PATIENCE_S)
+        self.node = NodeClient("north", self.home / "run" / "node.sock", PATIENCE_S)
 
     def start(self) -> None:
         addresses = {host: f"/ip4/{host}/tcp/{self._north.p2p.rpartition('/')[2]}" for host in HOSTS}
@@ -106,7 +106,7 @@ class Machine:
 class Laboratory(Thread):
     """Files five results at a time. It repeats a request that got no answer, as an integration engine does."""
 
-    def __init__(self, cluster: Cluster, chart: Chart) -> None:
+    def __init__(self, cluster: Cluster, chart: BenchPatient) -> None:
         super().__init__(daemon=True)
         self._cluster, self.chart, self._done = cluster, chart, Event()
         self.acknowledged: dict[str, str] = {}
@@ -114,7 +114,7 @@ class Laboratory(Thread):
 
     def run(self) -> None:
         while not self._done.wait(0.1):
-            results = [invented("Observation", self.chart, number) for number in range(5)]
+            results = [make_synthetic_resource("Observation", self.chart, number) for number in range(5)]
             succeeds(lambda results=results: self._file(results))
 
     def _file(self, results: list[Json]) -> bool:
@@ -146,13 +146,13 @@ def south_reads(cluster: Cluster, location: str) -> bool:
         return "valueQuantity" in client.ask(f"/{location}")
 
 
-def found_by_south(cluster: Cluster, chart: Chart) -> Counter[str]:
+def found_by_south(cluster: Cluster, chart: BenchPatient) -> Counter[str]:
     with at_south(cluster) as client:
         results = client.matches(f"/Observation?_count=200&patient.identifier={chart.did}")
         return Counter(each["identifier"][0]["value"] for each in results)
 
 
-def take_over(cluster: Cluster, machines: list[Machine], chart: Chart) -> dict[str, float]:
+def take_over(cluster: Cluster, machines: list[Machine], chart: BenchPatient) -> dict[str, float]:
     """Let the newest machine fail while results arrive, and start the next one."""
     old, laboratory, number = machines[-1], Laboratory(cluster, chart), len(machines)
     hangs = number % 4 == 0
@@ -192,10 +192,10 @@ def drill(folder: Path, takeovers: int) -> bool:
         run(*CARETRACE, "testnet", "up", "--gateway", "--no-people", "--protocol", 4, "--dir", folder / "net")
         stack.callback(run, *CARETRACE, "testnet", "down", "--dir", folder / "net")
         cluster = load_cluster(folder / "net")
-        charts, machines, rows = new_charts(cluster, takeovers), [move_to_ceph(cluster)], []
+        charts, machines, rows = register_bench_patients(cluster, takeovers), [move_to_ceph(cluster)], []
         stack.callback(lambda: [each.lose_power() for each in machines])
         machines[0].start()
-        south = Node("south", cluster.places[1].socket, PATIENCE_S)
+        south = NodeClient("south", cluster.places[1].socket, PATIENCE_S)
         for number, chart in enumerate(charts, 1):
             rows.append(take_over(cluster, machines, chart))
             double_votes = len(south.get("/v1/evidence", Json)["evidence"])

@@ -14,7 +14,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from tests.support.kernel_wires import NAMES, why_not_here, wired_network
+from tests.support.network_namespaces import NAMES, why_not_here, wired_network
 from tests.support.running_network import until
 from tests.support.workload import Workload
 

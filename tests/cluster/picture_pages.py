@@ -10,11 +10,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.support.browser import Browser, browsing
-from tests.support.desk import add_person
+from tests.support.desk_page import add_person
 from tests.support.patience import until
 from tests.support.running_network import running_network
 from tests.support.source_tree import ROOT
-from tests.support.touring import TourClient, link_of, open_tour, press_step
+from tests.support.tour_visitor import TourClient, link_of, open_tour, press_step
 
 FOLDER = ROOT / "docs" / "pictures"
 PHONE = (390, 844)

@@ -16,7 +16,7 @@ import traceback
 from pathlib import Path
 from typing import Any
 
-from tests.support.ordeal import Ordeal, planned
+from tests.support.fault_injection import Ordeal, planned
 from tests.support.running_network import running_network
 from tests.support.workload import Workload
 

@@ -11,13 +11,13 @@ import httpx
 import pytest
 
 from tests.support.alarms import alarms
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 from tests.support.program import PROGRAM, environment
 from tests.support.real_programs import running
 from tests.support.real_provider import CLIENT, SECRET, log_in, real_provider
 from tests.support.running_network import RunningNetwork, running_network
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

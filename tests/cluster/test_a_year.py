@@ -24,11 +24,11 @@ from tests.cluster.test_moved_nodes import move, where
 from tests.cluster.test_voted_members import decide, membership
 from tests.support.alarms import alarms
 from tests.support.built_package import build_wheel, install
-from tests.support.clinic import Clinic
-from tests.support.damage import lose_everything
+from tests.support.disk_damage import lose_everything
 from tests.support.founding import cold_key, found, make_home
 from tests.support.patched_node import KNOWS_VERSION_0_ALONE, patched_node
-from tests.support.raw_calls import caller, provision, refusal_of
+from tests.support.raw_transactions import caller, provision, refusal_of
+from tests.support.record_workload import Clinic
 from tests.support.running_network import RunningNetwork, remove, until
 from tests.support.upgrades import accept_upgrade
 from tests.support.workload import Workload

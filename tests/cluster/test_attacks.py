@@ -11,10 +11,18 @@ from caretrace.protocol.emergency import WORDS_SEALED_BYTES, OpenEmergency, Revi
 from caretrace.protocol.people import Delegate, RotateKey
 from caretrace.protocol.transaction import encode_envelope, signing_preimage
 from tests.support.chain import SEALING_KEY
-from tests.support.raw_calls import Caller, id_of, outcome_of, provision, refusal_of, service_seed, signed_together
+from tests.support.consent_attack_setup import Ward, admitted, at_once, enrolment, key_refusal, made_by, physician
+from tests.support.raw_transactions import (
+    Caller,
+    id_of,
+    outcome_of,
+    provision,
+    refusal_of,
+    service_seed,
+    signed_together,
+)
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.twin import second_signature
-from tests.support.ward import Ward, admitted, at_once, enrolment, key_refusal, made_by, physician
+from tests.support.second_signature import second_signature
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

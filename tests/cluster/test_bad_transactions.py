@@ -15,7 +15,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.transaction import encode_envelope, sign_body, signing_preimage
 from tests.support.program import PATIENCE_S
-from tests.support.raw_calls import Caller, caller, committed, counted, id_of, order, provision, refusal_of
+from tests.support.raw_transactions import Caller, caller, committed, counted, id_of, order, provision, refusal_of
 from tests.support.running_network import RunningNetwork, until
 from tests.support.vectors import vectors
 

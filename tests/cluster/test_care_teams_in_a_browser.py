@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.cluster.test_helping_in_a_browser import NOT_CLOSE, register, sign_in
+from tests.cluster.test_delegates_in_a_browser import NOT_CLOSE, register, sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import browsing
 from tests.support.running_network import RunningNetwork

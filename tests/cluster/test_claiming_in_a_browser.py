@@ -10,7 +10,7 @@ from tests.cluster.test_pages_when_things_go_wrong import sign_in
 from tests.cluster.test_registering_in_a_browser import NOT_KNOWN_YET, PASSPHRASE
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
-from tests.support.desk import add_person, scan_phone, search
+from tests.support.desk_page import add_person, scan_phone, search
 from tests.support.running_network import RunningNetwork, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import pytest
 
 from caretrace.protocol.consent import Grant, Period
+from tests.support.consent_attack_setup import admitted, key_refusal, physician
 from tests.support.jumping_clock import clocked_network, needs_compiler, set_clock
-from tests.support.raw_calls import caller, ordered, provision, refusal_of
+from tests.support.raw_transactions import caller, ordered, provision, refusal_of
 from tests.support.running_network import RunningNetwork, until
-from tests.support.ward import admitted, key_refusal, physician
 from tests.support.workload import PASSING, WRONG_CLOCK, Workload
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]

@@ -9,21 +9,23 @@ import pytest
 
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
-from testnet.cluster import is_free
-from testnet.demo import Flow
-from testnet.population import Person
-from tests.support.raw_calls import caller, outcome_of, provision, refusal_of
+from testnet.cluster import is_port_free
+from testnet.demo import BackgroundGrants
+from testnet.population import BenchSigner
+from tests.support.raw_transactions import caller, outcome_of, provision, refusal_of
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = pytest.mark.cluster
 
 
 @contextmanager
-def flowing(network: RunningNetwork) -> Iterator[Flow]:
+def flowing(network: RunningNetwork) -> Iterator[BackgroundGrants]:
     """Grants by pia through every node that answers, each acknowledged by a receipt that verifies."""
     pia = caller(network, "pia", "north")
     nodes = [network.node(name) for name in network.names]
-    flow = Flow(genesis=network.genesis, patients=[Person(pia.seed, pia.key, "north")], nodes=nodes, pause_s=0.2)
+    flow = BackgroundGrants(
+        genesis=network.genesis, patients=[BenchSigner(pia.seed, pia.key, "north")], nodes=nodes, pause_s=0.2
+    )
     flow.start()
     try:
         yield flow
@@ -31,7 +33,7 @@ def flowing(network: RunningNetwork) -> Iterator[Flow]:
         flow.stop()
 
 
-def goes_on(flow: Flow, count: int = 8) -> None:
+def goes_on(flow: BackgroundGrants, count: int = 8) -> None:
     """Wait until so many more transactions are acknowledged."""
     before = len(flow.acknowledged)
     until(lambda: len(flow.acknowledged) >= before + count or flow.failure)
@@ -82,7 +84,7 @@ def check_that_it_starts_whole_or_not_at_all(network: RunningNetwork) -> None:
     """Try to start a network while somebody sits on a port of west: who has started is stopped again."""
     _, _, host, _, port = network.place("west").p2p.split("/")
     # A process that is killed gives up its lock a moment before its ports.
-    until(lambda: is_free(int(port)))
+    until(lambda: is_port_free(int(port)))
     with socket.create_server((host, int(port))):
         error = network.refusal("testnet", "up", exit_code=1)
 

@@ -19,7 +19,7 @@ from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
 from storage.database import AREAS
 from tests.support.program import PATIENCE_S
-from tests.support.raw_calls import caller, committed, id_of, outcome_of, provision, refusal_of
+from tests.support.raw_transactions import caller, committed, id_of, outcome_of, provision, refusal_of
 from tests.support.running_network import RunningNetwork, installed_program, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.support.ordeal import CORRUPTIONS, CUTS, KILLS, PAUSE, planned
+from tests.support.fault_injection import CORRUPTIONS, CUTS, KILLS, PAUSE, planned
 
 
 @pytest.mark.seeds(20)

@@ -13,7 +13,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.protocol.consent import Grant
 from tests.support.founding import cold_key, found
 from tests.support.program import PATIENCE_S
-from tests.support.raw_calls import caller, committed, id_of, provision, refusal_of
+from tests.support.raw_transactions import caller, committed, id_of, provision, refusal_of
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, remove, until
 
 pytestmark = pytest.mark.cluster

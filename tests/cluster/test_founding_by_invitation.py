@@ -8,11 +8,11 @@ import httpx
 import pytest
 
 from caretrace.protocol.versions import RELEASED
-from cli.home import end_holder
+from cli.home import stop_by_pid_file
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
-from tests.support.members import free_port
+from tests.support.interactive_commands import Dialogue
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
-from tests.support.people_at_commands import Dialogue
 from tests.support.running_network import running_network
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -25,7 +25,7 @@ WORDS = r"aloud: +([a-z ]+)\n"
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     yield (made := tmp_path_factory.mktemp("f"))
     for pid_file in made.rglob("*.pid"):
-        end_holder(pid_file)
+        stop_by_pid_file(pid_file)
 
 
 def hospital(folder: Path, name: str, *words: str) -> Dialogue:

@@ -23,19 +23,19 @@ from caretrace.protocol.versions import RELEASED
 from tests.cluster.test_pages_in_a_browser import DESKTOP, SAID, check
 from tests.support.browser import Browser, browsing
 from tests.support.built_package import build_wheel, install
+from tests.support.documented_commands import Reader
 from tests.support.ehr_events import TIME, dicom_message
-from tests.support.members import free_port
+from tests.support.interactive_commands import Dialogue
+from tests.support.libp2p_members import free_port
 from tests.support.mock_ehr import MockEhr, entry, mock_ehr, patient
 from tests.support.mock_systemd import install_systemd, stop_services
 from tests.support.patience import PATIENCE_S, until
-from tests.support.people_at_commands import Dialogue
 from tests.support.real_ehr import RealEhr, real_ehr
 from tests.support.real_lemonldap import LONG_SECRET, lemonldap, log_in_at_lemonldap
 from tests.support.real_provider import SECRET, log_in, real_provider
 from tests.support.real_servers import nginx, rsyslog_with
 from tests.support.source_tree import ROOT
-from tests.support.tls_front import make_certificate
-from tests.support.typed_pages import Reader
+from tests.support.tls_proxy import make_certificate
 from tests.support.vendor_ehrs import VENDORS, UsCore
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

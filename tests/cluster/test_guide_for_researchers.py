@@ -3,9 +3,9 @@
 import pytest
 
 from tests.cluster.test_guides import FOLDER, read, reader_of
+from tests.support.documented_commands import commands_of
 from tests.support.running_network import running_network
 from tests.support.source_tree import ROOT
-from tests.support.typed_pages import commands_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

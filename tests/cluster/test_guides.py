@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.documented_commands import Prompted, Reader, commands_of
 from tests.support.mock_ehr import entry, mock_ehr, patient
 from tests.support.running_network import RunningNetwork, installed_program, running_network
 from tests.support.smtp_server import SmtpServer
 from tests.support.source_tree import ROOT
-from tests.support.tls_front import make_certificate
-from tests.support.typed_pages import Prompted, Reader, commands_of
+from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -16,7 +16,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
 from tests.cluster.test_damage import flip, flip_entries, goes_on_without_west, is_checked
-from tests.support.raw_calls import caller, id_of, provision, refusal_of
+from tests.support.raw_transactions import caller, id_of, provision, refusal_of
 from tests.support.running_network import RunningNetwork, installed_program, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

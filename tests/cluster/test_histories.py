@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.history import Acknowledged, Block, Chain, violations
+from tests.support.history_checker import Acknowledged, Block, Chain, violations
 
 CHAIN = [Block(1, "aa", (("t1", "ok"), ("t2", "consent.denied"))), Block(2, "bb", (("t3", "ok"),))]
 TOLD = [

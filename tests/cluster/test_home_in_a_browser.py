@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
-from tests.cluster.test_helping_in_a_browser import sign_in
+from tests.cluster.test_delegates_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import SAID, check
 from tests.cluster.test_staff_logins_in_a_browser import LOADED_BYTES, import_records
 from tests.support.browser import Browser, browsing

@@ -17,12 +17,12 @@ import pytest
 from caretrace.client.http import Json
 from node.hospital.access_log.databases import MONTH_SCHEMA
 from tests.support.ehr_events import MRN, dicom_message
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, pause
 from tests.support.real_programs import running
 from tests.support.real_servers import nginx, rsyslog
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

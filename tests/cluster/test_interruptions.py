@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
-from tests.support.raw_calls import COMMIT_WITHIN_S
+from tests.support.raw_transactions import COMMIT_WITHIN_S
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, base_port, until
 
 pytestmark = pytest.mark.cluster

@@ -8,7 +8,7 @@ import pytest
 from node.home import Home
 from tests.support.running_network import RunningNetwork, until
 from tests.support.smtp_server import SmtpServer
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 PIA = ("--as", "pia", "--node", "north")

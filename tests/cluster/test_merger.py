@@ -7,11 +7,11 @@ from datetime import UTC, datetime
 
 import pytest
 
+from tests.support.documented_commands import Reader, commands_of
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, installed_program, running_network
 from tests.support.source_tree import ROOT
-from tests.support.stored import names_in, rows_in
-from tests.support.typed_pages import Reader, commands_of
+from tests.support.store_damage import names_in, rows_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

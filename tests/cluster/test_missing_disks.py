@@ -8,7 +8,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.ids import IdKind
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.stored import rows_in
+from tests.support.store_damage import rows_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

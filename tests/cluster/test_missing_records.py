@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.patience import pause
 from tests.support.running_network import running_network
-from tests.support.stored import flip
+from tests.support.store_damage import flip
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_helping_in_a_browser import sign_in
+from tests.cluster.test_delegates_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import browsing
-from tests.support.desk import add_person, scan_phone
+from tests.support.desk_page import add_person, scan_phone
 from tests.support.running_network import running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

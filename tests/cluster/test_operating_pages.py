@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.built_package import build_wheel, install
+from tests.support.documented_commands import Reader, commands_of
 from tests.support.running_network import base_port
 from tests.support.source_tree import ROOT
-from tests.support.typed_pages import Reader, commands_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

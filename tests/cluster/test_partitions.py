@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from caretrace.protocol.people import RevokePractitioner
-from tests.support.raw_calls import Caller, ordered, service_seed
+from tests.support.consent_attack_setup import admitted, key_refusal, physician
+from tests.support.raw_transactions import Caller, ordered, service_seed
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.ward import admitted, key_refusal, physician
 from tests.support.workload import Workload
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -11,10 +11,10 @@ from node.hospital.people.key_backups import KeyBoxStore
 from tests.cluster.test_pages_in_a_browser import PHONE, SAID, check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
-from tests.support.desk import register_phone
+from tests.support.desk_page import register_phone
 from tests.support.running_network import RunningNetwork, until
 from tests.support.source_tree import ROOT
-from tests.support.stored import reading
+from tests.support.store_damage import reading
 
 pytestmark = pytest.mark.cluster
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.running_network import RunningNetwork, running_network
-from tests.support.tls_front import make_certificate, tls_front
+from tests.support.tls_proxy import make_certificate, tls_front
 
 pytestmark = pytest.mark.cluster
 

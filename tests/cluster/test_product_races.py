@@ -14,10 +14,10 @@ from caretrace.protocol.receipt import Proven
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import derived_id
-from node.hospital.supply_chain.serials import root_of
-from tests.support.raw_calls import committed, id_of, refusal_of, service_seed, signed_together
+from node.hospital.supply_chain.serials import serials_merkle_root
+from tests.support.product_ledger import GTIN, PREFIX, run
+from tests.support.raw_transactions import committed, id_of, refusal_of, service_seed, signed_together
 from tests.support.running_network import RunningNetwork, lapsed, running_network, until
-from tests.support.supply import GTIN, PREFIX, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -41,14 +41,16 @@ class Makers:
 
     def commissioning(self, serials: Sequence[str], lot: str, *, gtin: str = GTIN, expiry_s: int = 0) -> bytes:
         key = public_key_of(HOLDER)
-        call = Commission(gtin, lot, expiry_s or int(time.time()) + LATER_S, root_of(serials), len(serials), key)
+        call = Commission(
+            gtin, lot, expiry_s or int(time.time()) + LATER_S, serials_merkle_root(serials), len(serials), key
+        )
         return signed_together(self.network, "north", [service_seed(self.network, "north")], "product.commission", call)
 
     def commissioned(self, serials: Sequence[str], lot: str) -> tuple[bytes, bytes]:
         """The series of new packs, and the holding that they lie in."""
         proven = self.ordered(self.commissioning(serials, lot))
         assert proven.outcome.code == "ok"
-        return series_id(GTIN, root_of(serials)), derived_id(proven.outcome.id)
+        return series_id(GTIN, serials_merkle_root(serials)), derived_id(proven.outcome.id)
 
     def held(self, method: str, arguments: Value, seed: bytes = HOLDER) -> bytes:
         seeds = [seed, service_seed(self.network, "west")]
@@ -149,6 +151,6 @@ def test_an_expired_pack_is_not_dispensed(makers: Makers) -> None:
         return proven if proven.outcome.code == "ok" else None
 
     holding = derived_id(lapsed(commissioned).outcome.id)
-    series = series_id(GTIN, root_of(["old"]))
+    series = series_id(GTIN, serials_merkle_root(["old"]))
 
     assert makers.code(makers.held("product.dispense", Dispense(holding, series, 0, bytes(32)))) == "product.expired"

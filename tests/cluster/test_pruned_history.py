@@ -9,7 +9,7 @@ import pytest
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
 from tests.support.jumping_clock import clocked_network, needs_compiler, set_clock
-from tests.support.raw_calls import caller, ordered, provision
+from tests.support.raw_transactions import caller, ordered, provision
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
-from testnet.demo import Flow
-from testnet.population import Person
-from tests.support.raw_calls import caller, harmless, id_of, ordered
+from testnet.demo import BackgroundGrants
+from testnet.population import BenchSigner
+from tests.support.raw_transactions import caller, harmless, id_of, ordered
 from tests.support.running_network import RunningNetwork, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -42,9 +42,9 @@ def test_every_node_says_that_raft_orders_its_blocks(raft: RunningNetwork) -> No
 
 def test_the_leader_is_killed_under_load_and_no_acknowledged_transaction_is_lost(raft: RunningNetwork) -> None:
     pia = caller(raft, "pia", "north")
-    flow = Flow(
+    flow = BackgroundGrants(
         genesis=raft.genesis,
-        patients=[Person(pia.seed, pia.key, "north")],
+        patients=[BenchSigner(pia.seed, pia.key, "north")],
         nodes=[raft.node(n) for n in raft.names],
         pause_s=0.1,
     )

@@ -12,9 +12,9 @@ from caretrace.client.http import Json
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.transaction import derived_id
-from tests.support.raw_calls import caller, committed, id_of, refusal_of
+from tests.support.consent_attack_setup import Ward
+from tests.support.raw_transactions import caller, committed, id_of, refusal_of
 from tests.support.running_network import RunningNetwork, lapsed, until
-from tests.support.ward import Ward
 
 pytestmark = pytest.mark.cluster
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.record.bundle_reader import read_file
+from cli.commands.record.bundle_reader import read_patient_bundle
 from testnet.cluster import load_cluster
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, installed_program, remove
 from tests.support.source_tree import ROOT
@@ -54,7 +54,7 @@ def test_the_commands_of_the_readme_do_in_their_order_what_it_says(tmp_path_fact
         remove(network)
 
     result = said_by((folder / "result.json").read_bytes())
-    bundle = read_file(ROOT / "cli" / "patients" / "type2_diabetes-7-0000.json")
+    bundle = read_patient_bundle(ROOT / "cli" / "patients" / "type2_diabetes-7-0000.json")
     assert result in [said_by(resource.content) for resource in bundle.resources if resource.category == "laboratory"]
     assert len(answers["record import"]["records"]) == len(bundle.resources)
     assert [entry["served"] for entry in answers["audit patient"]["entries"] if entry["action"] == "read"] == [True]

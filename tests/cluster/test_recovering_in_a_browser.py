@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_helping_in_a_browser import NOT_CLOSE, register, sign_in
+from tests.cluster.test_delegates_in_a_browser import NOT_CLOSE, register, sign_in
 from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, check, own_code
 from tests.cluster.test_registering_in_a_browser import NOT_KNOWN_YET, PASSPHRASE
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
-from tests.support.desk import add_person, scan_phone
+from tests.support.desk_page import add_person, scan_phone
 from tests.support.jumping_clock import clocked_network, let_pass, needs_compiler
 from tests.support.running_network import RunningNetwork
 

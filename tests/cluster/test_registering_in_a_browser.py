@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.test_pages_in_a_browser import HOLD, PHONE, check, own_code
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
-from tests.support.desk import add_person, register_phone, search
+from tests.support.desk_page import add_person, register_phone, search
 from tests.support.patience import pause
 from tests.support.running_network import RunningNetwork, until
 

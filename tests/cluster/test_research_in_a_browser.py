@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.cluster.test_helping_in_a_browser import register, sign_in
+from tests.cluster.test_delegates_in_a_browser import register, sign_in
 from tests.cluster.test_messages_in_a_browser import act_for, add_kim_and_her_guardian, pages_of
 from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import browsing
-from tests.support.cohorts import rule
-from tests.support.crowd import crowd
+from tests.support.research_ledger import rule
+from tests.support.research_participants import crowd
 from tests.support.running_network import running_network
 from tests.support.studies import NAMED_RECORD, appoint_board, approved_on
 

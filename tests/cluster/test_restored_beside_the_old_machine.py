@@ -5,11 +5,11 @@ import subprocess
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Node
+from caretrace.client.http import NodeClient
 from cli.running import start_in_background
 from node.home import Home
 from testnet.cluster import end_processes
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
 from tests.support.running_network import running_network, until
 
@@ -21,9 +21,9 @@ def test_both_machines_name_each_other_and_the_new_one_counts_its_missing_record
 ) -> None:
     folder = tmp_path_factory.mktemp("t")
     home, key, backups = Home(folder / "second"), str(folder / "backup.key"), str(folder / "backups")
-    second = Node("second", home.run_folder / "node.sock", PATIENCE_S)
+    second = NodeClient("second", home.run_folder / "node.sock", PATIENCE_S)
 
-    def names_other(node: Node) -> bool:
+    def names_other(node: NodeClient) -> bool:
         try:
             return any("another machine uses this node's key, at 127.0.0.1" in it for it in node.why_not_ready())
         except CareTraceError:

@@ -13,12 +13,12 @@ from caretrace.client.http import Json
 from caretrace.client.wallet import Wallet
 from caretrace.keys.keyfile import load_key_file, seal_anew
 from caretrace.protocol.genesis import load_file
-from cli.commands.restore.ownership import give_home
+from cli.commands.restore.ownership import chown_home
 from node.home import Home
-from tests.support.homes_of_others import SERVICE
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.service_user_homes import SERVICE
 from tests.support.source_tree import ROOT
-from tests.support.stored import rows_in
+from tests.support.store_damage import rows_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -120,7 +120,7 @@ def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
     answer = operator.ask(*command, "--node-passphrase-file", str(tmp_path / "passphrase"), exit_code=6)
 
     assert {path.lstat().st_uid for path in (home, *home.rglob("*"))} == {owner}
-    give_home(Home(home), (os.geteuid(), os.getegid()))
+    chown_home(Home(home), (os.geteuid(), os.getegid()))
     for path in home.glob("keys/*.key"):
         file = load_key_file(path)
         seal_anew(file, file.open_secrets(b"correct horse"), None)

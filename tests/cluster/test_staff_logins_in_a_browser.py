@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, SAID, check, read, sign_in
 from tests.support.browser import Browser, browsing
-from tests.support.desk import add_person
+from tests.support.desk_page import add_person
 from tests.support.ehr_events import audit_event
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network

@@ -13,7 +13,7 @@ from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import browsing
 from tests.support.patience import PATIENCE_S, until
 from tests.support.running_network import RunningNetwork, running_network
-from tests.support.touring import TourClient, link_of, open_tour, press_step
+from tests.support.tour_visitor import TourClient, link_of, open_tour, press_step
 
 pytestmark = pytest.mark.cluster
 

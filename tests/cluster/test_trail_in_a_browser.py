@@ -8,7 +8,7 @@ import pytest
 
 from caretrace.client.http import Json
 from caretrace.protocol.trail import TRAIL_PROOF, verify_head, verify_page
-from tests.cluster.test_helping_in_a_browser import NOT_CLOSE, sign_in
+from tests.cluster.test_delegates_in_a_browser import NOT_CLOSE, sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import Browser, browsing
 from tests.support.ehr_events import audit_event

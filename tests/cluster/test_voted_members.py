@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from tests.support.founding import cold_key
 from tests.support.running_network import RunningNetwork, base_port, until
 
@@ -62,7 +62,7 @@ def verifies_offline_with_the_chain_of_epochs_only(network: RunningNetwork, fold
 
 
 @pytest.fixture
-def harbour(own_network: RunningNetwork, tmp_path: Path) -> Iterator[Node]:
+def harbour(own_network: RunningNetwork, tmp_path: Path) -> Iterator[NodeClient]:
     """A fifth hospital's node, which joins by north's invite before anybody has voted on it."""
     network, home, invite = own_network, tmp_path / "h", tmp_path / "harbour.invite"
     network.ask(
@@ -72,13 +72,13 @@ def harbour(own_network: RunningNetwork, tmp_path: Path) -> Iterator[Node]:
     network.ask("members", "invite", "harbour", "--node", "north", "--out", str(invite))
     process = network.begin("join", str(invite), "--home", str(home))
     try:
-        yield Node("harbour", home / "run" / "node.sock", 20.0)
+        yield NodeClient("harbour", home / "run" / "node.sock", 20.0)
     finally:
         process.send_signal(signal.SIGKILL)
         process.communicate()
 
 
-def membership(node: Node) -> str:
+def membership(node: NodeClient) -> str:
     try:
         return str(node.get("/v1/status", Json)["membership"])
     except CareTraceError:
@@ -86,7 +86,7 @@ def membership(node: Node) -> str:
 
 
 def test_a_hospital_joins_by_an_invite_waits_for_its_vote_follows_and_validates(
-    own_network: RunningNetwork, harbour: Node, tmp_path: Path
+    own_network: RunningNetwork, harbour: NodeClient, tmp_path: Path
 ) -> None:
     network = own_network
     until(lambda: membership(harbour).startswith("not admitted yet: 4 of 4 members"), WITHIN_S)

@@ -111,7 +111,7 @@ class Recorder:
 
     def watch_ledgers_on_disk(self) -> None:
         """Record these too: only nodes make some of the calls of version 3."""
-        from tests.support.kept_ledger import KeptLedger
+        from tests.support.persistent_ledger import KeptLedger
 
         append = KeptLedger.append
 

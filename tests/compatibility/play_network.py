@@ -13,9 +13,9 @@ from typing import Any
 
 from tests.cluster.test_guides import NAMES, ROOT, Reader, commands_of
 from tests.cluster.test_recovered_network import signed
-from tests.cluster.test_refused_calls import refused_calls
+from tests.cluster.test_refused_transactions import refused_calls
 from tests.cluster.test_voted_members import cold_key, decide
-from tests.support.raw_calls import caller, committed, id_of, refusal_of
+from tests.support.raw_transactions import caller, committed, id_of, refusal_of
 from tests.support.running_network import RunningNetwork, running_network, until
 
 CONTENT = '{"resourceType": "Observation", "status": "final", "valueString": "stored by 77cfba0"}'

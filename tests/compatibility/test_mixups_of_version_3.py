@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.clinical_files import cda, encoded, letter
-from tests.support.deliveries import CASES_FOLDER
+from tests.support.ingest_cases import CASES_FOLDER
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.running_network import RunningNetwork, base_port, installed_program
 

@@ -8,7 +8,7 @@ import pytest
 from caretrace.answers.status import Status
 from caretrace.client.http import Json
 from caretrace.protocol.versions import RELEASED
-from cli.commands.members.upgrades import Upgrades
+from cli.commands.members.upgrades import UpgradePlanner
 from tests.support.past_release import VERSION_2, past_release
 from tests.support.running_network import installed_program, running_network, until
 from tests.support.upgrades import move_to
@@ -40,7 +40,9 @@ def test_a_network_of_0_4_0_moves_to_version_3_and_its_programs_do_not_count_as_
         assert new.node("west").get("/v1/status", Json)["protocol"] == {"version": 2, "newest": 3}
         for name in ("north", "west"):
             until(
-                lambda name=name: Upgrades(new.node(name).get("/v1/status", Status)).left_behind(3) == ["east", "west"]
+                lambda name=name: (
+                    UpgradePlanner(new.node(name).get("/v1/status", Status)).left_behind(3) == ["east", "west"]
+                )
             )
         # Three of four must vote, so this needs both releases.
         new.add_record()

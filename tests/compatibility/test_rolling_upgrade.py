@@ -12,7 +12,7 @@ from tests.support.founding import cold_key
 from tests.support.past_release import past_release
 from tests.support.patched_node import KNOWS_VERSION_0_ALONE, patched_node
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
-from tests.support.stored import rows_in
+from tests.support.store_damage import rows_in
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 

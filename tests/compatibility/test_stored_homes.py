@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.past_release import past_release
 from tests.support.running_network import RunningNetwork, base_port, remove, until
-from tests.support.stored import rows_in
+from tests.support.store_damage import rows_in
 from tests.support.stored_files import Stored
 
 pytestmark = pytest.mark.cluster

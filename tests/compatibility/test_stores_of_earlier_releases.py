@@ -21,7 +21,7 @@ from node.hospital.vault.rows import NAME
 from tests.support.past_release import COMMITS, VERSION_3, VERSION_4, past_release
 from tests.support.patience import pause, until
 from tests.support.running_network import RunningNetwork, installed_program, running_network
-from tests.support.stored import rows_in
+from tests.support.store_damage import rows_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -7,7 +7,7 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.block import ZERO_DIGEST, vote_preimage
 from caretrace.protocol.members import Evidence, SignedVote
 from caretrace.protocol.signatures import public_key_of, sign
-from tests.support.raw_calls import Caller, service_seed
+from tests.support.raw_transactions import Caller, service_seed
 from tests.support.running_network import RunningNetwork, until
 
 PREPARE, EPOCH, VIEW, HEIGHT = 2, 0, 7, 1

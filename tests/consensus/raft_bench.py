@@ -5,10 +5,10 @@ from typing import Any, TypeVar
 
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, EngineName, Header, VoteType
 from caretrace.protocol.codec import Value
-from consensus.engine import Broadcast, Checked, Effect, Executed, Send
-from consensus.raft.replica import Raft
-from consensus.raft.state import MESSAGE, Answer, Candidacy, State, Status, Support
-from consensus.votes import Ask, Vote
+from consensus.engine import BlockChecked, BlockExecuted, Broadcast, Effect, Send
+from consensus.raft.replica import RaftReplica
+from consensus.raft.state import MESSAGE, HelloResponse, RaftState, RequestVote, Status, VoteGranted
+from consensus.votes import StatusResponders, Vote
 from tests.consensus.replica_bench import CHAIN_ID, RESULT, START, Bench
 
 MessageT = TypeVar("MessageT", bound=Value)
@@ -22,22 +22,27 @@ class RaftBench(Bench):
     def __init__(self, position: int = 1, count: int = 3, *, started: bool = True) -> None:
         super().__init__(position, count, started=started)
 
-    def make(self, name: str) -> Raft:
-        return Raft(name, CHAIN_ID, self.validators, self.signer)
+    def make(self, name: str) -> RaftReplica:
+        return RaftReplica(name, CHAIN_ID, self.validators, self.signer)
 
     def answer(self) -> list[Effect]:
         effects: list[Effect] = []
         for other in self.others():
-            effects += self.receive(other, Answer(START, None, 0))
+            effects += self.receive(other, HelloResponse(START, None, 0))
         return effects
 
     @property
-    def raft(self) -> State:
-        state: State = self.replica.state
+    def raft(self) -> RaftState:
+        state: RaftState = self.replica.state
         return state
 
     def standing(
-        self, view: int = 0, head: Certificate | None = None, *, entered: bool = True, ask: Ask = Ask.NOBODY
+        self,
+        view: int = 0,
+        head: Certificate | None = None,
+        *,
+        entered: bool = True,
+        ask: StatusResponders = StatusResponders.NOBODY,
     ) -> Status:
         return Status(
             epoch=0,
@@ -53,8 +58,8 @@ class RaftBench(Bench):
         """Bring a block of the leader's as far as this follower's COMMIT."""
         leader = self.validators.primary(view, header.height, 0)
         effects = self.receive(leader, self.proposal(header, view, body))
-        effects += self.step(Checked(header.digest(), None))
-        return effects + self.step(Executed(header.digest(), RESULT))
+        effects += self.step(BlockChecked(header.digest(), None))
+        return effects + self.step(BlockExecuted(header.digest(), RESULT))
 
     def decide_it(self, header: Header, view: int = 0) -> list[Effect]:
         """Bring a block as far as its delivery."""
@@ -67,9 +72,9 @@ class RaftBench(Bench):
         """Elect this replica for one of its terms."""
         effects = self.work() + self.wait(1_000)
         for other in self.others():
-            effects += self.receive(other, Support(0, view, False))
+            effects += self.receive(other, VoteGranted(0, view, False))
         for other in self.others():
-            effects += self.receive(other, Support(0, view, True))
+            effects += self.receive(other, VoteGranted(0, view, True))
         return effects
 
     def hear_all(self) -> None:
@@ -88,4 +93,4 @@ def commits(effects: Sequence[Effect]) -> list[Vote]:
 
 
 def candidacies(effects: Sequence[Effect], *, binding: bool) -> list[int]:
-    return [message.view for message in told(effects, Candidacy) if message.binding is binding]
+    return [message.view for message in told(effects, RequestVote) if message.binding is binding]

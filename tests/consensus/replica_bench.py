@@ -16,35 +16,35 @@ from caretrace.protocol.block import (
 )
 from caretrace.protocol.codec import Value, encode
 from consensus.engine import (
+    BlockChecked,
+    BlockDrafted,
+    BlockExecuted,
     Broadcast,
-    Checked,
-    Drafted,
     Effect,
     Event,
-    Executed,
-    OnDisk,
+    MessageReceived,
     Persist,
-    Received,
+    PersistedState,
     Send,
     Signer,
     TimerFired,
     WorkWaiting,
 )
-from consensus.pbft.replica import Pbft
+from consensus.pbft.replica import PbftReplica
 from consensus.pbft.state import (
     MESSAGE,
     NO_SIGNATURE,
-    Answer,
-    Change,
+    HelloResponse,
     Message,
     NewView,
-    Prepared,
-    SignedChange,
-    State,
+    PbftState,
+    PreparedBlock,
+    SignedViewChange,
     Status,
     ViewChange,
+    ViewChangeBody,
 )
-from consensus.votes import Ask, Proposal, Vote
+from consensus.votes import Proposal, StatusResponders, Vote
 from tests.simulation.signing import FakeSigner, RealSigner, validator_set
 
 CHAIN_ID = b"bench".ljust(32, b".")
@@ -107,11 +107,11 @@ class Bench:
             history_root=zero,
         )
         self.effects: list[Effect] = []
-        self.boot(OnDisk(self.genesis, None, RESULT, ()))
+        self.boot(PersistedState(self.genesis, None, RESULT, ()))
         if started:
             self.answer()
 
-    def boot(self, on_disk: OnDisk) -> list[Effect]:
+    def boot(self, on_disk: PersistedState) -> list[Effect]:
         """Begin a life of the replica."""
         name = self.names[self.position] if self.position < self.count else "observer"
         self.signer = CountingSigner(self.signers(name, self.names))
@@ -119,18 +119,18 @@ class Bench:
         return self._keep(self.replica.start(self.now_ms, on_disk, START))
 
     def make(self, name: str) -> Any:
-        return Pbft(name, CHAIN_ID, self.validators, self.signer, rotation_blocks=self.rotation_blocks)
+        return PbftReplica(name, CHAIN_ID, self.validators, self.signer, rotation_blocks=self.rotation_blocks)
 
     def answer(self) -> list[Effect]:
         """Let all others say that they hold nothing of the replica's key."""
         effects: list[Effect] = []
         for other in self.others():
-            effects += self.receive(other, Answer(START, None, None))
+            effects += self.receive(other, HelloResponse(START, None, None))
         return effects
 
     @property
-    def state(self) -> State:
-        state: State = self.replica.state
+    def state(self) -> PbftState:
+        state: PbftState = self.replica.state
         return state
 
     def others(self) -> list[int]:
@@ -141,7 +141,7 @@ class Bench:
         return self._keep(self.replica.step(self.now_ms, event))
 
     def receive(self, sender: int, message: Value) -> list[Effect]:
-        return self.step(Received(self.names[sender], encode(message)))
+        return self.step(MessageReceived(self.names[sender], encode(message)))
 
     def wait(self, delay_ms: int) -> list[Effect]:
         """Let time pass, firing the timers that the replica has set."""
@@ -230,19 +230,19 @@ class Bench:
         )
 
     def change(
-        self, signer: int, view: int, head: Certificate | None = None, prepared: Prepared | None = None
+        self, signer: int, view: int, head: Certificate | None = None, prepared: PreparedBlock | None = None
     ) -> ViewChange:
         height = 0 if head is None else head.height
-        change = Change(0, signer, view, height, head, prepared)
-        signature = self.sign(signer, SignedChange(change, NO_SIGNATURE).preimage(CHAIN_ID))
-        return ViewChange(SignedChange(change, signature), () if prepared is None else leaves(b"a"))
+        change = ViewChangeBody(0, signer, view, height, head, prepared)
+        signature = self.sign(signer, SignedViewChange(change, NO_SIGNATURE).preimage(CHAIN_ID))
+        return ViewChange(SignedViewChange(change, signature), () if prepared is None else leaves(b"a"))
 
-    def changes(self, view: int, signers: Sequence[int], what: Prepared | None = None) -> list[ViewChange]:
+    def changes(self, view: int, signers: Sequence[int], what: PreparedBlock | None = None) -> list[ViewChange]:
         """Changes of some members, the first of whom has prepared something."""
         return [self.change(signer, view, None, None if index else what) for index, signer in enumerate(signers)]
 
-    def prepared(self, header: Header, view: int = 0) -> Prepared:
-        return Prepared(self.certificate(VoteType.PREPARE, header, view), header)
+    def prepared(self, header: Header, view: int = 0) -> PreparedBlock:
+        return PreparedBlock(self.certificate(VoteType.PREPARE, header, view), header)
 
     def new_view(self, signer: int, view: int, changes: Sequence[ViewChange]) -> NewView:
         signed = tuple(change.signed for change in changes)
@@ -255,7 +255,7 @@ class Bench:
         view: int = 0,
         entered: bool = True,
         head: Certificate | None = None,
-        ask: Ask = Ask.HELPERS,
+        ask: StatusResponders = StatusResponders.HELPERS,
     ) -> Status:
         height = 0 if head is None else head.height
         unsigned = Status(
@@ -287,7 +287,7 @@ class Bench:
     def propose_to_it(self, header: Header, view: int = 0, body: bytes = b"a") -> list[Effect]:
         """As the primary: propose a block, which its host finds valid."""
         effects = self.receive(self.state.primary, self.proposal(header, view, body))
-        return effects + self.step(Checked(header.digest(), None))
+        return effects + self.step(BlockChecked(header.digest(), None))
 
     def prepare_it(self, header: Header, view: int = 0) -> list[Effect]:
         """Bring a block as far as the replica's COMMIT."""
@@ -295,7 +295,7 @@ class Bench:
         primary = self.validators.primary(view, header.height, self.rotation_blocks)
         for other in [other for other in self.others() if other != primary]:
             effects += self.receive(other, self.vote(other, VoteType.PREPARE, header, view))
-        return effects + self.step(Executed(header.digest(), RESULT))
+        return effects + self.step(BlockExecuted(header.digest(), RESULT))
 
     def commit_it(self, header: Header, view: int = 0) -> list[Effect]:
         """Bring a block as far as its delivery."""
@@ -308,19 +308,19 @@ class Bench:
         """Crash and come back with everything that was persisted, and be answered."""
         log = self.log()
         self.effects.clear()
-        self.boot(OnDisk(self.genesis, None, RESULT, log))
+        self.boot(PersistedState(self.genesis, None, RESULT, log))
         self.answer()
 
     def hear_all(self) -> None:
         """Let every other replica show that it lives."""
         for other in self.others():
-            self.receive(other, self.status(other, ask=Ask.NOBODY))
+            self.receive(other, self.status(other, ask=StatusResponders.NOBODY))
 
     def hear_backups(self) -> None:
         """Let every other replica except the primary show that it lives."""
         for other in self.others():
             if other != self.state.primary:
-                self.receive(other, self.status(other, ask=Ask.NOBODY))
+                self.receive(other, self.status(other, ask=StatusResponders.NOBODY))
 
     def impatient(self) -> list[Effect]:
         """Let the replica lose patience while the primary is silent, and the others are heard."""
@@ -331,7 +331,7 @@ class Bench:
 
     def draft(self, header: Header, body: bytes = b"a") -> list[Effect]:
         """As the host: hand in the draft that was asked for."""
-        return self.step(Drafted(header.first_view, header, leaves(body), b""))
+        return self.step(BlockDrafted(header.first_view, header, leaves(body), b""))
 
     def log(self) -> tuple[bytes, ...]:
         """Return all records that were persisted so far."""

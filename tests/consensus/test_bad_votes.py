@@ -1,8 +1,17 @@
 from msgspec.structs import replace
 
 from caretrace.protocol.block import VoteType
-from consensus.engine import Accuse, Check, Checked, Deliver, Executed, Fault, Halt, LaterEpoch
-from consensus.pbft.state import MESSAGE, Prepared, ViewChange
+from consensus.engine import (
+    BlockChecked,
+    BlockExecuted,
+    CheckBlock,
+    DeliverBlock,
+    Halt,
+    LaterEpoch,
+    PeerFault,
+    ReportEquivocation,
+)
+from consensus.pbft.state import MESSAGE, PreparedBlock, ViewChange
 from consensus.votes import Vote
 from tests.consensus.replica_bench import RESULT, Bench, of_kind, said, views_asked_for, votes_of
 
@@ -11,12 +20,12 @@ def test_a_forged_vote_does_not_count_and_names_its_sender() -> None:
     bench = Bench()
     header = bench.header()
     bench.propose_to_it(header)
-    bench.step(Executed(header.digest(), RESULT))
+    bench.step(BlockExecuted(header.digest(), RESULT))
 
     forged = bench.receive(2, replace(bench.vote(2, VoteType.PREPARE, header), signature=bytes(64)))
     honest = bench.receive(3, bench.vote(3, VoteType.PREPARE, header))
 
-    assert of_kind(forged, Fault) == [Fault("m2", "a vote with a bad signature")]
+    assert of_kind(forged, PeerFault) == [PeerFault("m2", "a vote with a bad signature")]
     assert votes_of(forged, VoteType.COMMIT) == []
     assert len(votes_of(honest, VoteType.COMMIT)) == 1
 
@@ -29,7 +38,7 @@ def test_a_second_vote_never_replaces_the_first_and_is_shown() -> None:
     bench.receive(2, votes[0])
     effects = bench.receive(2, votes[1])
 
-    (accusation,) = of_kind(effects, Accuse)
+    (accusation,) = of_kind(effects, ReportEquivocation)
     assert accusation.member == "m2"
     assert bench.receive(2, votes[1]) == []
     ballot = bench.state.ballots.ballot(2, VoteType.PREPARE)
@@ -45,8 +54,8 @@ def test_a_contradiction_with_a_forged_vote_accuses_nobody() -> None:
     bench.receive(2, forged)
     effects = bench.receive(2, good)
 
-    assert of_kind(effects, Accuse) == []
-    assert of_kind(effects, Fault) == [Fault("m2", "a vote with a bad signature")]
+    assert of_kind(effects, ReportEquivocation) == []
+    assert of_kind(effects, PeerFault) == [PeerFault("m2", "a vote with a bad signature")]
     ballot = bench.state.ballots.ballot(2, VoteType.PREPARE)
     assert ballot is not None
     assert ballot.vote == good
@@ -58,7 +67,7 @@ def test_a_primary_that_proposes_two_blocks_is_shown_and_loses_its_view() -> Non
 
     effects = bench.receive(0, bench.proposal(bench.header(body=b"b"), body=b"b"))
 
-    assert len(of_kind(effects, Accuse)) == 1
+    assert len(of_kind(effects, ReportEquivocation)) == 1
     assert [message.signed.change.view for message in said(effects, ViewChange)] == [1]
 
 
@@ -68,8 +77,8 @@ def test_a_proposal_on_another_parent_is_reason_to_leave_the_view() -> None:
 
     effects = bench.receive(0, bench.proposal(header))
 
-    assert of_kind(effects, Check) == []
-    assert [fault.peer for fault in of_kind(effects, Fault)] == ["m0"]
+    assert of_kind(effects, CheckBlock) == []
+    assert [fault.peer for fault in of_kind(effects, PeerFault)] == ["m0"]
     assert len(said(effects, ViewChange)) == 1
 
 
@@ -78,7 +87,7 @@ def test_a_refused_block_gets_no_vote_and_its_view_is_left() -> None:
     header = bench.header()
     bench.receive(0, bench.proposal(header))
 
-    effects = bench.step(Checked(header.digest(), "its clock is wrong"))
+    effects = bench.step(BlockChecked(header.digest(), "its clock is wrong"))
 
     assert said(effects, Vote) == []
     assert [message.signed.change.view for message in said(effects, ViewChange)] == [1]
@@ -90,7 +99,7 @@ def test_a_proposal_from_who_is_not_primary_names_its_sender_and_changes_nothing
 
     effects = bench.receive(2, bench.proposal(header))
 
-    assert effects == [Fault("m2", "a PROPOSAL from a member that is not its primary")]
+    assert effects == [PeerFault("m2", "a PROPOSAL from a member that is not its primary")]
 
 
 def test_a_vote_of_another_member_or_of_the_wrong_kind_names_its_sender() -> None:
@@ -103,7 +112,7 @@ def test_a_vote_of_another_member_or_of_the_wrong_kind_names_its_sender() -> Non
         (2, replace(bench.vote(2, VoteType.COMMIT, header), result=bytes(32))),
     ]
 
-    faults = [of_kind(bench.receive(sender, vote), Fault) for sender, vote in wrong]
+    faults = [of_kind(bench.receive(sender, vote), PeerFault) for sender, vote in wrong]
 
     assert [len(found) for found in faults] == [1, 1, 1, 1]
 
@@ -112,13 +121,13 @@ def test_another_result_than_the_quorums_halts_and_delivers_nothing() -> None:
     bench = Bench()
     header = bench.header()
     bench.propose_to_it(header)
-    bench.step(Executed(header.digest(), bytes([7]) * 32))
+    bench.step(BlockExecuted(header.digest(), bytes([7]) * 32))
 
     for other in bench.others():
         bench.receive(other, bench.vote(other, VoteType.COMMIT, header))
 
     assert len(of_kind(bench.effects, Halt)) == 1
-    assert of_kind(bench.effects, Deliver) == []
+    assert of_kind(bench.effects, DeliverBlock) == []
     assert not bench.replica.may_vote
 
 
@@ -146,8 +155,8 @@ def test_a_proposal_whose_header_does_not_fit_this_chain_is_never_checked() -> N
         bench = Bench()
         effects = bench.receive(0, bench.proposal(header))
 
-        assert of_kind(effects, Check) == []
-        assert len(of_kind(effects, Fault)) == 1
+        assert of_kind(effects, CheckBlock) == []
+        assert len(of_kind(effects, PeerFault)) == 1
         assert bench.replica.view == 1
 
 
@@ -158,8 +167,8 @@ def test_a_proposal_with_a_forged_signature_is_forgotten_and_the_real_one_taken(
     forged = bench.receive(0, replace(bench.proposal(header), signature=bytes(64)))
     real = bench.receive(0, bench.proposal(header))
 
-    assert of_kind(forged, Fault) == [Fault("m0", "a vote with a bad signature")]
-    assert len(of_kind(real, Check)) == 1
+    assert of_kind(forged, PeerFault) == [PeerFault("m0", "a vote with a bad signature")]
+    assert len(of_kind(real, CheckBlock)) == 1
 
 
 def test_a_quorum_with_one_forged_vote_is_no_quorum() -> None:
@@ -172,7 +181,7 @@ def test_a_quorum_with_one_forged_vote_is_no_quorum() -> None:
         effect for other in (0, 3) for effect in bench.receive(other, bench.vote(other, VoteType.COMMIT, header))
     ]
 
-    assert of_kind(effects, Fault) == [Fault("m2", "a vote with a bad signature")]
+    assert of_kind(effects, PeerFault) == [PeerFault("m2", "a vote with a bad signature")]
     assert bench.state.slot.decided is None
 
 
@@ -180,11 +189,11 @@ def test_a_primary_that_told_each_of_two_backups_another_block_is_found_out_by_w
     bench = Bench()
     mine, theirs = bench.header(body=b"b"), bench.header(body=b"a")
     bench.receive(0, bench.proposal(mine, body=b"b"))
-    prepared = Prepared(bench.certificate(VoteType.PREPARE, theirs, signers=(0, 2, 3)), theirs)
+    prepared = PreparedBlock(bench.certificate(VoteType.PREPARE, theirs, signers=(0, 2, 3)), theirs)
 
     effects = bench.receive(2, bench.change(2, 1, prepared=prepared))
 
-    (accusation,) = of_kind(effects, Accuse)
+    (accusation,) = of_kind(effects, ReportEquivocation)
     votes = [MESSAGE.decode(accusation.first), MESSAGE.decode(accusation.second)]
     assert accusation.member == "m0"
     assert votes == [bench.vote(0, VoteType.PROPOSAL, mine), bench.vote(0, VoteType.PROPOSAL, theirs)]
@@ -198,7 +207,7 @@ def test_a_backup_whose_commit_stands_in_a_certificate_of_something_else_is_foun
 
     effects = bench.receive(2, bench.status(2, head=bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))))
 
-    assert [accusation.member for accusation in of_kind(effects, Accuse)] == ["m3"]
+    assert [accusation.member for accusation in of_kind(effects, ReportEquivocation)] == ["m3"]
 
 
 def test_a_certificate_of_another_view_accuses_nobody() -> None:
@@ -210,7 +219,7 @@ def test_a_certificate_of_another_view_accuses_nobody() -> None:
     shown = bench.certificate(VoteType.COMMIT, header, view=1, signers=(0, 2, 3))
     effects = bench.receive(2, bench.status(2, head=shown))
 
-    assert of_kind(effects, Accuse) == []
+    assert of_kind(effects, ReportEquivocation) == []
 
 
 def test_a_forged_vote_beside_a_certificate_accuses_nobody() -> None:
@@ -220,5 +229,5 @@ def test_a_forged_vote_beside_a_certificate_accuses_nobody() -> None:
 
     effects = bench.receive(2, bench.status(2, head=bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))))
 
-    assert of_kind(effects, Accuse) == []
-    assert of_kind(effects, Fault) == [Fault("m3", "a vote with a bad signature")]
+    assert of_kind(effects, ReportEquivocation) == []
+    assert of_kind(effects, PeerFault) == [PeerFault("m3", "a vote with a bad signature")]

@@ -4,10 +4,19 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import Header, ValidatorSet, VoteType
 from caretrace.protocol.codec import encode
-from consensus.engine import Effect, Fault, Halt, LaterEpoch, OnDisk, Received, Send
-from consensus.pbft.replica import Pbft
-from consensus.pbft.state import MESSAGE, RECORD, Answer, PreparedRecord, SignedChange, Status, ViewChange, ViewRecord
-from consensus.votes import Ask, VoteRecord
+from consensus.engine import Effect, Halt, LaterEpoch, MessageReceived, PeerFault, PersistedState, Send
+from consensus.pbft.replica import PbftReplica
+from consensus.pbft.state import (
+    MESSAGE,
+    RECORD,
+    HelloResponse,
+    PreparedRecord,
+    SignedViewChange,
+    Status,
+    ViewChange,
+    ViewRecord,
+)
+from consensus.votes import StatusResponders, VoteRecord
 from tests.consensus.replica_bench import CHAIN_ID, RESULT, START, Bench, of_kind
 
 HANDOVER = 1
@@ -18,7 +27,7 @@ class Later:
     """m1 as a replica of epoch 1, which took over after height 1; the bench signs for the others."""
 
     bench: Bench
-    replica: Pbft
+    replica: PbftReplica
     header: Header
 
 
@@ -27,17 +36,17 @@ def later(*records: bytes, log_whole: bool = True) -> tuple[Later, tuple[Effect,
     bench = Bench()
     header = bench.header()
     validators = ValidatorSet(1, "pbft", bench.validators.validators)
-    replica = Pbft("m1", CHAIN_ID, validators, bench.signer, rotation_blocks=0, handover_height=HANDOVER)
+    replica = PbftReplica("m1", CHAIN_ID, validators, bench.signer, rotation_blocks=0, handover_height=HANDOVER)
     certificate = bench.certificate(VoteType.COMMIT, header)
-    effects = replica.start(1_000, OnDisk(header, certificate, RESULT, records, log_whole), START)
+    effects = replica.start(1_000, PersistedState(header, certificate, RESULT, records, log_whole), START)
     return Later(bench, replica, header), effects
 
 
 def received(one: Later, sender: int, message: object) -> tuple[Effect, ...]:
-    return one.replica.step(1_000, Received(f"m{sender}", encode(message)))
+    return one.replica.step(1_000, MessageReceived(f"m{sender}", encode(message)))
 
 
-def status_of(one: Later, sender: int, height: int, ask: Ask = Ask.HELPERS) -> Status:
+def status_of(one: Later, sender: int, height: int, ask: StatusResponders = StatusResponders.HELPERS) -> Status:
     unsigned = replace(one.bench.status(sender), epoch=1, height=height, certificate=None, ask=ask)
     return replace(unsigned, signature=one.bench.sign(sender, unsigned.preimage(CHAIN_ID)))
 
@@ -49,7 +58,7 @@ def test_a_replica_begins_an_epoch_in_view_0_and_waits_as_after_a_start() -> Non
     assert not one.replica.may_vote
 
     for sender in (0, 2):
-        received(one, sender, Answer(START, None, None))
+        received(one, sender, HelloResponse(START, None, None))
 
     assert one.replica.may_vote
 
@@ -57,15 +66,15 @@ def test_a_replica_begins_an_epoch_in_view_0_and_waits_as_after_a_start() -> Non
 def test_the_block_of_the_handover_needs_no_certificate_in_the_epoch_that_it_began() -> None:
     one, _ = later()
 
-    assert of_kind(received(one, 2, status_of(one, 2, HANDOVER)), Fault) == []
-    (fault,) = of_kind(received(one, 2, status_of(one, 2, 0)), Fault)
+    assert of_kind(received(one, 2, status_of(one, 2, HANDOVER)), PeerFault) == []
+    (fault,) = of_kind(received(one, 2, status_of(one, 2, 0)), PeerFault)
     assert "certificate of its height" in fault.reason
 
 
 def test_a_replica_tells_that_it_stands_on_the_handover_without_what_another_epoch_signed() -> None:
     one, _ = later()
 
-    effects = received(one, 2, status_of(one, 2, HANDOVER, Ask.EVERYBODY))
+    effects = received(one, 2, status_of(one, 2, HANDOVER, StatusResponders.EVERYBODY))
 
     (told,) = [MESSAGE.decode(send.data) for send in of_kind(effects, Send) if send.peer == "m2"]
     assert isinstance(told, Status)
@@ -75,7 +84,7 @@ def test_a_replica_tells_that_it_stands_on_the_handover_without_what_another_epo
 def test_a_view_of_the_new_epoch_opens_on_the_handover() -> None:
     one, _ = later()
     for sender in (0, 2, 3):
-        received(one, sender, Answer(START, None, None))
+        received(one, sender, HelloResponse(START, None, None))
     for sender in (0, 2, 3):
         received(one, sender, change_into(one, sender, view=1))
 
@@ -86,8 +95,8 @@ def test_a_view_of_the_new_epoch_opens_on_the_handover() -> None:
 
 def change_into(one: Later, sender: int, view: int) -> ViewChange:
     change = replace(one.bench.change(sender, view).signed.change, epoch=1, height=HANDOVER, certificate=None)
-    signature = one.bench.sign(sender, SignedChange(change, bytes(64)).preimage(CHAIN_ID))
-    return ViewChange(SignedChange(change, signature), ())
+    signature = one.bench.sign(sender, SignedViewChange(change, bytes(64)).preimage(CHAIN_ID))
+    return ViewChange(SignedViewChange(change, signature), ())
 
 
 def test_messages_of_an_earlier_epoch_say_nothing_and_break_nothing() -> None:
@@ -97,7 +106,7 @@ def test_messages_of_an_earlier_epoch_say_nothing_and_break_nothing() -> None:
     told = [old.status(2), old.vote(3, VoteType.COMMIT, one.header), old.change(2, 1), old.proposal(one.header)]
     effects = [received(one, 2, message) for message in told]
 
-    assert [of_kind(each, Fault) + of_kind(each, LaterEpoch) for each in effects] == [[]] * 4
+    assert [of_kind(each, PeerFault) + of_kind(each, LaterEpoch) for each in effects] == [[]] * 4
     assert one.replica.view == 0
 
 
@@ -105,16 +114,16 @@ def test_one_who_is_no_validator_here_may_speak_of_other_epochs_only() -> None:
     bench = Bench()
     stranger = [replace(bench.status(2), epoch=epoch) for epoch in (1, 0)]
 
-    ahead, now = (bench.step(Received("newcomer", encode(status))) for status in stranger)
+    ahead, now = (bench.step(MessageReceived("newcomer", encode(status))) for status in stranger)
 
     assert ahead == [LaterEpoch("newcomer")]
-    assert [type(effect) for effect in now] == [Fault]
+    assert [type(effect) for effect in now] == [PeerFault]
 
 
 def test_a_late_answer_of_one_who_has_ceased_to_validate_is_no_fault() -> None:
     bench = Bench()
 
-    assert bench.step(Received("newcomer", encode(Answer(START, None, None)))) == []
+    assert bench.step(MessageReceived("newcomer", encode(HelloResponse(START, None, None)))) == []
 
 
 def test_promises_of_an_earlier_epoch_are_spent() -> None:

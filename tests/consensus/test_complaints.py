@@ -1,7 +1,7 @@
 import pytest
 
 from caretrace.protocol.block import VoteType
-from consensus.engine import Broadcast, Effect, Executed, Neglected, Persist, Send
+from consensus.engine import BlockExecuted, Broadcast, Effect, Persist, Send, TransactionsCensored
 from consensus.pbft.state import MESSAGE, Complaint
 from tests.consensus.replica_bench import RESULT, Bench, of_kind, said, views_asked_for, votes_of
 
@@ -15,7 +15,7 @@ def complaints(effects: list[Effect]) -> list[Complaint]:
 def test_a_replica_whose_host_finds_the_primary_negligent_says_so_and_stays_bound_to_the_view() -> None:
     bench = Bench()
 
-    effects = bench.step(Neglected("m0"))
+    effects = bench.step(TransactionsCensored("m0"))
 
     assert complaints(effects) == [Complaint(0, 0, 1)]
     assert len(of_kind(effects, Broadcast)) == 1
@@ -38,7 +38,7 @@ def test_f_plus_one_who_complain_end_the_view_and_one_of_them_repeated_does_not(
 def test_ones_own_complaint_counts_as_one() -> None:
     bench = Bench()
 
-    own = bench.step(Neglected("m0")) + bench.step(Neglected("m0"))
+    own = bench.step(TransactionsCensored("m0")) + bench.step(TransactionsCensored("m0"))
     other = bench.receive(2, Complaint(0, 0, 1))
 
     assert views_asked_for(own) == []
@@ -87,7 +87,7 @@ def test_with_the_primary_the_complaints_about_it_are_gone() -> None:
 def test_a_host_that_speaks_of_an_earlier_primary_is_too_late() -> None:
     bench = Bench()
 
-    effects = bench.step(Neglected("m3"))
+    effects = bench.step(TransactionsCensored("m3"))
 
     assert effects == []
 
@@ -95,7 +95,7 @@ def test_a_host_that_speaks_of_an_earlier_primary_is_too_late() -> None:
 def test_a_primary_does_not_complain_about_itself_and_leaves_when_others_do() -> None:
     bench = Bench(position=0)
 
-    own = bench.step(Neglected("m0"))
+    own = bench.step(TransactionsCensored("m0"))
     effects = bench.receive(1, Complaint(0, 0, 1)) + bench.receive(2, Complaint(0, 0, 1))
 
     assert complaints(own) == []
@@ -108,7 +108,7 @@ def test_who_may_not_vote_or_waits_for_a_view_complains_about_nobody() -> None:
     waiting.impatient()
     observer = Bench(position=4)
 
-    effects = [bench.step(Neglected(bench.replica.primary)) for bench in (unstarted, waiting, observer)]
+    effects = [bench.step(TransactionsCensored(bench.replica.primary)) for bench in (unstarted, waiting, observer)]
     effects += [unstarted.receive(2, Complaint(0, 0, 1)), unstarted.receive(3, Complaint(0, 0, 1))]
 
     assert effects == [[]] * 5
@@ -138,7 +138,7 @@ def test_a_committed_height_of_the_same_reign_forgets_no_complaint() -> None:
 
 
 def test_a_complaint_takes_few_bytes() -> None:
-    encoded = of_kind(Bench().step(Neglected("m0")), Broadcast)[0].data
+    encoded = of_kind(Bench().step(TransactionsCensored("m0")), Broadcast)[0].data
 
     assert MESSAGE.decode(encoded) == Complaint(0, 0, 1)
     assert encoded == bytes.fromhex("9408000001")
@@ -162,7 +162,7 @@ def test_a_replica_complains_at_once_when_the_turn_passes_to_an_absent_validator
         header = bench.header(height, parent=header)
         bench.propose_to_it(header)
         bench.receive(2, bench.vote(2, VoteType.PREPARE, header))
-        bench.step(Executed(header.digest(), RESULT))
+        bench.step(BlockExecuted(header.digest(), RESULT))
         for other in (0, 2):
             bench.receive(other, bench.vote(other, VoteType.COMMIT, header))
         if votes_late:

@@ -6,8 +6,17 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import BLOCK_BYTES_MAX, BLOCK_TX_MAX, VALIDATORS_MAX, VoteType
 from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
-from consensus.engine import Effect, Fault, Received, Send
-from consensus.pbft.state import AHEAD_MAX, MESSAGE, RECORD, Answer, Complaint, Message, Prepared, ViewRecord
+from consensus.engine import Effect, MessageReceived, PeerFault, Send
+from consensus.pbft.state import (
+    AHEAD_MAX,
+    MESSAGE,
+    RECORD,
+    Complaint,
+    HelloResponse,
+    Message,
+    PreparedBlock,
+    ViewRecord,
+)
 from consensus.votes import MESSAGE_BYTES_MAX, Hello
 from tests.consensus.replica_bench import START, Bench, of_kind, views_asked_for
 
@@ -17,7 +26,7 @@ def examples(bench: Bench) -> list[Message]:
     header = bench.header()
     head = bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))
     second = bench.header(height=2, parent=header)
-    prepared = Prepared(bench.certificate(VoteType.PREPARE, second, signers=(0, 2, 3)), second)
+    prepared = PreparedBlock(bench.certificate(VoteType.PREPARE, second, signers=(0, 2, 3)), second)
     change = bench.change(2, 4, head, prepared)
     return [
         bench.proposal(header, bodies=b"bodies"),
@@ -27,7 +36,7 @@ def examples(bench: Bench) -> list[Message]:
         bench.new_view(0, 4, [bench.change(0, 4), change, bench.change(3, 4)]),
         bench.status(2, head=head),
         Hello(0, START),
-        Answer(START, bench.vote(2, VoteType.COMMIT, header), change.signed),
+        HelloResponse(START, bench.vote(2, VoteType.COMMIT, header), change.signed),
         Complaint(0, 0, 1),
     ]
 
@@ -53,9 +62,9 @@ def is_refused(data: bytes) -> bool:
 def test_arbitrary_bytes_name_their_sender_and_change_nothing(data: bytes) -> None:
     bench = Bench()
 
-    effects = bench.step(Received("m2", data))
+    effects = bench.step(MessageReceived("m2", data))
 
-    assert [type(effect) for effect in effects] == [Fault]
+    assert [type(effect) for effect in effects] == [PeerFault]
 
 
 @given(st.integers(0, 8), st.integers(0, 2**32), st.integers(1, 255), st.sampled_from([0, 2, 3]))
@@ -66,7 +75,7 @@ def test_a_message_with_one_changed_byte_never_breaks_the_replica(
     data = bytearray(encode(examples(bench)[which]))
     data[place % len(data)] ^= change
 
-    bench.step(Received(bench.names[sender], bytes(data)))
+    bench.step(MessageReceived(bench.names[sender], bytes(data)))
     bench.work()
     bench.wait(3_000)
 
@@ -96,8 +105,8 @@ def test_who_names_a_place_that_nobody_can_have_reached_is_blamed(field: str, be
     believed = bench.receive(2, replace(cast, **{field: AHEAD_MAX}))
     blamed = bench.receive(2, replace(cast, **{field: AHEAD_MAX + beyond}))
 
-    assert Fault not in map(type, believed)
-    assert [type(effect) for effect in blamed] == [Fault]
+    assert PeerFault not in map(type, believed)
+    assert [type(effect) for effect in blamed] == [PeerFault]
 
 
 def test_what_a_peer_can_make_a_replica_hold_is_bounded() -> None:
@@ -156,10 +165,10 @@ def test_what_is_said_of_places_far_away_moves_nobody_whether_it_is_believed_or_
         bench.receive(2, message)
     bench.receive(primary, bench.proposal(header, view=far))
     bench.receive(2, Complaint(0, far, far))
-    bench.receive(2, Answer(START, vote, bench.change(2, far).signed))
+    bench.receive(2, HelloResponse(START, vote, bench.change(2, far).signed))
 
     assert (bench.replica.view, bench.state.height, bench.replica.may_vote) == (0, 1, True)
-    assert len(of_kind(bench.effects, Fault)) == fault_count
+    assert len(of_kind(bench.effects, PeerFault)) == fault_count
     assert len(bench.commit_it(bench.header())) > 0
     assert bench.state.height == 2
 
@@ -177,9 +186,9 @@ def test_a_number_that_is_one_too_large_is_no_number() -> None:
 def test_a_message_over_the_limit_is_refused_before_it_is_read() -> None:
     bench = Bench()
 
-    effects = bench.step(Received("m2", bytes(MESSAGE_BYTES_MAX + 1)))
+    effects = bench.step(MessageReceived("m2", bytes(MESSAGE_BYTES_MAX + 1)))
 
-    assert of_kind(effects, Fault) == [Fault("m2", "a message that does not decode: bytes.too_large")]
+    assert of_kind(effects, PeerFault) == [PeerFault("m2", "a message that does not decode: bytes.too_large")]
 
 
 def test_the_largest_block_that_a_network_can_allow_fits_into_a_proposal() -> None:
@@ -197,7 +206,7 @@ def test_the_largest_new_view_fits_into_a_message() -> None:
     first = bench.header()
     head = bench.certificate(VoteType.COMMIT, first)
     second = replace(bench.header(height=2, parent=first), proposer="m" * 32, time_ms=2**63 - 1)
-    prepared = Prepared(bench.certificate(VoteType.PREPARE, second), second)
+    prepared = PreparedBlock(bench.certificate(VoteType.PREPARE, second), second)
     changes = [bench.change(signer, 2**40, head, prepared) for signer in range(VALIDATORS_MAX)]
     record = ViewRecord(0, 2**40, True, 1, second.digest(), bench.new_view(0, 2**40, changes))
 

@@ -5,8 +5,8 @@ import pytest
 from caretrace.protocol.block import ValidatorSet, VoteType
 from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import SignatureError, verify_signature
-from consensus.pbft.replica import change_objection, new_view_objection
-from consensus.pbft.state import MESSAGE, RECORD, Answer, NewView, PreparedRecord, Status, ViewChange, ViewRecord
+from consensus.pbft.replica import find_new_view_error, find_view_change_error
+from consensus.pbft.state import MESSAGE, RECORD, HelloResponse, NewView, PreparedRecord, Status, ViewChange, ViewRecord
 from consensus.votes import Membership, Proposal, Vote, proposal_vote
 from tests.support.vectors import vector_genesis, vectors
 
@@ -54,7 +54,7 @@ def test_every_record_of_the_vectors_is_read_and_written_byte_for_byte(name: str
 def test_the_votes_of_the_vectors_were_signed_by_their_signers(members: Membership) -> None:
     proposal, answer = decoded("proposal"), decoded("answer")
     assert isinstance(proposal, Proposal)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, HelloResponse)
     header = proposal.header
     primary = members.primary(proposal.view, header.height)
     votes = [decoded("prepare"), decoded("commit"), answer.vote, proposal_vote(proposal, header.digest(), primary)]
@@ -70,7 +70,10 @@ def test_the_view_change_and_new_view_of_the_vectors_hold(members: Membership) -
     assert isinstance(change, ViewChange)
     assert isinstance(new_view, NewView)
 
-    objections = [change_objection(members, change.signed), new_view_objection(members, new_view, lambda _: False)]
+    objections = [
+        find_view_change_error(members, change.signed),
+        find_new_view_error(members, new_view, lambda _: False),
+    ]
 
     assert objections == [None, None]
 

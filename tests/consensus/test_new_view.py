@@ -1,8 +1,19 @@
 from msgspec.structs import replace
 
 from caretrace.protocol.block import VoteType
-from consensus.engine import Advanced, Broadcast, CatchUp, Check, Checked, Draft, Fault, OnDisk, Persist, ViewEntered
-from consensus.pbft.state import NewView, Prepared
+from consensus.engine import (
+    BlockChecked,
+    Broadcast,
+    CatchUp,
+    CaughtUp,
+    CheckBlock,
+    DraftBlock,
+    PeerFault,
+    Persist,
+    PersistedState,
+    ViewEntered,
+)
+from consensus.pbft.state import NewView, PreparedBlock
 from consensus.votes import Proposal
 from tests.consensus.replica_bench import RESULT, Bench, of_kind, said, votes_of
 
@@ -17,7 +28,7 @@ def test_the_new_primary_opens_the_view_with_a_quorum_and_asks_for_a_draft() -> 
     (new_view,) = said(second, NewView)
     assert [signed.change.signer for signed in new_view.changes] == [1, 2, 3]
     assert of_kind(second, ViewEntered) == [ViewEntered(1, "m1")]
-    assert of_kind(second, Draft) == [Draft(1, 1)]
+    assert of_kind(second, DraftBlock) == [DraftBlock(1, 1)]
     opening = next(effect for effect in of_kind(second, Broadcast) if effect.data[1] == 4)
     assert opening.after == of_kind(second, Persist)[-1].token
 
@@ -31,8 +42,8 @@ def test_a_backup_votes_for_nothing_but_what_the_new_view_requires() -> None:
     wrong = bench.receive(1, bench.proposal(other, 1, b"b"))
 
     assert bench.replica.view == 2
-    assert [fault.peer for fault in of_kind(wrong, Fault)] == ["m1"]
-    assert of_kind(wrong, Check) == []
+    assert [fault.peer for fault in of_kind(wrong, PeerFault)] == ["m1"]
+    assert of_kind(wrong, CheckBlock) == []
 
 
 def test_a_required_block_is_checked_without_the_clock_and_voted_for_in_the_new_view() -> None:
@@ -41,9 +52,9 @@ def test_a_required_block_is_checked_without_the_clock_and_voted_for_in_the_new_
     bench.receive(1, bench.new_view(1, 1, bench.changes(1, (0, 1, 2), bench.prepared(header))))
 
     asked = bench.receive(1, bench.proposal(header, 1))
-    voted = bench.step(Checked(header.digest(), None))
+    voted = bench.step(BlockChecked(header.digest(), None))
 
-    (check,) = of_kind(asked, Check)
+    (check,) = of_kind(asked, CheckBlock)
     assert check.certified
     assert votes_of(voted, VoteType.PREPARE) == [bench.vote(3, VoteType.PREPARE, header, 1)]
 
@@ -65,8 +76,8 @@ def test_a_proposal_that_comes_before_its_new_view_waits_for_it() -> None:
     early = bench.receive(1, bench.proposal(header, 1))
     effects = bench.receive(1, bench.new_view(1, 1, bench.changes(1, (0, 1, 2))))
 
-    assert of_kind(early, Check) == []
-    assert [check.header for check in of_kind(effects, Check)] == [header]
+    assert of_kind(early, CheckBlock) == []
+    assert [check.header for check in of_kind(effects, CheckBlock)] == [header]
 
 
 def test_a_new_view_that_does_not_hold_names_its_sender_and_opens_nothing() -> None:
@@ -83,7 +94,7 @@ def test_a_new_view_that_does_not_hold_names_its_sender_and_opens_nothing() -> N
         replace(bench.new_view(1, 1, good), signature=bytes(64)),
     ]
 
-    faults = [of_kind(bench.receive(2, opening), Fault) for opening in openings]
+    faults = [of_kind(bench.receive(2, opening), PeerFault) for opening in openings]
 
     assert [len(found) for found in faults] == [1] * len(openings)
     assert bench.replica.view == 0
@@ -99,7 +110,7 @@ def test_no_vote_is_cast_below_the_height_on_which_a_view_was_opened() -> None:
     effects += bench.receive(1, bench.proposal(bench.header(view=1), 1))
 
     assert bench.replica.view == 1
-    assert of_kind(effects, Check) == []
+    assert of_kind(effects, CheckBlock) == []
     assert of_kind(effects, CatchUp) == [CatchUp(1, ("m0",))]
 
 
@@ -137,33 +148,33 @@ def test_a_new_primary_that_lags_opens_the_view_and_proposes_once_it_has_caught_
     first = bench.header()
     head = bench.certificate(VoteType.COMMIT, first, signers=(0, 2, 3))
     second = bench.header(height=2, parent=first)
-    carried = Prepared(bench.certificate(VoteType.PREPARE, second, signers=(0, 2, 3)), second)
+    carried = PreparedBlock(bench.certificate(VoteType.PREPARE, second, signers=(0, 2, 3)), second)
 
     opened = bench.receive(2, bench.change(2, 1, head, carried)) + bench.receive(3, bench.change(3, 1))
-    caught_up = bench.step(Advanced(first, head))
-    proposed = bench.step(Checked(second.digest(), None))
+    caught_up = bench.step(CaughtUp(first, head))
+    proposed = bench.step(BlockChecked(second.digest(), None))
 
     assert len(said(opened, NewView)) == 1
-    assert of_kind(opened, Check) == []
-    assert of_kind(opened, Draft) == []
-    assert [(check.header, check.certified) for check in of_kind(caught_up, Check)] == [(second, True)]
+    assert of_kind(opened, CheckBlock) == []
+    assert of_kind(opened, DraftBlock) == []
+    assert [(check.header, check.certified) for check in of_kind(caught_up, CheckBlock)] == [(second, True)]
     assert [(proposal.view, proposal.header) for proposal in said(proposed, Proposal)] == [(1, second)]
 
 
 def test_a_primary_that_no_longer_holds_what_its_view_requires_proposes_nothing_else() -> None:
     bench = Bench(position=1)
     header = bench.header()
-    carried = Prepared(bench.certificate(VoteType.PREPARE, header, signers=(0, 2, 3)), header)
+    carried = PreparedBlock(bench.certificate(VoteType.PREPARE, header, signers=(0, 2, 3)), header)
     bench.receive(2, bench.change(2, 1, prepared=carried))
     bench.receive(3, bench.change(3, 1))
     log = bench.log()
     bench.effects.clear()
 
-    bench.boot(OnDisk(bench.genesis, None, RESULT, log))
+    bench.boot(PersistedState(bench.genesis, None, RESULT, log))
     bench.answer()
 
     assert (bench.replica.view, bench.state.required) == (1, header.digest())
-    assert of_kind(bench.effects, Draft) == []
+    assert of_kind(bench.effects, DraftBlock) == []
     assert said(bench.effects, Proposal) == []
 
 
@@ -181,7 +192,7 @@ def test_what_came_with_an_earlier_primarys_block_is_not_passed_on_with_it() -> 
     bench = Bench(position=1)
     header = bench.header()
     bench.receive(0, bench.proposal(header, bodies=b"rubbish"))
-    bench.step(Checked(header.digest(), None))
+    bench.step(BlockChecked(header.digest(), None))
     bench.prepare_it(header)
 
     bench.receive(2, bench.change(2, 1))

@@ -1,7 +1,18 @@
 from msgspec.structs import replace
 
 from caretrace.protocol.block import VoteType, verify_certificate
-from consensus.engine import Broadcast, CatchUp, Check, Checked, Deliver, Draft, Execute, Executed, Persist, Truncate
+from consensus.engine import (
+    BlockChecked,
+    BlockExecuted,
+    Broadcast,
+    CatchUp,
+    CheckBlock,
+    DeliverBlock,
+    DraftBlock,
+    ExecuteBlock,
+    Persist,
+    Truncate,
+)
 from consensus.pbft.state import RECORD, PreparedRecord
 from consensus.votes import Proposal, Vote, VoteRecord
 from tests.consensus.replica_bench import RESULT, Bench, of_kind, said, votes_of
@@ -14,7 +25,7 @@ def test_the_primary_asks_for_a_draft_and_proposes_it_once_it_is_persisted() -> 
 
     effects = bench.draft(header)
 
-    assert of_kind(bench.effects, Draft) == [Draft(0, 1)]
+    assert of_kind(bench.effects, DraftBlock) == [DraftBlock(0, 1)]
     (persist,) = of_kind(effects, Persist)
     (broadcast,) = of_kind(effects, Broadcast)
     assert broadcast.after == persist.token
@@ -37,9 +48,9 @@ def test_a_backup_prepares_only_what_its_host_has_checked() -> None:
     header = bench.header()
 
     before = bench.receive(0, bench.proposal(header))
-    after = bench.step(Checked(header.digest(), None))
+    after = bench.step(BlockChecked(header.digest(), None))
 
-    (check,) = of_kind(before, Check)
+    (check,) = of_kind(before, CheckBlock)
     assert (check.header, check.certified, check.holders) == (header, False, ("m0",))
     assert said(before, Vote) == []
     assert votes_of(after, VoteType.PREPARE) == [bench.vote(1, VoteType.PREPARE, header)]
@@ -50,7 +61,7 @@ def test_an_answer_about_another_block_counts_for_nothing() -> None:
     bench = Bench()
     bench.receive(0, bench.proposal(bench.header()))
 
-    effects = bench.step(Checked(bench.header(body=b"b").digest(), None))
+    effects = bench.step(BlockChecked(bench.header(body=b"b").digest(), None))
 
     assert said(effects, Vote) == []
 
@@ -60,10 +71,10 @@ def test_execution_starts_with_the_vote_and_the_commit_waits_for_both_quorum_and
     header = bench.header()
 
     prepared = bench.propose_to_it(header)
-    executed = bench.step(Executed(header.digest(), RESULT))
+    executed = bench.step(BlockExecuted(header.digest(), RESULT))
     quorum = bench.receive(2, bench.vote(2, VoteType.PREPARE, header))
 
-    assert of_kind(prepared, Execute) == [Execute(header, bench.proposal(header).leaves)]
+    assert of_kind(prepared, ExecuteBlock) == [ExecuteBlock(header, bench.proposal(header).leaves)]
     assert votes_of(executed, VoteType.COMMIT) == []
     assert votes_of(quorum, VoteType.COMMIT) == [bench.vote(1, VoteType.COMMIT, header)]
 
@@ -74,7 +85,7 @@ def test_a_quorum_of_prepares_alone_does_not_commit_what_was_not_executed() -> N
 
     bench.propose_to_it(header)
     quorum = bench.receive(2, bench.vote(2, VoteType.PREPARE, header))
-    late = bench.step(Executed(header.digest(), RESULT))
+    late = bench.step(BlockExecuted(header.digest(), RESULT))
 
     assert votes_of(quorum, VoteType.COMMIT) == []
     assert len(votes_of(late, VoteType.COMMIT)) == 1
@@ -102,7 +113,7 @@ def test_a_quorum_of_commits_delivers_with_a_certificate_that_anyone_can_check()
 
     effects = bench.commit_it(header)
 
-    (deliver,) = of_kind(effects, Deliver)
+    (deliver,) = of_kind(effects, DeliverBlock)
     (truncate,) = of_kind(effects, Truncate)
     certificate = deliver.certificate
     assert (certificate.height, certificate.digest, certificate.result) == (1, header.digest(), RESULT)
@@ -129,7 +140,7 @@ def test_votes_that_come_before_the_proposal_count() -> None:
     bench.receive(3, bench.vote(3, VoteType.PREPARE, header))
 
     bench.propose_to_it(header)
-    effects = bench.step(Executed(header.digest(), RESULT))
+    effects = bench.step(BlockExecuted(header.digest(), RESULT))
 
     assert len(votes_of(effects, VoteType.COMMIT)) == 1
 
@@ -143,8 +154,8 @@ def test_what_others_say_about_the_next_height_waits_until_this_one_is_committed
 
     effects = bench.commit_it(first)
 
-    assert of_kind(early, Check) == []
-    assert of_kind(effects, Check)[-1].header == second
+    assert of_kind(early, CheckBlock) == []
+    assert of_kind(effects, CheckBlock)[-1].header == second
 
 
 def test_votes_far_ahead_are_not_kept_but_asked_about_once() -> None:
@@ -172,7 +183,7 @@ def test_a_certificate_made_here_passes_the_ledgers_own_check() -> None:
     bench = Bench(signers=RealSigner)
     header = bench.header()
 
-    (deliver,) = of_kind(bench.commit_it(header), Deliver)
+    (deliver,) = of_kind(bench.commit_it(header), DeliverBlock)
 
     verify_certificate(deliver.certificate, VoteType.COMMIT, bench.genesis.chain_id, bench.validators)
 
@@ -184,12 +195,12 @@ def test_commits_that_come_first_wait_for_check_and_execution() -> None:
     for other in bench.others():
         bench.receive(other, bench.vote(other, VoteType.COMMIT, header))
 
-    checked = bench.step(Checked(header.digest(), None))
-    executed = bench.step(Executed(header.digest(), RESULT))
+    checked = bench.step(BlockChecked(header.digest(), None))
+    executed = bench.step(BlockExecuted(header.digest(), RESULT))
 
     assert of_kind(bench.effects, CatchUp) == []
-    assert of_kind(checked, Deliver) == []
-    assert len(of_kind(executed, Deliver)) == 1
+    assert of_kind(checked, DeliverBlock) == []
+    assert len(of_kind(executed, DeliverBlock)) == 1
 
 
 def test_a_vote_heard_twice_changes_nothing() -> None:

@@ -4,26 +4,26 @@ import pytest
 
 from caretrace.protocol.block import VoteType
 from consensus.engine import (
+    BlockChecked,
+    BlockExecuted,
     Broadcast,
-    Check,
-    Checked,
-    Draft,
+    CheckBlock,
+    DraftBlock,
     Effect,
-    Executed,
-    Fault,
-    Leaving,
+    PeerFault,
     Persist,
     Send,
+    ShuttingDown,
     ViewEntered,
 )
-from consensus.raft.state import RECORD, Candidacy, Status, Support, TakeOver, TermRecord
-from consensus.votes import Ask, Proposal
+from consensus.raft.state import RECORD, RequestVote, Status, TakeOver, TermRecord, VoteGranted
+from consensus.votes import Proposal, StatusResponders
 from tests.consensus.raft_bench import RaftBench, candidacies, commits, told
 from tests.consensus.replica_bench import RESULT, of_kind
 
 
 def supports(effects: Sequence[Effect], *, binding: bool) -> list[int]:
-    return [message.view for message in told(effects, Support) if message.binding is binding]
+    return [message.view for message in told(effects, VoteGranted) if message.binding is binding]
 
 
 def test_who_loses_patience_asks_first_and_disturbs_nobody() -> None:
@@ -43,7 +43,7 @@ def test_nobody_asks_while_there_is_nothing_to_wait_for() -> None:
 
     effects = bench.wait(60_000)
 
-    assert told(effects, Candidacy) == []
+    assert told(effects, RequestVote) == []
     assert len(told(effects, Status)) == 12
 
 
@@ -64,7 +64,7 @@ def test_with_a_majority_behind_it_a_replica_stands_and_its_promise_is_synced_be
     bench.work()
     bench.wait(1_000)
 
-    effects = bench.receive(2, Support(0, 1, False))
+    effects = bench.receive(2, VoteGranted(0, 1, False))
 
     (persist,) = of_kind(effects, Persist)
     assert RECORD.decode(persist.records[0]) == TermRecord(0, 1, False)
@@ -80,7 +80,7 @@ def test_elected_by_a_majority_a_replica_tells_everybody_and_drafts() -> None:
 
     assert ViewEntered(1, "m1") in effects
     assert [status.entered for status in told(effects, Status)][-1]
-    assert Draft(1, 1) in effects
+    assert DraftBlock(1, 1) in effects
     assert bench.raft.is_leader
 
 
@@ -89,10 +89,10 @@ def test_supports_of_another_term_or_said_twice_elect_nobody() -> None:
     bench.work()
     bench.wait(1_000)
 
-    for support in (Support(0, 6, False), Support(0, 1, True)):
+    for support in (VoteGranted(0, 6, False), VoteGranted(0, 1, True)):
         bench.receive(2, support)
     for _ in range(3):
-        bench.receive(3, Support(0, 1, False))
+        bench.receive(3, VoteGranted(0, 1, False))
 
     assert (bench.replica.view, bench.raft.is_leader) == (0, False)
 
@@ -102,15 +102,15 @@ def test_a_candidate_is_supported_once_our_promise_is_synced_and_no_lower_term_i
     header = bench.header()
     bench.receive(0, bench.proposal(header))
 
-    effects = bench.receive(2, Candidacy(0, 2, True, 0, None))
-    late = bench.step(Checked(header.digest(), None))
+    effects = bench.receive(2, RequestVote(0, 2, True, 0, None))
+    late = bench.step(BlockChecked(header.digest(), None))
 
     (persist,), (send,) = of_kind(effects, Persist), of_kind(effects, Send)
     assert RECORD.decode(persist.records[0]) == TermRecord(0, 2, False)
     assert (send.peer, send.after) == ("m2", persist.token)
     assert supports(effects, binding=True) == [2]
     assert commits(late) == []
-    assert supports(bench.receive(0, Candidacy(0, 0, True, 0, None)), binding=True) == []
+    assert supports(bench.receive(0, RequestVote(0, 0, True, 0, None)), binding=True) == []
 
 
 def test_who_lacks_what_we_have_accepted_or_committed_gets_no_support_and_is_shown_where_we_stand() -> None:
@@ -118,18 +118,18 @@ def test_who_lacks_what_we_have_accepted_or_committed_gets_no_support_and_is_sho
     bench.accept_it(bench.header())
 
     for effects in (
-        bench.receive(2, Candidacy(0, 2, True, 0, None)),
-        bench.receive(2, Candidacy(0, 2, False, 0, None)),
+        bench.receive(2, RequestVote(0, 2, True, 0, None)),
+        bench.receive(2, RequestVote(0, 2, False, 0, None)),
     ):
-        assert told(effects, Support) == []
-    assert supports(bench.receive(2, Candidacy(0, 2, True, 0, 0)), binding=True) == [2]
+        assert told(effects, VoteGranted) == []
+    assert supports(bench.receive(2, RequestVote(0, 2, True, 0, 0)), binding=True) == [2]
 
     other = RaftBench()
     other.decide_it(other.header())
 
-    refused = other.receive(2, Candidacy(0, 2, True, 0, 0))
+    refused = other.receive(2, RequestVote(0, 2, True, 0, 0))
 
-    assert told(refused, Support) == []
+    assert told(refused, VoteGranted) == []
     assert [status.height for status in told(refused, Status)] == [1]
 
 
@@ -138,38 +138,40 @@ def test_while_commits_flow_nobody_is_supported_who_only_asks() -> None:
     bench.work()
     bench.wait(300)
 
-    early = bench.receive(2, Candidacy(0, 2, False, 0, None))
+    early = bench.receive(2, RequestVote(0, 2, False, 0, None))
     bench.wait(300)
-    late = bench.receive(2, Candidacy(0, 2, False, 0, None))
+    late = bench.receive(2, RequestVote(0, 2, False, 0, None))
 
-    assert told(early, Support) == []
+    assert told(early, VoteGranted) == []
     assert supports(late, binding=False) == [2]
 
 
 def test_who_has_nothing_to_wait_for_looks_after_the_leader_itself_before_it_supports_another() -> None:
     bench = RaftBench()
 
-    first = bench.receive(2, Candidacy(0, 2, False, 0, None))
+    first = bench.receive(2, RequestVote(0, 2, False, 0, None))
     bench.wait(500)
-    silent = bench.receive(2, Candidacy(0, 2, False, 0, None))
+    silent = bench.receive(2, RequestVote(0, 2, False, 0, None))
 
-    assert [(send.peer, told([send], Status)[0].ask) for send in of_kind(first, Send)] == [("m0", Ask.EVERYBODY)]
+    assert [(send.peer, told([send], Status)[0].ask) for send in of_kind(first, Send)] == [
+        ("m0", StatusResponders.EVERYBODY)
+    ]
     assert supports(silent, binding=False) == [2]
 
     alive = RaftBench()
-    alive.receive(2, Candidacy(0, 2, False, 0, None))
+    alive.receive(2, RequestVote(0, 2, False, 0, None))
     alive.receive(0, alive.standing())
     alive.wait(500)
 
-    assert told(alive.receive(2, Candidacy(0, 2, False, 0, None)), Support) == []
+    assert told(alive.receive(2, RequestVote(0, 2, False, 0, None)), VoteGranted) == []
 
 
 def test_a_candidacy_for_anothers_term_names_its_sender() -> None:
     bench = RaftBench()
 
-    effects = bench.receive(2, Candidacy(0, 1, True, 0, None))
+    effects = bench.receive(2, RequestVote(0, 1, True, 0, None))
 
-    assert [type(effect) for effect in effects] == [Fault]
+    assert [type(effect) for effect in effects] == [PeerFault]
 
 
 @pytest.mark.parametrize("restarted", [False, True])
@@ -184,12 +186,12 @@ def test_a_new_leader_proposes_again_what_an_earlier_one_left_and_never_commits_
     effects = bench.lead()
 
     if restarted:
-        (check,) = of_kind(effects, Check)
+        (check,) = of_kind(effects, CheckBlock)
         assert check.certified
-        effects += bench.step(Checked(header.digest(), None))
+        effects += bench.step(BlockChecked(header.digest(), None))
     (proposal,) = told(effects, Proposal)
     assert (proposal.view, proposal.header) == (1, header)
-    assert of_kind(effects, Draft) == []
+    assert of_kind(effects, DraftBlock) == []
 
 
 def test_a_follower_takes_the_block_of_the_new_term_in_place_of_what_an_earlier_leader_left() -> None:
@@ -213,7 +215,7 @@ def test_a_leader_that_no_majority_hears_leads_no_more() -> None:
     assert bench.raft.is_leader
     bench.wait(100)
 
-    assert [status.ask for status in told(asked, Status)] == [Ask.EVERYBODY]
+    assert [status.ask for status in told(asked, Status)] == [StatusResponders.EVERYBODY]
     assert not bench.raft.is_leader
 
     heard = RaftBench(position=0)
@@ -231,7 +233,7 @@ def test_a_leader_without_a_commit_shows_each_half_timeout_that_it_lives() -> No
     bench.work()
 
     for _ in range(6):
-        assert Ask.EVERYBODY in [status.ask for status in told(bench.wait(500), Status)]
+        assert StatusResponders.EVERYBODY in [status.ask for status in told(bench.wait(500), Status)]
         bench.hear_all()
 
 
@@ -282,14 +284,14 @@ def test_a_leader_that_leaves_lets_another_stand_at_once_when_nothing_is_in_flig
     header = bench.header()
     bench.draft(header)
 
-    busy = bench.step(Leaving())
+    busy = bench.step(ShuttingDown())
     bench.receive(2, bench.standing())
-    bench.step(Executed(header.digest(), RESULT))
+    bench.step(BlockExecuted(header.digest(), RESULT))
     idle = bench.receive(2, bench.vote(2, VoteType.COMMIT, header))
 
     assert told(busy, TakeOver) == []
     assert [send.peer for send in of_kind(idle, Send) if told([send], TakeOver)] == ["m1"]
-    assert of_kind(idle, Draft) == []
+    assert of_kind(idle, DraftBlock) == []
 
 
 def test_who_is_told_to_take_over_by_its_leader_stands_without_asking() -> None:
@@ -298,7 +300,7 @@ def test_who_is_told_to_take_over_by_its_leader_stands_without_asking() -> None:
     stranger = bench.receive(2, TakeOver(0, 0))
     effects = bench.receive(0, TakeOver(0, 0))
 
-    assert told(stranger, Candidacy) == []
+    assert told(stranger, RequestVote) == []
     assert candidacies(effects, binding=True) == [1]
 
 
@@ -307,7 +309,7 @@ def test_a_leader_whose_block_is_refused_is_not_waited_for() -> None:
     header = bench.header()
     bench.receive(0, bench.proposal(header))
 
-    bench.step(Checked(header.digest(), "its time is ahead of this node's clock"))
+    bench.step(BlockChecked(header.digest(), "its time is ahead of this node's clock"))
     effects = bench.wait(10)
 
     assert candidacies(effects, binding=False) == [1]
@@ -316,6 +318,10 @@ def test_a_leader_whose_block_is_refused_is_not_waited_for() -> None:
 def test_a_term_that_no_election_can_have_reached_moves_nobody() -> None:
     bench = RaftBench()
 
-    for message in (bench.standing(10**6 + 1), Candidacy(0, 3 * 10**6 + 2, True, 0, None), Support(0, 2**62, True)):
-        assert [type(effect) for effect in bench.receive(2, message)] == [Fault]
+    for message in (
+        bench.standing(10**6 + 1),
+        RequestVote(0, 3 * 10**6 + 2, True, 0, None),
+        VoteGranted(0, 2**62, True),
+    ):
+        assert [type(effect) for effect in bench.receive(2, message)] == [PeerFault]
     assert bench.replica.view == 0

@@ -5,8 +5,18 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import VoteType
 from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
-from consensus.engine import Confirm, Effect, Fault, Received, Send
-from consensus.raft.state import MESSAGE, READS_MAX, Answer, Candidacy, Message, Read, ReadAnswer, Support, TakeOver
+from consensus.engine import ConfirmRead, Effect, MessageReceived, PeerFault, Send
+from consensus.raft.state import (
+    MESSAGE,
+    READS_MAX,
+    HelloResponse,
+    Message,
+    ReadIndexRequest,
+    ReadIndexResponse,
+    RequestVote,
+    TakeOver,
+    VoteGranted,
+)
 from consensus.votes import MESSAGE_BYTES_MAX, Hello
 from tests.consensus.raft_bench import RaftBench
 from tests.consensus.replica_bench import START, of_kind
@@ -19,14 +29,14 @@ def examples(bench: RaftBench) -> list[Message]:
     return [
         bench.proposal(header, bodies=b"bodies"),
         bench.vote(2, VoteType.COMMIT, header),
-        Candidacy(0, 2, True, 1, 0),
-        Support(0, 1, True),
+        RequestVote(0, 2, True, 1, 0),
+        VoteGranted(0, 1, True),
         bench.standing(2, head),
         Hello(0, START),
-        Answer(START, bench.vote(2, VoteType.COMMIT, header), 2),
+        HelloResponse(START, bench.vote(2, VoteType.COMMIT, header), 2),
         TakeOver(0, 0),
-        Read(0, START),
-        ReadAnswer(0, START, 1),
+        ReadIndexRequest(0, START),
+        ReadIndexResponse(0, START, 1),
     ]
 
 
@@ -51,9 +61,9 @@ def test_every_message_decodes_to_itself_and_to_nothing_else() -> None:
 def test_arbitrary_bytes_name_their_sender_and_change_nothing(data: bytes) -> None:
     bench = RaftBench()
 
-    effects = bench.step(Received("m2", data))
+    effects = bench.step(MessageReceived("m2", data))
 
-    assert [type(effect) for effect in effects] == [Fault]
+    assert [type(effect) for effect in effects] == [PeerFault]
 
 
 @given(st.integers(0, 9), st.integers(0, 2**32), st.integers(1, 255), st.sampled_from([0, 2]))
@@ -64,7 +74,7 @@ def test_a_message_with_one_changed_byte_never_breaks_the_replica(
     data = bytearray(encode(examples(bench)[which]))
     data[place % len(data)] ^= change
 
-    bench.step(Received(bench.names[sender], bytes(data)))
+    bench.step(MessageReceived(bench.names[sender], bytes(data)))
     bench.work()
     bench.wait(3_000)
 
@@ -93,10 +103,10 @@ def test_what_a_peer_can_make_a_replica_hold_is_bounded() -> None:
         for height in (1, 2, 3, 500):
             bench.receive(0, bench.proposal(replace(bench.header(view=view), height=height), view))
             bench.receive(2, replace(cast, view=view, height=height))
-        bench.receive(2, Support(0, view, False))
-        bench.receive(2, ReadAnswer(0, view.to_bytes(16, "big"), 1))
+        bench.receive(2, VoteGranted(0, view, False))
+        bench.receive(2, ReadIndexResponse(0, view.to_bytes(16, "big"), 1))
     for number in range(READS_MAX + 100):
-        bench.step(Confirm(number.to_bytes(16, "big")))
+        bench.step(ConfirmRead(number.to_bytes(16, "big")))
 
     state = bench.raft
     assert len(state.proposals) <= 2 * bench.count
@@ -126,15 +136,15 @@ def test_what_is_said_of_the_last_term_and_height_that_there_are_moves_nobody() 
 
     for message in (
         vote,
-        Candidacy(0, UINT_MAX, True, UINT_MAX, UINT_MAX),
-        Support(0, UINT_MAX, True),
+        RequestVote(0, UINT_MAX, True, UINT_MAX, UINT_MAX),
+        VoteGranted(0, UINT_MAX, True),
         bench.standing(UINT_MAX),
-        Answer(START, vote, UINT_MAX),
+        HelloResponse(START, vote, UINT_MAX),
         bench.proposal(header, view=UINT_MAX),
     ):
-        assert [type(effect) for effect in bench.receive(2, message)] == [Fault]
+        assert [type(effect) for effect in bench.receive(2, message)] == [PeerFault]
     bench.receive(2, replace(vote, view=0))
-    bench.receive(2, ReadAnswer(0, START, UINT_MAX))
+    bench.receive(2, ReadIndexResponse(0, START, UINT_MAX))
 
     assert (bench.replica.view, bench.raft.height, bench.replica.may_vote) == (0, 1, True)
     bench.decide_it(bench.header())
@@ -160,7 +170,7 @@ def test_a_certificate_that_does_not_hold_names_who_shows_it() -> None:
         replace(head, signers=(0, 7)),
         replace(head, epoch=1),
     ):
-        assert of_kind(bench.receive(2, bench.standing(0, bad)), Fault) != []
+        assert of_kind(bench.receive(2, bench.standing(0, bad)), PeerFault) != []
     assert bench.raft.certified_height == 0
 
 
@@ -171,13 +181,13 @@ def test_a_forged_signature_in_a_vote_counts_for_nothing_and_names_its_sender() 
 
     effects = bench.receive(2, replace(bench.vote(2, VoteType.COMMIT, header), signature=bytes(64)))
 
-    assert [fault.peer for fault in of_kind(effects, Fault)] == ["m2"]
+    assert [fault.peer for fault in of_kind(effects, PeerFault)] == ["m2"]
     assert bench.raft.height == 1
 
 
 def test_a_message_over_the_limit_is_refused_before_it_is_read() -> None:
     bench = RaftBench()
 
-    effects = bench.step(Received("m2", bytes(MESSAGE_BYTES_MAX + 1)))
+    effects = bench.step(MessageReceived("m2", bytes(MESSAGE_BYTES_MAX + 1)))
 
-    assert of_kind(effects, Fault) == [Fault("m2", "a message that does not decode: bytes.too_large")]
+    assert of_kind(effects, PeerFault) == [PeerFault("m2", "a message that does not decode: bytes.too_large")]

@@ -3,18 +3,18 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import ZERO_DIGEST, VoteType, verify_certificate
 from consensus.engine import (
-    Accuse,
+    BlockChecked,
+    BlockExecuted,
     Broadcast,
     CatchUp,
-    Check,
-    Checked,
-    Deliver,
-    Draft,
-    Executed,
-    Fault,
+    CheckBlock,
+    DeliverBlock,
+    DraftBlock,
     Halt,
-    OnDisk,
+    PeerFault,
     Persist,
+    PersistedState,
+    ReportEquivocation,
     Truncate,
 )
 from consensus.raft.state import RECORD, TermRecord
@@ -30,7 +30,7 @@ def test_the_leader_of_term_0_proposes_without_an_election_once_its_block_is_per
 
     effects = bench.draft(header)
 
-    assert of_kind(bench.effects, Draft) == [Draft(0, 1)]
+    assert of_kind(bench.effects, DraftBlock) == [DraftBlock(0, 1)]
     (persist,), (broadcast,) = of_kind(effects, Persist), of_kind(effects, Broadcast)
     assert (broadcast.after, persist.bodies_of) == (persist.token, header.digest())
     assert [proposal.header for proposal in told(effects, Proposal)] == [header]
@@ -41,10 +41,10 @@ def test_a_follower_acknowledges_what_it_has_checked_executed_and_persisted_and_
     header = bench.header()
 
     proposed = bench.receive(0, bench.proposal(header))
-    checked = bench.step(Checked(header.digest(), None))
-    executed = bench.step(Executed(header.digest(), RESULT))
+    checked = bench.step(BlockChecked(header.digest(), None))
+    executed = bench.step(BlockExecuted(header.digest(), RESULT))
 
-    (check,) = of_kind(proposed, Check)
+    (check,) = of_kind(proposed, CheckBlock)
     assert (check.certified, check.holders) == (False, ("m0",))
     assert commits([*proposed, *checked]) == []
     assert commits(executed) == [bench.vote(1, VoteType.COMMIT, header)]
@@ -59,15 +59,15 @@ def test_a_follower_acknowledges_what_it_has_checked_executed_and_persisted_and_
 def test_a_majority_of_commits_decides_and_their_certificate_holds_for_any_verifier() -> None:
     bench = RaftBench()
     bench.signers = RealSigner
-    bench.boot(OnDisk(bench.genesis, None, RESULT, ()))
+    bench.boot(PersistedState(bench.genesis, None, RESULT, ()))
     bench.answer()
     header = bench.header()
 
     effects = bench.accept_it(header)
-    assert of_kind(effects, Deliver) == []
+    assert of_kind(effects, DeliverBlock) == []
     decided = bench.receive(2, bench.vote(2, VoteType.COMMIT, header))
 
-    (deliver,) = of_kind(decided, Deliver)
+    (deliver,) = of_kind(decided, DeliverBlock)
     assert deliver.certificate.signers == (1, 2)
     verify_certificate(deliver.certificate, VoteType.COMMIT, CHAIN_ID, bench.validators)
     (truncate,) = of_kind(decided, Truncate)
@@ -83,8 +83,8 @@ def test_commits_of_different_terms_or_results_are_never_counted_together() -> N
     other_result = bench.receive(3, bench.vote(3, VoteType.COMMIT, header, result=bytes(31) + b"x"))
     third = bench.receive(4, bench.vote(4, VoteType.COMMIT, header))
 
-    assert of_kind([*other_term, *other_result, *third], Deliver) == []
-    assert of_kind(bench.receive(0, bench.vote(0, VoteType.COMMIT, header)), Deliver) != []
+    assert of_kind([*other_term, *other_result, *third], DeliverBlock) == []
+    assert of_kind(bench.receive(0, bench.vote(0, VoteType.COMMIT, header)), DeliverBlock) != []
 
 
 def test_a_follower_that_lacks_the_decided_block_catches_up() -> None:
@@ -104,7 +104,7 @@ def test_one_acknowledgement_is_cast_in_a_term_whatever_else_its_leader_says() -
     effects = bench.accept_it(bench.header(body=b"b"), body=b"b")
 
     assert commits(effects) == []
-    assert [effect.member for effect in of_kind(effects, Accuse)] == ["m0"]
+    assert [effect.member for effect in of_kind(effects, ReportEquivocation)] == ["m0"]
 
 
 def test_who_executes_to_another_result_than_the_majority_halts() -> None:
@@ -120,7 +120,7 @@ def test_who_executes_to_another_result_than_the_majority_halts() -> None:
     ]
 
     assert len(of_kind(effects, Halt)) == 1
-    assert of_kind(effects, Deliver) == []
+    assert of_kind(effects, DeliverBlock) == []
 
 
 @pytest.mark.parametrize(
@@ -132,8 +132,8 @@ def test_a_proposal_that_does_not_fit_the_head_names_the_leader_and_gets_no_vote
 
     effects = bench.receive(0, bench.proposal(replace(bench.header(), **change)))
 
-    assert [fault.peer for fault in of_kind(effects, Fault)] == ["m0"]
-    assert of_kind(effects, Check) == []
+    assert [fault.peer for fault in of_kind(effects, PeerFault)] == ["m0"]
+    assert of_kind(effects, CheckBlock) == []
 
 
 def test_a_proposal_for_another_members_term_names_its_sender() -> None:
@@ -141,16 +141,16 @@ def test_a_proposal_for_another_members_term_names_its_sender() -> None:
 
     effects = bench.receive(2, bench.proposal(bench.header()))
 
-    assert [fault.peer for fault in of_kind(effects, Fault)] == ["m2"]
+    assert [fault.peer for fault in of_kind(effects, PeerFault)] == ["m2"]
 
 
 def test_the_leader_goes_on_with_the_next_height_when_one_is_decided() -> None:
     bench = RaftBench(position=0)
     header = bench.header()
     bench.draft(header)
-    bench.step(Executed(header.digest(), RESULT))
+    bench.step(BlockExecuted(header.digest(), RESULT))
 
     effects = bench.receive(2, bench.vote(2, VoteType.COMMIT, header))
 
-    assert [deliver.header for deliver in of_kind(effects, Deliver)] == [header]
-    assert of_kind(effects, Draft) == [Draft(0, 2)]
+    assert [deliver.header for deliver in of_kind(effects, DeliverBlock)] == [header]
+    assert of_kind(effects, DraftBlock) == [DraftBlock(0, 2)]

@@ -1,4 +1,4 @@
-from consensus.engine import CancelTimer, Checked, Effect, SetTimer
+from consensus.engine import BlockChecked, CancelTimer, Effect, SetTimer
 from consensus.replica import TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, CommitTimeout, Timers
 from tests.consensus.replica_bench import Bench, views_asked_for
 
@@ -94,4 +94,4 @@ def refuse(bench: Bench, view: int) -> list[Effect]:
     if view > 0:
         bench.receive(primary, bench.new_view(primary, view, [bench.change(signer, view) for signer in (0, 1, 2)]))
     bench.receive(primary, bench.proposal(header, view))
-    return bench.step(Checked(header.digest(), "clock"))
+    return bench.step(BlockChecked(header.digest(), "clock"))

@@ -1,8 +1,18 @@
 from msgspec.structs import replace
 
 from caretrace.protocol.block import VoteType
-from consensus.engine import Accuse, Advanced, Check, Checked, Deliver, Executed, Fault, Persist, ViewEntered
-from consensus.pbft.state import Prepared, SignedChange, ViewChange
+from consensus.engine import (
+    BlockChecked,
+    BlockExecuted,
+    CaughtUp,
+    CheckBlock,
+    DeliverBlock,
+    PeerFault,
+    Persist,
+    ReportEquivocation,
+    ViewEntered,
+)
+from consensus.pbft.state import PreparedBlock, SignedViewChange, ViewChange
 from consensus.votes import Proposal
 from tests.consensus.replica_bench import RESULT, Bench, of_kind, said, views_asked_for, votes_of
 
@@ -35,9 +45,9 @@ def test_what_was_prepared_in_the_highest_view_is_proposed_again_with_its_digest
 
     for change in (bench.change(0, 3, prepared=bench.prepared(newer, 1)), bench.change(1, 3)):
         bench.receive(change.signed.change.signer, change)
-    effects = bench.step(Checked(newer.digest(), None))
+    effects = bench.step(BlockChecked(newer.digest(), None))
 
-    (check,) = of_kind(bench.effects, Check)
+    (check,) = of_kind(bench.effects, CheckBlock)
     assert (check.header, check.certified) == (newer, True)
     (proposal,) = said(effects, Proposal)
     assert (proposal.view, proposal.header.digest()) == (3, newer.digest())
@@ -51,25 +61,25 @@ def test_a_block_refused_by_the_clock_is_asked_about_again_once_a_certificate_ex
 
     bench.receive(1, bench.new_view(1, 1, bench.changes(1, (0, 1, 2), bench.prepared(header))))
     bench.receive(1, bench.proposal(header, 1))
-    effects = bench.step(Checked(header.digest(), "clock"))
+    effects = bench.step(BlockChecked(header.digest(), "clock"))
 
-    assert [check.certified for check in of_kind(effects, Check)] == [True]
+    assert [check.certified for check in of_kind(effects, CheckBlock)] == [True]
     assert bench.replica.view == 1
 
 
 def test_one_change_with_a_bad_certificate_is_dropped_and_the_others_still_count() -> None:
     bench = Bench()
     header = bench.header()
-    too_few = Prepared(bench.certificate(VoteType.PREPARE, header, signers=(0, 2)), header)
+    too_few = PreparedBlock(bench.certificate(VoteType.PREPARE, header, signers=(0, 2)), header)
     other_header = replace(bench.prepared(header), header=bench.header(body=b"b"))
     of_this_view = bench.prepared(bench.header(view=1), 1)
     uncertain = bench.change(3, 1, head=bench.certificate(VoteType.PREPARE, header))
 
     faults = [
-        of_kind(bench.receive(3, bench.change(3, 1, prepared=bad)), Fault)
+        of_kind(bench.receive(3, bench.change(3, 1, prepared=bad)), PeerFault)
         for bad in (too_few, other_header, of_this_view)
     ]
-    faults.append(of_kind(bench.receive(3, uncertain), Fault))
+    faults.append(of_kind(bench.receive(3, uncertain), PeerFault))
     for signer in (0, 2):
         bench.receive(signer, bench.change(signer, 1))
 
@@ -82,8 +92,8 @@ def test_leaves_that_a_certified_header_does_not_name_are_refused() -> None:
     bench = Bench()
     change = bench.change(3, 1, prepared=bench.prepared(bench.header()))
 
-    faults = [of_kind(bench.receive(3, replace(change, leaves=leaves)), Fault) for leaves in ((), (bytes(32),))]
-    faults.append(of_kind(bench.receive(3, replace(bench.change(3, 1), leaves=(bytes(32),))), Fault))
+    faults = [of_kind(bench.receive(3, replace(change, leaves=leaves)), PeerFault) for leaves in ((), (bytes(32),))]
+    faults.append(of_kind(bench.receive(3, replace(bench.change(3, 1), leaves=(bytes(32),))), PeerFault))
 
     assert [len(found) for found in faults] == [1, 1, 1]
 
@@ -93,7 +103,7 @@ def test_a_change_in_the_name_of_another_is_refused() -> None:
 
     effects = bench.receive(2, bench.change(3, 1))
 
-    assert [fault.peer for fault in of_kind(effects, Fault)] == ["m2"]
+    assert [fault.peer for fault in of_kind(effects, PeerFault)] == ["m2"]
 
 
 def test_a_replica_brings_along_what_it_has_prepared() -> None:
@@ -120,9 +130,9 @@ def test_a_replica_that_waits_for_a_view_votes_no_more_but_still_commits() -> No
         effects += bench.receive(other, bench.vote(other, VoteType.COMMIT, header))
     later = bench.receive(0, bench.proposal(bench.header(height=2, parent=header)))
 
-    assert len(of_kind(effects, Deliver)) == 1
+    assert len(of_kind(effects, DeliverBlock)) == 1
     assert (bench.replica.view, bench.state.entered) == (1, False)
-    assert of_kind(later, Check) == []
+    assert of_kind(later, CheckBlock) == []
 
 
 def test_catching_up_into_a_later_view_ends_the_wait_for_an_earlier_one() -> None:
@@ -130,7 +140,7 @@ def test_catching_up_into_a_later_view_ends_the_wait_for_an_earlier_one() -> Non
     bench.impatient()
     header = bench.header(view=3)
 
-    effects = bench.step(Advanced(header, bench.certificate(VoteType.COMMIT, header, 3, signers=(0, 2, 3))))
+    effects = bench.step(CaughtUp(header, bench.certificate(VoteType.COMMIT, header, 3, signers=(0, 2, 3))))
 
     assert (bench.replica.view, bench.state.entered) == (3, True)
     assert of_kind(effects, ViewEntered) == [ViewEntered(3, "m3")]
@@ -153,7 +163,7 @@ def test_an_equivocation_of_another_view_or_by_a_backup_costs_no_view() -> None:
     for header in (bench.header(body=b"a"), bench.header(body=b"b")):
         bench.receive(0, bench.vote(0, VoteType.COMMIT, header))
 
-    assert len(of_kind(bench.effects, Accuse)) == 1
+    assert len(of_kind(bench.effects, ReportEquivocation)) == 1
     assert bench.replica.view == 0
 
 
@@ -164,7 +174,7 @@ def test_a_result_that_comes_after_its_view_was_left_gives_no_vote() -> None:
     bench.receive(2, bench.vote(2, VoteType.PREPARE, header))
     bench.impatient()
 
-    effects = bench.step(Executed(header.digest(), RESULT))
+    effects = bench.step(BlockExecuted(header.digest(), RESULT))
 
     assert votes_of(effects, VoteType.COMMIT) == []
 
@@ -173,7 +183,7 @@ def test_who_may_not_vote_yet_helps_nobody_into_a_view_and_leaves_none() -> None
     bench = Bench(started=False)
     header = bench.header()
     bench.receive(0, bench.proposal(replace(header, parent=bytes(32))))
-    bench.step(Checked(header.digest(), None))
+    bench.step(BlockChecked(header.digest(), None))
 
     bench.receive(2, bench.change(2, 1))
     bench.receive(3, bench.change(3, 1))
@@ -191,8 +201,8 @@ def test_a_change_into_view_0_or_from_a_height_that_it_does_not_prove_is_refused
 
     faults = []
     for bad in (replace(change, view=0), replace(change, height=3)):
-        signature = bench.sign(2, SignedChange(bad, bytes(64)).preimage(bench.genesis.chain_id))
-        faults.append(of_kind(bench.receive(2, ViewChange(SignedChange(bad, signature), ())), Fault))
+        signature = bench.sign(2, SignedViewChange(bad, bytes(64)).preimage(bench.genesis.chain_id))
+        faults.append(of_kind(bench.receive(2, ViewChange(SignedViewChange(bad, signature), ())), PeerFault))
 
     assert [len(found) for found in faults] == [1, 1]
 
@@ -233,7 +243,7 @@ def test_blocks_caught_up_with_in_the_view_that_was_left_do_not_end_the_promise_
     bench.impatient()
     header = bench.header()
 
-    effects = bench.step(Advanced(header, bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))))
+    effects = bench.step(CaughtUp(header, bench.certificate(VoteType.COMMIT, header, signers=(0, 2, 3))))
     asked = bench.wait(1_000)
 
     assert (bench.replica.view, bench.state.entered, bench.state.height) == (1, False, 2)

@@ -21,10 +21,10 @@ from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.invite import InviteError, load_invite
 from caretrace.protocol.receipt import ReceiptError, verify_receipt, verify_state_receipt
 from caretrace.protocol.transaction import METHODS, decode_transaction
-from node.formats.analysis.contents import contents_of
-from node.formats.dicom import resource_in_dicom
+from node.formats.analysis.contents import extract_contents
+from node.formats.dicom import dicom_to_resource
 from node.formats.fhir.xml_resources import json_of_xml
-from node.formats.hl7v2.parser import resources_in_hl7
+from node.formats.hl7v2.parser import hl7_to_resources
 from node.ledger.network.frames import FrameDecoder, encode_frame
 from node.ledger.network.peers import PeerFaultError
 from tests.decoders.values_of_types import values_of
@@ -114,7 +114,7 @@ def _files() -> Iterator[Decoder]:
 
 def _documents_within(data: bytes) -> list[dict[str, Any]]:
     """The reader of nested files raises nothing, so a file without documents counts as refused."""
-    if documents := contents_of({"resourceType": "Binary", "data": data}).documents:
+    if documents := extract_contents({"resourceType": "Binary", "data": data}).documents:
         return documents
     raise DecodeError("bytes.malformed", "no document")
 
@@ -131,8 +131,8 @@ def _clinical_files() -> Iterator[Decoder]:
     resources = [(FILES / name).read_bytes() for name in ("allergy.xml", "labelled-result.xml")]
     nested = [*messages, *images, *resources, in_hl7(cda().encode()), zipped(cda().encode(), *messages)]
     for name, decode, refusal, good in (
-        ("HL7 version 2", lambda data: resources_in_hl7(data.decode("latin-1")), ValueError, messages),
-        ("DICOM", resource_in_dicom, ValueError, images),
+        ("HL7 version 2", lambda data: hl7_to_resources(data.decode("latin-1")), ValueError, messages),
+        ("DICOM", dicom_to_resource, ValueError, images),
         ("FHIR in XML", _fhir_in_xml, DecodeError, resources),
         ("files within files", _documents_within, DecodeError, nested),
     ):

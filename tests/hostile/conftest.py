@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.hostile_network import BLOCKS_MISSED, HONEST, HOSTILE, network_with_guests
 from tests.support.hostile_validator import HostileValidator, hostile_validator
-from tests.support.raw_calls import order
+from tests.support.raw_transactions import order
 from tests.support.running_network import until
 
 # Short names for folders: the path of a Unix socket has 107 bytes.

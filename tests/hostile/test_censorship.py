@@ -12,11 +12,11 @@ from caretrace.protocol.receipt import Proven
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal
 from node.hospital.records.read_messages import KEY_ANSWER, KEY_SERVICE, KeyRequest
+from tests.support.consent_attack_setup import admitted
 from tests.support.hostile_network import HONEST, HOSTILE, PARAMETERS, network_with_guests
 from tests.support.hostile_validator import HostileValidator, hostile_validator, in_time
-from tests.support.raw_calls import caller, committed, harmless, id_of, order, refusal_of
+from tests.support.raw_transactions import caller, committed, harmless, id_of, order, refusal_of
 from tests.support.running_network import until
-from tests.support.ward import admitted
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -9,15 +9,15 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.consent import Grant
-from node.ledger.contracts.consent import grant
+from node.ledger.contracts.consent import grant_consent
 from node.ledger.contracts.members import genesis_state
-from node.ledger.contracts.rule import Call
+from node.ledger.contracts.rule import ExecutionContext
 from node.runtime.ledger import LEDGER_FOLDER
 from storage.ledger import Ledger
+from tests.support.consent_attack_setup import Ward, admitted, physician
 from tests.support.patched_node import BELIEVES_ITS_DISK, PERMITS_EVERYBODY, patched_node, write_state
-from tests.support.raw_calls import Caller, ordered, outcome_of, provision
+from tests.support.raw_transactions import Caller, ordered, outcome_of, provision
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.ward import Ward, admitted, physician
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -42,7 +42,7 @@ def forged_grant(ward: Ward, reader: Caller, member: str) -> Mapping[bytes, byte
     ledger = Ledger.open(home / "data" / LEDGER_FOLDER, network.genesis, genesis_state(network.genesis))
     try:
         head = ledger.head.header
-        call = Call(
+        call = ExecutionContext(
             tx_id=bytes(32),
             signers=(ward.patient.key,),
             payer="north",
@@ -54,7 +54,7 @@ def forged_grant(ward: Ward, reader: Caller, member: str) -> Mapping[bytes, byte
             validators=ledger.validators,
             chain_id=network.genesis.chain_id,
         )
-        return grant(call, ledger.state).writes
+        return grant_consent(call, ledger.state).writes
     finally:
         ledger.close()
 

@@ -12,7 +12,7 @@ from caretrace.protocol.members import EquivocationProven, Evidence, SignedVote
 from caretrace.protocol.receipt import Proven
 from tests.support.hostile_network import HONEST, HOSTILE, network_with_guests
 from tests.support.hostile_validator import HostileValidator, Made, hostile_validator, in_time
-from tests.support.raw_calls import Caller, committed, harmless, order, outcome_of
+from tests.support.raw_transactions import Caller, committed, harmless, order, outcome_of
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = pytest.mark.cluster

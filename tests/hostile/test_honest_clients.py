@@ -12,11 +12,11 @@ from caretrace.protocol.transaction import decode_transaction
 from consensus.pbft.state import Message
 from consensus.votes import Hello
 from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CHANNEL
-from node.ledger.replication.wire import BLOCKS_SERVICE, BlocksAnswer, encode_batches
+from node.ledger.replication.wire import BLOCKS_SERVICE, BlocksResponse, encode_batches
 from tests.support.hostile_member import HostileMember
 from tests.support.hostile_network import GUESTS, HONEST, HOSTILE, dropped, guest
 from tests.support.hostile_validator import HostileValidator
-from tests.support.raw_calls import harmless
+from tests.support.raw_transactions import harmless
 from tests.support.running_network import until
 from tests.support.workload import Workload
 
@@ -77,7 +77,7 @@ def lie_to_who_asks(bad: HostileValidator, liar: HostileMember) -> None:
     # Others are ordered meanwhile, and nobody looks at a block that does not stand above the head.
     header = made.changed(height=made.header.height + 1000).header
     forged = encode(msgspec.structs.replace(last, header=header, envelopes=made.envelopes))
-    liar.answers[BLOCKS_SERVICE] = lambda _peer, _payload: encode(BlocksAnswer(99, (), (forged,)))
+    liar.answers[BLOCKS_SERVICE] = lambda _peer, _payload: encode(BlocksResponse(99, (), (forged,)))
     for name in HONEST:
         until(lambda name=name: not liar.send(name, Hello(1, bytes(16))))
         dropped(bad.network, name, liar.name, "sent an invalid block")

@@ -12,9 +12,9 @@ from caretrace.protocol.transaction import encode_envelope, sign_body, signing_p
 from consensus.pbft.state import ViewChange
 from tests.support.hostile_network import HONEST, HOSTILE
 from tests.support.hostile_validator import HostileValidator, Made
-from tests.support.raw_calls import Caller, caller, order
+from tests.support.raw_transactions import Caller, caller, order
 from tests.support.running_network import until
-from tests.support.twin import second_signature
+from tests.support.second_signature import second_signature
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

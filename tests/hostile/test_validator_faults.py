@@ -9,12 +9,12 @@ import pytest
 
 from caretrace.protocol.block import Certificate, VoteType
 from caretrace.protocol.codec import UINT_MAX, encode
-from consensus.pbft.state import Message, Prepared, SignedChange
+from consensus.pbft.state import Message, PreparedBlock, SignedViewChange
 from consensus.votes import Proposal, Vote
 from node.ledger.replication.wire import BODIES_SERVICE
 from tests.support.hostile_network import HONEST, HOSTILE, dropped, frozen
 from tests.support.hostile_validator import HostileValidator, Made, in_time, reign_of
-from tests.support.raw_calls import committed, counted, harmless, id_of, refusal_of
+from tests.support.raw_transactions import committed, counted, harmless, id_of, refusal_of
 from tests.support.running_network import COMMAND_TIMEOUT_S, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -58,17 +58,17 @@ def certificate(bad: HostileValidator, **lies: Any) -> Certificate:
     return msgspec.structs.replace(proof, **lies)
 
 
-def prepared(bad: HostileValidator, view: int) -> Prepared:
+def prepared(bad: HostileValidator, view: int) -> PreparedBlock:
     """The claim that a quorum has prepared a block of this member's, under signatures of nobody."""
     made = bad.block(view=view)
     place = {"height": made.header.height, "view": view, "digest": made.digest, "result": bytes(32)}
-    return Prepared(certificate(bad, **place), made.header)
+    return PreparedBlock(certificate(bad, **place), made.header)
 
 
-def changes_of_others(bad: HostileValidator, view: int) -> list[SignedChange]:
+def changes_of_others(bad: HostileValidator, view: int) -> list[SignedViewChange]:
     """What three members would have to sign for a view, signed by this one."""
     own = bad.change(view).signed
-    return [SignedChange(msgspec.structs.replace(own.change, signer=signer), own.signature) for signer in range(3)]
+    return [SignedViewChange(msgspec.structs.replace(own.change, signer=signer), own.signature) for signer in range(3)]
 
 
 def turn(bad: HostileValidator, view: int) -> int:
@@ -147,7 +147,13 @@ def test_who_gives_bodies_that_nobody_asked_for_is_dropped_and_the_right_ones_co
 
     made, past, fetched = in_time(asked_and_dropped)
 
-    dropped(network, "west", HOSTILE, "sent invalid transactions for a proposal: received a transaction that is not in the proposal", past)
+    dropped(
+        network,
+        "west",
+        HOSTILE,
+        "sent invalid transactions for a proposal: received a transaction that is not in the proposal",
+        past,
+    )
     until(lambda: {network.status(name)["block_hash"] for name in HONEST} == {made.digest.hex()})
     assert counted(network, "west", "bodies_fetched_total") == fetched + 1
 

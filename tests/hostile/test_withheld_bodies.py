@@ -15,7 +15,7 @@ from node.ledger.replication.wire import BODIES_SERVICE, LEAVES_MAX
 from tests.support.hostile_network import HONEST, frozen
 from tests.support.hostile_validator import HostileValidator, Made, in_time
 from tests.support.program import PATIENCE_S
-from tests.support.raw_calls import caller, committed, harmless, id_of, provision, refusal_of
+from tests.support.raw_transactions import caller, committed, harmless, id_of, provision, refusal_of
 from tests.support.running_network import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

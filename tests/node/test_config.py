@@ -4,7 +4,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from node.config import Config, ConfigError, is_multiaddr, multiaddr, parse_config, parse_host_port, people_urls
+from node.config import (
+    Config,
+    ConfigError,
+    format_multiaddr,
+    is_multiaddr,
+    parse_config,
+    parse_host_port,
+    user_facing_urls,
+)
 from node.home import Home, load_config
 from tests.support.source_tree import ROOT
 
@@ -34,7 +42,7 @@ def test_the_example_names_every_setting_and_states_the_defaults() -> None:
 def test_people_sign_for_the_address_as_browsers_write_it(url: str, expected: tuple[str, ...]) -> None:
     config = parse_config(SHORT + f'http_tcp = "127.0.0.1:8101"\nhttp_url = "{url}"'.encode(), {})
 
-    assert people_urls(config, 8101) == expected
+    assert user_facing_urls(config, 8101) == expected
 
 
 def test_a_short_config_is_enough(tmp_path: Path) -> None:
@@ -168,7 +176,7 @@ def test_addresses_are_told_from_other_texts(text: str, is_one: bool) -> None:
 
 @pytest.mark.parametrize("host", ["10.0.0.5", "::1", "north.example"])
 def test_a_host_and_a_port_make_an_address(host: str) -> None:
-    assert is_multiaddr(multiaddr(host, 4101))
+    assert is_multiaddr(format_multiaddr(host, 4101))
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from threading import Thread
 
 import pytest
 
-from node.hospital.sso.provider import ProviderError, fetch
-from node.hospital.vault.bucket import BucketPlace, BucketVersions, Credentials
+from node.hospital.sso.provider import ProviderError, request_provider
+from node.hospital.vault.bucket import BucketAddress, BucketVersions, S3Credentials
 from node.hospital.vault.errors import VaultUnreachableError
 from tests.support.patience import PATIENCE_S
 
@@ -40,12 +40,12 @@ def server(status, body, **headers):
 
 
 def ask_provider(address):
-    fetch(f"{address}/keys", "")
+    request_provider(f"{address}/keys", "")
 
 
 def remove_versions(address):
-    place = BucketPlace(endpoint=address, bucket="records", prefix="north", region="eu-central-1")
-    BucketVersions(place, lambda: Credentials("id", "secret", "token"), PATIENCE_S).remove("one")
+    place = BucketAddress(endpoint=address, bucket="records", prefix="north", region="eu-central-1")
+    BucketVersions(place, lambda: S3Credentials("id", "secret", "token"), PATIENCE_S).remove("one")
 
 
 each_client = pytest.mark.parametrize(

@@ -23,13 +23,13 @@ from pypdf import PdfReader
 from caretrace.client.http import Json
 from caretrace.keys.keyfile import load_key_file
 from node.home import Home
-from tests.cluster.test_helping_in_a_browser import sign_in
+from tests.cluster.test_delegates_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
 from tests.support.jumping_clock import build_clock, give_clock, let_pass, needs_compiler
+from tests.support.log_tampering import forge
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.stored_log import forge
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 
@@ -237,7 +237,9 @@ def remove_the_nurse(network: RunningNetwork) -> None:
     """Somebody with access to north's disk deletes her lines."""
     home = Home(network.place("north").home)
     secrets = [load_key_file(home.key_file).open_secrets(None)["encryption"]]
-    forge(home.own_log_folder, secrets, "DELETE FROM lines WHERE who IN (SELECT number FROM staff WHERE id = 'nweiss')")
+    forge(
+        home.access_log_folder, secrets, "DELETE FROM lines WHERE who IN (SELECT number FROM staff WHERE id = 'nweiss')"
+    )
 
 
 def verified(export: Path) -> str:

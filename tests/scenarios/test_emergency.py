@@ -19,7 +19,7 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.transaction import derived_id
 from tests.support.hostile_network import found
 from tests.support.jumping_clock import COMPILER, build_clock, give_clock, let_pass, needs_compiler
-from tests.support.raw_calls import caller, ordered
+from tests.support.raw_transactions import caller, ordered
 from tests.support.running_network import RunningNetwork, running_network
 
 pytestmark = pytest.mark.cluster

@@ -14,9 +14,9 @@ import pytest
 
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.codec import parse_typed_id
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.stored import key_of, reading, rows_in
+from tests.support.store_damage import key_of, reading, rows_in
 
 pytestmark = pytest.mark.cluster
 
@@ -172,7 +172,7 @@ def forms_of_key(network: RunningNetwork, record: str) -> list[bytes]:
         with reading(home) as store:
             if store.get(raw.hex()):
                 secrets = load_key_file(home / "keys" / "node.key")
-                keys = DataKeys(store, secrets.public["encryption"], [secrets.open_secrets(None)["encryption"]])
+                keys = DataKeyStore(store, secrets.public["encryption"], [secrets.open_secrets(None)["encryption"]])
                 key = keys.get(raw).key
                 found += [
                     key_of(store.place, raw.hex()),

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.captures import CASE, ITEM, MADE, PALLET, SOUTH, packed
-from tests.support.operators import Trade, pack
-from tests.support.partners import document, object_event
+from tests.support.epcis_captures import CASE, ITEM, MADE, PALLET, SOUTH, packed
+from tests.support.partner_documents import document, object_event
+from tests.support.product_commands import Trade, pack
+from tests.support.product_ledger import GTIN, PREFIX
 from tests.support.running_network import running_network, until
-from tests.support.supply import GTIN, PREFIX
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from caretrace.keys.did import parse_did
-from tests.support.operators import Trade
+from tests.support.product_commands import Trade
+from tests.support.product_ledger import GTIN, PREFIX
 from tests.support.running_network import running_network, until
-from tests.support.supply import GTIN, PREFIX
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 

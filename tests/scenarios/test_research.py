@@ -2,7 +2,7 @@
 
 North's patients say once what research may use their records. South states a study, east's ethics board approves it,
 and the ledger enrols whom it matches; each of them sees why, who read what, and what came of it, and may leave.
-The rules are public, as before protocol version 3. tests/cli/test_sealed_research.py has the sealed ones.
+The rules are public, as before protocol version 3. tests/cli/test_encrypted_research_commands.py has the sealed ones.
 """
 
 import json
@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cohorts import HMB, NPU, rule
-from tests.support.crowd import crowd
+from tests.support.research_ledger import HMB, NPU, rule
+from tests.support.research_participants import crowd
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.studies import NAMED_RECORD
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 
-from consensus.engine import Accuse, CatchUp, Effect, Event, Fault, Halt, ViewEntered
+from consensus.engine import CatchUp, Effect, Event, Halt, PeerFault, ReportEquivocation, ViewEntered
 from tests.simulation.virtual_blocks import SET, block_result
 from tests.simulation.virtual_disk import StoredBlock
 from tests.simulation.virtual_host import Host
@@ -87,7 +87,7 @@ class Checks:
             return
         for effect in effects:
             match effect:
-                case Fault(member, reason):
+                case PeerFault(member, reason):
                     self.demand(member not in self.honest, f"{host.name} blames honest {member}: {reason}")
                     self.seen["faults"] += 1
                 case Halt(reason):
@@ -95,7 +95,7 @@ class Checks:
                     self.demand(excused, f"{host.name} halts: {reason}")
                     self.world.note(host.name, f"halts: {reason}")
                     self.halts[host.name].append(effect)
-                case Accuse(member):
+                case ReportEquivocation(member):
                     # Who was set back may contradict what it said before.
                     is_just = member not in self.honest or member in self._forgetful
                     self.demand(is_just, f"{host.name} accuses honest {member}")

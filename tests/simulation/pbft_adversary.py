@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from caretrace.protocol.block import VoteType
 from caretrace.protocol.codec import encode
 from consensus.engine import Signer
-from consensus.pbft.state import MESSAGE, Answer, Message, NewView, Status, ViewChange
+from consensus.pbft.state import MESSAGE, HelloResponse, Message, NewView, Status, ViewChange
 from consensus.votes import Proposal, Vote
 from tests.simulation.pbft_forgeries import Forger
 from tests.simulation.pbft_promises import read_message
@@ -147,8 +147,8 @@ class Adversary:
                 statement = (height, message.view, bytes(32), bytes([1]) * 32)
                 certificate = forger.certificate(VoteType.COMMIT, *statement)
                 return [forger.sign(replace(message, height=height, certificate=certificate))]
-            case Answer() if self._has("lie"):
-                return [Answer(message.start, None, None)]
+            case HelloResponse() if self._has("lie"):
+                return [HelloResponse(message.start, None, None)]
         return [message]
 
     def _forge_proposal(self, proposal: Proposal) -> Sequence[Message]:

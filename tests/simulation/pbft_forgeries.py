@@ -8,7 +8,16 @@ from msgspec.structs import replace
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, Header, VoteType, vote_preimage
 from caretrace.protocol.codec import UINT_MAX, encode
 from consensus.engine import Signer
-from consensus.pbft.state import NO_SIGNATURE, Change, Complaint, NewView, Prepared, SignedChange, Status, ViewChange
+from consensus.pbft.state import (
+    NO_SIGNATURE,
+    Complaint,
+    NewView,
+    PreparedBlock,
+    SignedViewChange,
+    Status,
+    ViewChange,
+    ViewChangeBody,
+)
 from consensus.votes import Proposal, Vote
 from tests.simulation.pbft_promises import state_of
 from tests.simulation.virtual_blocks import FORGED, block_result, leaf_of, make_header
@@ -30,7 +39,7 @@ class Forger:
         self._chain_id = host.disk.head.header.chain_id
         self._headers: dict[int, dict[bytes, Header]] = {}
         self._twins: dict[bytes, Proposal] = {}
-        self._changes: dict[tuple[int, int, int], SignedChange] = {}
+        self._changes: dict[tuple[int, int, int], SignedViewChange] = {}
 
     @property
     def position(self) -> int | None:
@@ -42,7 +51,7 @@ class Forger:
         self._headers.setdefault(header.height, {})[header.digest()] = header
         self._headers.pop(header.height - HEIGHTS_KNOWN, None)
 
-    def note_change(self, signed: SignedChange) -> None:
+    def note_change(self, signed: SignedViewChange) -> None:
         """Remember a VIEW-CHANGE."""
         change = signed.change
         self._changes[(change.epoch, change.view, change.signer)] = signed
@@ -126,9 +135,9 @@ class Forger:
             # A certificate of the latest view wins, so a forged one would win too.
             header = make_header(ledger[change.height], self._host.name, 0, (FORGED,))
             certificate = self.certificate(VoteType.PREPARE, header.height, change.view - 1, header.digest())
-            change = replace(change, prepared=Prepared(certificate, header))
+            change = replace(change, prepared=PreparedBlock(certificate, header))
             leaves = (leaf_of(FORGED),)
-        return ViewChange(self.sign_change(SignedChange(change, NO_SIGNATURE)), leaves)
+        return ViewChange(self.sign_change(SignedViewChange(change, NO_SIGNATURE)), leaves)
 
     def certificate(
         self, kind: VoteType, height: int, view: int, digest: bytes, result: bytes = ZERO_DIGEST
@@ -157,7 +166,7 @@ class Forger:
             signatures=signatures,
         )
 
-    def sign_change(self, signed: SignedChange) -> SignedChange:
+    def sign_change(self, signed: SignedViewChange) -> SignedViewChange:
         """Sign a change of ours."""
         return replace(signed, signature=self._signer.sign(signed.preimage(self._chain_id)))
 
@@ -169,7 +178,7 @@ class Forger:
         # What it passes on may be another's NEW-VIEW, without a change of that one.
         is_anyone = world.chance(0.5) or message.signer not in known
         victim = world.random.choice(sorted(known)) if is_anyone else message.signer
-        emptied = SignedChange(replace(known[victim].change, prepared=None), NO_SIGNATURE)
+        emptied = SignedViewChange(replace(known[victim].change, prepared=None), NO_SIGNATURE)
         known[victim] = self.sign_change(emptied)
         count = len(message.changes) - world.chance(0.2)
         signers = sorted(world.random.sample(sorted(known), min(count, len(known))))
@@ -178,7 +187,7 @@ class Forger:
 
     def bare_view(self, message: NewView) -> NewView:
         """Open a view of ours as if nobody had prepared anything, in the name of all."""
-        bare = [SignedChange(replace(signed.change, prepared=None), NO_SIGNATURE) for signed in message.changes]
+        bare = [SignedViewChange(replace(signed.change, prepared=None), NO_SIGNATURE) for signed in message.changes]
         return self.sign(replace(message, changes=tuple(map(self.sign_change, bare))))
 
     def sign(self, message: Signed) -> Signed:
@@ -191,8 +200,8 @@ class Forger:
         if position is None:
             return None
         view = self._world.random.choice([state.view + 1, state.view + 1, state.view + 2, state.view + 50, *FAR])
-        change = Change(state.members.epoch, position, view, state.head.height, state.head.certificate, None)
-        return ViewChange(self.sign_change(SignedChange(change, NO_SIGNATURE)), ())
+        change = ViewChangeBody(state.members.epoch, position, view, state.head.height, state.head.certificate, None)
+        return ViewChange(self.sign_change(SignedViewChange(change, NO_SIGNATURE)), ())
 
     def early_proposal(self) -> Proposal | None:
         """Propose in a view or at a height that is not there yet."""

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from caretrace.protocol.block import EngineName, ValidatorSet, faults_tolerated
 from consensus.engine import Signer
-from consensus.pbft.replica import Pbft
+from consensus.pbft.replica import PbftReplica
 from tests.simulation.ledger_checks import Checks
 from tests.simulation.pbft_adversary import TRICKS, Adversary, round_of
 from tests.simulation.pbft_promises import PbftPromises
@@ -18,7 +18,7 @@ class PbftOrdering:
     engine: EngineName = "pbft"
     tricks: tuple[str, ...] = TRICKS
 
-    def __init__(self, make: Callable[..., Pbft] = Pbft) -> None:
+    def __init__(self, make: Callable[..., PbftReplica] = PbftReplica) -> None:
         self._make = make
 
     def count_of(self, _: int) -> None:
@@ -35,7 +35,7 @@ class PbftOrdering:
         handover_height: int,
         signer: Signer,
         rotation_blocks: int,
-    ) -> Pbft:
+    ) -> PbftReplica:
         place = {"rotation_blocks": rotation_blocks, "handover_height": handover_height}
         return self._make(name, chain_id, validators, signer, **place)
 

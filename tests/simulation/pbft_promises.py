@@ -2,16 +2,16 @@
 
 from caretrace.protocol.block import ZERO_DIGEST, VoteType, quorum
 from caretrace.protocol.codec import DecodeError
-from consensus.engine import Effect, Event, Received, ViewEntered
-from consensus.pbft.replica import Pbft
+from consensus.engine import Effect, Event, MessageReceived, ViewEntered
+from consensus.pbft.replica import PbftReplica
 from consensus.pbft.state import (
     MESSAGE,
     RECORD,
-    Answer,
+    HelloResponse,
     Message,
     NewView,
+    PbftState,
     PreparedRecord,
-    State,
     ViewChange,
     ViewRecord,
 )
@@ -25,9 +25,9 @@ Place = tuple[int, int]
 """Epoch and view; it only grows."""
 
 
-def state_of(host: Host) -> State:
+def state_of(host: Host) -> PbftState:
     """Look into a host's engine."""
-    assert isinstance(host.engine, Pbft)
+    assert isinstance(host.engine, PbftReplica)
     return host.engine.state
 
 
@@ -66,7 +66,7 @@ class PbftPromises:
         certificate = state.head.certificate
         in_view = state.halted or certificate is None or certificate.view <= state.view
         self._demand(in_view, f"{host.name} stays in view {state.view}, having committed in a later one")
-        if type(event) is Received:
+        if type(event) is MessageReceived:
             count = len(state.members.names)
             bounded = (
                 len(state.proposals) <= 2 * count
@@ -83,7 +83,7 @@ class PbftPromises:
             self._checks.seen["certificates carried"] += event is not None and state.selected != ZERO_DIGEST
             self._check_opened(host, state)
 
-    def _check_opened(self, host: Host, state: State) -> None:
+    def _check_opened(self, host: Host, state: PbftState) -> None:
         """A view allows no other block than one that an earlier view may have committed, and requires none below."""
         if state.new_view is not None:
             committed = self._checks.committed_before(state.base + 1, state.view)
@@ -116,9 +116,9 @@ class PbftPromises:
             case _:
                 pass
 
-    def _note_answer(self, host: Host, received: Received) -> None:
+    def _note_answer(self, host: Host, received: MessageReceived) -> None:
         message, state = read_message(received.data), state_of(host)
-        is_answer = isinstance(message, Answer) and message.start == state.start_number
+        is_answer = isinstance(message, HelloResponse) and message.start == state.start_number
         if is_answer and received.peer in state.members.positions:
             self._answers[host.name].add(received.peer)
 

@@ -2,7 +2,7 @@
 
 from caretrace.protocol.block import EngineName, ValidatorSet, VoteType
 from consensus.engine import Signer
-from consensus.raft.replica import Raft
+from consensus.raft.replica import RaftReplica
 from consensus.raft.state import MESSAGE
 from consensus.votes import Proposal, Vote
 from tests.simulation.ledger_checks import Checks
@@ -34,8 +34,8 @@ class RaftOrdering:
         handover_height: int,
         signer: Signer,
         _: int,
-    ) -> Raft:
-        return Raft(name, chain_id, validators, signer, handover_height=handover_height)
+    ) -> RaftReplica:
+        return RaftReplica(name, chain_id, validators, signer, handover_height=handover_height)
 
     def promises(self, checks: Checks) -> RaftPromises:
         return RaftPromises(checks)

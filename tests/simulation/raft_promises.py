@@ -1,9 +1,18 @@
 """What honest replicas must keep to under Raft in what they say: their promises are on the disk first, and stand."""
 
 from caretrace.protocol.block import VoteType, majority
-from consensus.engine import Effect, Event, Received
-from consensus.raft.replica import Raft
-from consensus.raft.state import MESSAGE, RECORD, Answer, Candidacy, Message, State, Support, TermRecord
+from consensus.engine import Effect, Event, MessageReceived
+from consensus.raft.replica import RaftReplica
+from consensus.raft.state import (
+    MESSAGE,
+    RECORD,
+    HelloResponse,
+    Message,
+    RaftState,
+    RequestVote,
+    TermRecord,
+    VoteGranted,
+)
 from consensus.votes import Proposal, Vote, VoteRecord, proposal_vote
 from tests.simulation.ledger_checks import Checks
 from tests.simulation.virtual_host import Host
@@ -14,9 +23,9 @@ Place = tuple[int, int]
 """Epoch and term; it only grows."""
 
 
-def raft_state_of(host: Host) -> State:
+def raft_state_of(host: Host) -> RaftState:
     """Look into a host's engine."""
-    assert isinstance(host.engine, Raft)
+    assert isinstance(host.engine, RaftReplica)
     return host.engine.state
 
 
@@ -42,7 +51,7 @@ class RaftPromises:
 
     def on_step(self, host: Host, event: Event | None, _: tuple[Effect, ...]) -> None:
         """What is held of others stays bounded."""
-        if type(event) is not Received:
+        if type(event) is not MessageReceived:
             return
         state = raft_state_of(host)
         count = len(state.members.names)
@@ -55,7 +64,7 @@ class RaftPromises:
         self._demand(bounded, f"{host.name} holds too much of others")
         if len(self._answers[host.name]) < count - 1:
             message: Message = MESSAGE.decode(event.data)
-            if isinstance(message, Answer) and message.start == state.start_number:
+            if isinstance(message, HelloResponse) and message.start == state.start_number:
                 self._answers[host.name].add(event.peer)
 
     def on_send(self, host: Host, data: bytes) -> None:
@@ -68,7 +77,7 @@ class RaftPromises:
                 position = raft_state_of(host).members.position
                 assert position is not None, "an observer proposes nothing"
                 self._check_vote(host, proposal_vote(message, message.header.digest(), position))
-            case Candidacy() | Support() if message.binding:
+            case RequestVote() | VoteGranted() if message.binding:
                 self._check_promise(host, (message.epoch, message.view))
             case _:
                 pass

@@ -7,7 +7,7 @@ import msgspec
 
 from caretrace.protocol.block import Certificate, Header, ValidatorSet, transactions_root
 from caretrace.protocol.codec import encode
-from consensus.engine import Check, Checked, Draft, Drafted, Effect, Execute, Executed
+from consensus.engine import BlockChecked, BlockDrafted, BlockExecuted, CheckBlock, DraftBlock, Effect, ExecuteBlock
 from tests.simulation.signing import validator_set
 from tests.simulation.virtual_disk import StoredBlock
 from tests.simulation.virtual_world import MS
@@ -96,20 +96,20 @@ class BlockDesk:
 
     def begin_epoch(self) -> None:
         """Forget what the engine of the epoch before had asked for."""
-        self._draft: Draft | None = None
-        self._check: Check | None = None
-        self._execute: Execute | None = None
+        self._draft: DraftBlock | None = None
+        self._check: CheckBlock | None = None
+        self._execute: ExecuteBlock | None = None
 
     def perform(self, effect: Effect) -> None:
         """Take an effect that is about blocks; the others are for the record only."""
         match effect:
-            case Draft():
+            case DraftBlock():
                 self._draft = effect
                 self.draft_soon()
-            case Check():
+            case CheckBlock():
                 self._check = effect
                 self._obtain(effect, effect.holders)
-            case Execute():
+            case ExecuteBlock():
                 self._execute = effect
                 self._host.later(self._host.world.between(100, 3 * MS), self._run, effect)
             case _:
@@ -155,7 +155,7 @@ class BlockDesk:
         if self._draft is not None and self._host.pool:
             self._host.later(self._host.world.between(100, 2 * MS), self._build, self._draft)
 
-    def _build(self, draft: Draft) -> None:
+    def _build(self, draft: DraftBlock) -> None:
         host = self._host
         if draft is not self._draft or not host.pool or len(host.disk.ledger) != draft.height:
             return
@@ -164,9 +164,9 @@ class BlockDesk:
         header = make_header(host.disk.head, host.name, draft.view, transactions, host.wall_ms)
         self._memory[header.digest()] = transactions
         bodies = encode(transactions) if host.world.chance(host.manners.inline) else b""
-        host.step(Drafted(draft.view, header, tuple(map(leaf_of, transactions)), bodies))
+        host.step(BlockDrafted(draft.view, header, tuple(map(leaf_of, transactions)), bodies))
 
-    def _obtain(self, check: Check, holders: tuple[str, ...]) -> None:
+    def _obtain(self, check: CheckBlock, holders: tuple[str, ...]) -> None:
         """Look for the bodies until they are found: with who should hold them, later with everybody."""
         if check is not self._check:
             return
@@ -193,7 +193,7 @@ class BlockDesk:
             self._memory[digest] = transactions
             self._host.later(self._host.world.between(100, 2 * MS), self._judge, check)
 
-    def _judge(self, check: Check) -> None:
+    def _judge(self, check: CheckBlock) -> None:
         host, digest = self._host, check.header.digest()
         if check is not self._check or len(host.disk.ledger) != check.header.height:
             return
@@ -211,12 +211,12 @@ class BlockDesk:
             self._refuse(check, refusal)
             return
         self._check = None
-        host.step(Checked(digest, None))
+        host.step(BlockChecked(digest, None))
 
-    def _refuse(self, check: Check, refusal: str) -> None:
+    def _refuse(self, check: CheckBlock, refusal: str) -> None:
         self._check = None
         self._host.world.note(self._host.name, f"refuses {check.header.height} for its {refusal}")
-        self._host.step(Checked(check.header.digest(), refusal))
+        self._host.step(BlockChecked(check.header.digest(), refusal))
 
     def _is_untimely(self, header: Header) -> bool:
         """The time rule (docs/spec/block.md)."""
@@ -224,7 +224,7 @@ class BlockDesk:
         is_ahead = header.time_ms > wall_ms + CLOCK_MS_MAX and header.time_ms != self._host.disk.head.header.time_ms + 1
         return is_ahead or header.time_ms < wall_ms - CLOCK_MS_MAX
 
-    def _run(self, execute: Execute) -> None:
+    def _run(self, execute: ExecuteBlock) -> None:
         host, header = self._host, execute.header
         if execute is not self._execute or len(host.disk.ledger) != header.height:
             return
@@ -237,7 +237,9 @@ class BlockDesk:
             self.executed_again += 1
         views.add(host.engine.view)
         head = host.disk.head
-        host.step(Executed(digest, block_result(head.result, digest, next_validators(head.validators, transactions))))
+        host.step(
+            BlockExecuted(digest, block_result(head.result, digest, next_validators(head.validators, transactions)))
+        )
 
 
 def decode_transactions(bodies: bytes) -> tuple[bytes, ...]:

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from consensus.engine import Advanced
+from consensus.engine import CaughtUp
 from tests.simulation.virtual_blocks import commit_block
 from tests.simulation.virtual_disk import StoredBlock
 from tests.simulation.virtual_world import MS
@@ -102,7 +102,7 @@ class Fetcher:
                 certificate = block.certificate
                 assert certificate is not None
                 if host.commit(commit_block(host.disk.head, block.header, block.transactions, certificate)):
-                    host.step(Advanced(block.header, certificate))
+                    host.step(CaughtUp(block.header, certificate))
         if host.running and self._is_behind and blocks:
             self._ask(self._someone())
 

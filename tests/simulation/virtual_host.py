@@ -13,15 +13,15 @@ from consensus.engine import (
     Broadcast,
     CancelTimer,
     CatchUp,
-    Deliver,
+    DeliverBlock,
     Effect,
     Engine,
     Event,
     LaterEpoch,
-    OnDisk,
+    MessageReceived,
     PeerConnected,
     Persist,
-    Received,
+    PersistedState,
     Send,
     SetTimer,
     TimerFired,
@@ -135,7 +135,7 @@ class Host(Process):
             return
         kind = letter[0]
         if kind == "engine":
-            self.step(Received(sender, letter[1]))
+            self.step(MessageReceived(sender, letter[1]))
         elif kind == "bodies?":
             transactions = self.desk.transactions_of(letter[1])
             if transactions is not None:
@@ -185,7 +185,9 @@ class Host(Process):
         self._token_synced = 0
         disk, head = self.disk, self.disk.head
         self.engine: Engine = self.make_engine(head.validators, self._handover_height())
-        on_disk = OnDisk(head.header, head.certificate, head.result, tuple(disk.log), disk.log_whole, disk.log_height)
+        on_disk = PersistedState(
+            head.header, head.certificate, head.result, tuple(disk.log), disk.log_whole, disk.log_height
+        )
         effects = self.engine.start(self.now_ms, on_disk, self.world.random.randbytes(16))
         self.watcher.on_start(self)
         self._take(None, effects)
@@ -243,7 +245,7 @@ class Host(Process):
                 self._persist(effect)
             case Truncate(records):
                 self._truncate(records)
-            case Deliver():
+            case DeliverBlock():
                 self._deliver(effect)
             case CatchUp(height, holders):
                 self.fetcher.catch_up(height, holders)
@@ -258,7 +260,7 @@ class Host(Process):
         for peer in peers:
             self.network.send(self.name, peer, letter)
 
-    def _deliver(self, effect: Deliver) -> None:
+    def _deliver(self, effect: DeliverBlock) -> None:
         if effect.header.height == len(self.disk.ledger):
             transactions = self.desk.transactions_of(effect.certificate.digest)
             assert transactions is not None, "a block is delivered with its bodies held"

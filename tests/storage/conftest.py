@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.arrivals import kept
 from tests.support.small_ledger import Actor
+from tests.support.snapshot_imports import kept
 from tests.support.story import Story
 
 

@@ -34,7 +34,7 @@ def run(pipe: Connection, folder: Path, entries: int, *, is_old: bool) -> None:
     if is_old:
         old = sys.modules["old_state"] = ModuleType("old_state")
         exec(subprocess.check_output(["git", "show", f"{RELEASE}:storage/state.py"], cwd=ROOT), vars(old))  # noqa: S102
-        measure_state.State, measure_state.KeptHashes = old.State, old.KeptHashes
+        measure_state.State, measure_state.BucketHashFile = old.State, old.KeptHashes
     measure_state.commit, measure_state.WRITES_PER_TURN = commit_and_forget, 1
     measure_state.run(pipe, folder, entries, 4)
 

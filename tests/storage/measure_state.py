@@ -32,7 +32,7 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import decode_transaction, derived_id
 from storage.database import STATE, Database
 from storage.ledger import Ledger
-from storage.state import KeptHashes, State
+from storage.state import BucketHashFile, State
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
@@ -126,9 +126,9 @@ def run(pipe: Connection, folder: Path, entries: int, version: int) -> None:
     old_keys = add_entries(ledger.database, entries)
     began_s = time.process_time()
     ledger.state = State.load(ledger.database, depth, version)
-    ledger.state.keep_hashes(KeptHashes(ledger.database.path))
+    ledger.state.keep_hashes(BucketHashFile(ledger.database.path))
     loaded_s = time.process_time()
-    assert State.resume(ledger.database, depth, KeptHashes(ledger.database.path), ledger.state.root, version)
+    assert State.resume(ledger.database, depth, BucketHashFile(ledger.database.path), ledger.state.root, version)
     start = f"start {time.process_time() - loaded_s:.2f} s, reading all entries {loaded_s - began_s:.1f} s"
     ledger.database.reopen()
     blocks = signed_blocks(story)

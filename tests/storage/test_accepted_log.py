@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from storage import accepted_log
-from storage.accepted_log import AcceptedLog
+from storage.accepted_log import PendingTransactionLog
 from storage.database import DiskFullError
 
 
@@ -28,11 +28,11 @@ def syncs(monkeypatch):
 
 
 def test_calls_come_back_in_their_order_and_once_each(path):
-    log = AcceptedLog(path)
+    log = PendingTransactionLog(path)
     log.add(calls(3, 1), sync=False)
     log.add(calls(1, 2), sync=True)
 
-    again = AcceptedLog(path)
+    again = PendingTransactionLog(path)
 
     assert list(again.calls.items()) == list(calls(3, 1, 2).items())
     assert again.skipped_bytes == 0
@@ -40,7 +40,7 @@ def test_calls_come_back_in_their_order_and_once_each(path):
 
 
 def test_ordinary_calls_share_one_sync_and_an_idle_node_makes_none(path, syncs):
-    log = AcceptedLog(path)
+    log = PendingTransactionLog(path)
     log.add(calls(0), sync=True)
     syncs.clear()
 
@@ -54,43 +54,43 @@ def test_ordinary_calls_share_one_sync_and_an_idle_node_makes_none(path, syncs):
 
 
 def test_a_file_that_is_cut_anywhere_keeps_its_whole_calls_and_takes_new_ones(path):
-    AcceptedLog(path).add(calls(1, 2), sync=True)
+    PendingTransactionLog(path).add(calls(1, 2), sync=True)
     whole = path.read_bytes()
 
     for size in range(len(whole)):
         path.write_bytes(whole[:size])
-        AcceptedLog(path).add(calls(3), sync=False)
+        PendingTransactionLog(path).add(calls(3), sync=False)
 
-        again = AcceptedLog(path)
+        again = PendingTransactionLog(path)
         assert again.calls == (calls(1, 3) if size >= len(whole) // 2 else calls(3))
         assert again.skipped_bytes == 0
 
 
 def test_a_changed_byte_costs_only_the_call_that_it_is_in(path):
-    AcceptedLog(path).add(calls(1, 2, 3), sync=True)
+    PendingTransactionLog(path).add(calls(1, 2, 3), sync=True)
     whole = path.read_bytes()
     size = len(whole) // 3
 
     for at in range(size, 2 * size):
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 0x81]) + whole[at + 1 :])
 
-        again = AcceptedLog(path)
+        again = PendingTransactionLog(path)
         assert (again.calls, again.skipped_bytes) == (calls(1, 3), size)
 
 
 def test_a_call_that_was_given_up_does_not_come_back(path):
-    log = AcceptedLog(path)
+    log = PendingTransactionLog(path)
     log.add(calls(1, 2), sync=False)
 
     log.withdraw(calls(1, 7))
     log.tidy()
 
-    assert AcceptedLog(path).calls == calls(2)
+    assert PendingTransactionLog(path).calls == calls(2)
 
 
 def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(path, monkeypatch):
     monkeypatch.setattr(accepted_log, "REWRITE_BYTES_MIN", 1_000)
-    log, sizes = AcceptedLog(path), []
+    log, sizes = PendingTransactionLog(path), []
     log.add(calls(0), sync=False)
 
     for number in range(1, 100):
@@ -98,7 +98,7 @@ def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(p
         log.forget(calls(number))
         log.tidy()
         sizes.append(path.stat().st_size)
-    kept = AcceptedLog(path).calls
+    kept = PendingTransactionLog(path).calls
     log.forget(calls(0))
     log.tidy()
 
@@ -108,7 +108,7 @@ def test_the_file_stays_small_while_one_call_waits_and_is_empty_when_none_does(p
 
 
 def test_a_full_disk_is_reported_and_the_call_is_stored_once_there_is_room(path, monkeypatch):
-    log, write = AcceptedLog(path), os.write
+    log, write = PendingTransactionLog(path), os.write
     log.add(calls(1), sync=False)
 
     def write_half(file, data):
@@ -121,4 +121,4 @@ def test_a_full_disk_is_reported_and_the_call_is_stored_once_there_is_room(path,
             log.add(calls(2), sync=True)
     log.add(calls(2), sync=True)
 
-    assert AcceptedLog(path).calls == calls(1, 2)
+    assert PendingTransactionLog(path).calls == calls(1, 2)

@@ -17,7 +17,7 @@ from caretrace.merkle import list_tree
 from caretrace.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree, entry_leaves
 from caretrace.protocol.declaring import _getter, _make_key
 from storage.database import stage_all
-from storage.state import SubtreeFile
+from storage.state import SubtreeCache
 from tests.support.required_programs import MISSING, require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
@@ -227,7 +227,7 @@ def test_the_cache_of_subtrees_stores_and_finds_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 8000)
-    random, ours, reference, known = Random(seed), SubtreeFile(tmp_path), SubtreeFile(tmp_path), []
+    random, ours, reference, known = Random(seed), SubtreeCache(tmp_path), SubtreeCache(tmp_path), []
     find = ours.finder(lambda *_: None)
     paths = [random.getrandbits(bits) for bits in (20, 24, 64, 65, 256) * 4]
     for _ in range(10):

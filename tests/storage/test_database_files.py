@@ -11,7 +11,7 @@ from storage.database import (
     STATE,
     Database,
     DatabaseCorruptError,
-    FileDamageError,
+    LevelDbFileDamagedError,
     check_before_open,
     check_logs,
     check_tables,
@@ -91,7 +91,7 @@ def test_a_table_that_no_database_knows_of_is_none_of_its_damage(folder: Path) -
 def test_a_current_file_that_names_no_manifest_is_damage(folder: Path, content: bytes) -> None:
     (folder / "CURRENT").write_bytes(content)
 
-    with pytest.raises(FileDamageError, match="CURRENT"):
+    with pytest.raises(LevelDbFileDamagedError, match="CURRENT"):
         check_before_open(folder)
 
 
@@ -101,7 +101,7 @@ def test_a_current_file_that_is_gone_is_missed(folder: Path, left: str) -> None:
     for path in set(folder.glob("0*")) - set(folder.glob(left)):
         path.unlink()
 
-    with pytest.raises(FileDamageError, match="CURRENT is gone"):
+    with pytest.raises(LevelDbFileDamagedError, match="CURRENT is gone"):
         check_before_open(folder)
 
 
@@ -117,7 +117,7 @@ def test_a_folder_whose_making_a_crash_interrupted_is_made_again(folder: Path) -
 def test_a_log_that_is_gone_is_missed(folder: Path) -> None:
     only(folder, "*.log").unlink()
 
-    with pytest.raises(FileDamageError, match="the log is gone"):
+    with pytest.raises(LevelDbFileDamagedError, match="the log is gone"):
         check_before_open(folder)
 
 
@@ -177,14 +177,14 @@ def reads_whole(folder: Path) -> bool:
     try:
         check_logs(folder)
         database = Database.open(folder)
-    except (FileDamageError, DatabaseCorruptError):
+    except (LevelDbFileDamagedError, DatabaseCorruptError):
         return False
     try:
         check_tables(folder, database.table_names())
         for area in AREAS:
             for _ in database.scan(area):
                 pass
-    except (FileDamageError, DatabaseCorruptError):
+    except (LevelDbFileDamagedError, DatabaseCorruptError):
         return False
     finally:
         database.close()

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.protocol.codec import typed_id
-from storage.blocks import Indexes, without_marks
+from storage.blocks import LedgerIndexes, trail_entries_without_heads
 from storage.database import Database, DatabaseCorruptError
 
 
@@ -24,7 +24,7 @@ def digest(number: int) -> bytes:
 
 def stage(
     database: Database,
-    indexes: Indexes,
+    indexes: LedgerIndexes,
     height: int,
     *,
     ids: Sequence[bytes] = (),
@@ -34,13 +34,13 @@ def stage(
 ) -> None:
     batch = database.batch()
     ids = ids or [bytes(32)] * max((index + 1 for _, index in trail), default=0)
-    indexes.stage(batch, height, ids, seen or {}, expired, without_marks(trail, len(ids)))
+    indexes.stage(batch, height, ids, seen or {}, expired, trail_entries_without_heads(trail, len(ids)))
     database.write(batch)
     indexes.apply(seen or {}, expired)
 
 
 def test_a_replay_is_known_before_and_after_a_restart_also_when_its_list_has_expired(database: Database) -> None:
-    indexes = Indexes(database)
+    indexes = LedgerIndexes(database)
     minutes = {digest(number): 100 + number % 3 for number in range(30)}
     seen = {minute: tuple(each for each in minutes if minutes[each] == minute) for minute in (100, 101, 102)}
     before = [indexes.is_replay(tx_id, minute, 99) for tx_id, minute in minutes.items()]
@@ -48,7 +48,7 @@ def test_a_replay_is_known_before_and_after_a_restart_also_when_its_list_has_exp
     stage(database, indexes, 2, expired=[(100, 1)])
 
     assert not any(before)
-    for each in (indexes, Indexes(database)):
+    for each in (indexes, LedgerIndexes(database)):
         assert all(each.is_replay(tx_id, minute, 101) for tx_id, minute in minutes.items())
         assert not any(each.is_replay(digest(99), minute, 101) for minute in (0, 100, 101, 102, 2**56))
 
@@ -56,7 +56,7 @@ def test_a_replay_is_known_before_and_after_a_restart_also_when_its_list_has_exp
 def test_a_transaction_that_expires_after_all_committed_ones_is_not_searched_on_the_disk(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    indexes, ids = Indexes(database), tuple(sorted(map(digest, range(500))))
+    indexes, ids = LedgerIndexes(database), tuple(sorted(map(digest, range(500))))
     stage(database, indexes, 1, ids=ids, seen={100: ids})
     searched: list[bytes] = []
     monkeypatch.setattr(indexes, "contains", searched.append)
@@ -66,7 +66,7 @@ def test_a_transaction_that_expires_after_all_committed_ones_is_not_searched_on_
 
 
 def test_a_transaction_is_found_by_its_id(database: Database) -> None:
-    indexes = Indexes(database)
+    indexes = LedgerIndexes(database)
     for height in range(1, 4):
         stage(database, indexes, height, ids=[digest(10 * height + index) for index in range(5)])
 
@@ -82,11 +82,11 @@ def test_an_entry_of_another_length_is_damage(database: Database) -> None:
     database.write(batch)
 
     with pytest.raises(DatabaseCorruptError, match="transaction index"):
-        Indexes(database).locate(digest(1))
+        LedgerIndexes(database).locate(digest(1))
 
 
 def test_the_trail_is_told_in_order_from_a_place_on_and_for_one_subject_only(database: Database) -> None:
-    indexes = Indexes(database)
+    indexes = LedgerIndexes(database)
     subject, before, after = bytes([7]) * 32, bytes([7]) * 31 + b"\x06", bytes([7]) * 31 + b"\x08"
     highest = b"\xff" * 32
     for height in (1, 2, 300, 2**40):
@@ -112,14 +112,14 @@ def test_lists_of_seen_ids_expire_oldest_first_and_are_gone_then(tmp_path: Path)
     @given(blocks, st.integers(1, 5))
     def check(lifetimes: list[set[int]], limit: int) -> None:
         database = Database.open(tmp_path / str(next(folders)), create=True)
-        indexes, model = Indexes(database), dict[tuple[int, int], tuple[bytes, ...]]()
+        indexes, model = LedgerIndexes(database), dict[tuple[int, int], tuple[bytes, ...]]()
         for height, minutes_left in enumerate(lifetimes, start=1):
             now = 5 * height
             seen: dict[int, tuple[bytes, ...]] = {now + left: (digest(height), digest(left)) for left in minutes_left}
             due = tuple(sorted(place for place in model if place[0] < now)[:limit])
 
             expired = indexes.expired_seen(now, limit)
-            assert expired == Indexes(database).expired_seen(now, limit) == due
+            assert expired == LedgerIndexes(database).expired_seen(now, limit) == due
 
             stage(database, indexes, height, seen=seen, expired=expired)
             model |= {(minute, height): ids for minute, ids in seen.items()}
@@ -134,7 +134,7 @@ def test_lists_of_seen_ids_expire_oldest_first_and_are_gone_then(tmp_path: Path)
 
 
 def test_an_id_is_found_by_the_beginning_of_its_written_form(database: Database) -> None:
-    indexes = Indexes(database)
+    indexes = LedgerIndexes(database)
     ids = sorted(digest(number) for number in range(300))
     stage(database, indexes, 1, ids=ids, trail=[(raw, 0) for raw in ids])
     stage(database, indexes, 2, ids=ids, trail=[(raw, 0) for raw in ids])
@@ -152,7 +152,7 @@ def test_an_id_is_found_by_the_beginning_of_its_written_form(database: Database)
 
 @pytest.mark.parametrize("digits", ["g", "A", "0x", "é", "0" * 65, "f" * 65])
 def test_what_is_not_hexadecimal_or_too_long_begins_no_id(database: Database, digits: str) -> None:
-    indexes = Indexes(database)
+    indexes = LedgerIndexes(database)
     stage(database, indexes, 1, ids=[bytes(32), b"\xff" * 32])
 
     assert indexes.transactions_matching(digits, 10) == ()
@@ -160,7 +160,7 @@ def test_what_is_not_hexadecimal_or_too_long_begins_no_id(database: Database, di
 
 @pytest.mark.parametrize("digits", ["1", "A", "a=", "a" * 53, "a" * 51 + "b"])
 def test_what_is_not_base32_or_too_long_begins_no_id(database: Database, digits: str) -> None:
-    indexes = Indexes(database)
+    indexes = LedgerIndexes(database)
     stage(database, indexes, 1, trail=[(bytes(32), 0)])
 
     assert indexes.subjects_matching(digits, 10) == ()

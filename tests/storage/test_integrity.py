@@ -30,7 +30,7 @@ from storage.database import (
     Database,
     DatabaseLostError,
 )
-from storage.integrity import Finding, Report, verify, verify_folder
+from storage.integrity import IntegrityFinding, LedgerIntegrityReport, verify, verify_folder
 from storage.ledger import Ledger
 from tests.support.chain import (
     GENESIS_STATE,
@@ -57,11 +57,11 @@ def silent(_height: int, _of: int) -> None:
     """Nobody watches."""
 
 
-def verified(folder: Path) -> Report:
+def verified(folder: Path) -> LedgerIntegrityReport:
     return verify_folder(folder, GENESIS, GENESIS_STATE, execute_here, silent, trail_of=trail_of)
 
 
-def found(folder: Path) -> Finding:
+def found(folder: Path) -> IntegrityFinding:
     report = verified(folder)
     assert not report.ok
     assert report.first_bad is not None
@@ -75,7 +75,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for _ in range(2):
         ledger = Ledger.open(folder, GENESIS, GENESIS_STATE)
         extend(GENESIS, ledger, block_count=HEIGHT // 2, tx_count=4)
-        ledger.note_vote_log(bytes(32))
+        ledger.record_vote_log(bytes(32))
         ledger.close()
     return folder
 
@@ -116,7 +116,7 @@ def test_an_undamaged_ledger_holds_and_nothing_is_left_behind(folder: Path) -> N
         folder, GENESIS, GENESIS_STATE, execute_here, lambda *heights: told.append(heights), trail_of=trail_of
     )
 
-    assert report == Report(0, HEIGHT, HEIGHT, None)
+    assert report == LedgerIntegrityReport(0, HEIGHT, HEIGHT, None)
     assert report.ok
     assert told == [(height, HEIGHT) for height in range(1, HEIGHT + 1)]
     assert list(folder.parent.iterdir()) == [folder]
@@ -136,7 +136,7 @@ def test_a_link_that_another_quorum_has_certified_than_its_block_holds(folder: P
 def test_a_ledger_without_blocks_holds(tmp_path: Path) -> None:
     Ledger.open(tmp_path / "ledger", GENESIS, GENESIS_STATE).close()
 
-    assert verified(tmp_path / "ledger") == Report(0, 0, 0, None)
+    assert verified(tmp_path / "ledger") == LedgerIntegrityReport(0, 0, 0, None)
 
 
 def test_a_ledger_in_use_is_verified_at_one_moment_of_it(tmp_path: Path) -> None:
@@ -148,7 +148,7 @@ def test_a_ledger_in_use_is_verified_at_one_moment_of_it(tmp_path: Path) -> None
 
     report = verify(ledger.database, GENESIS, GENESIS_STATE, execute_here, go_on, trail_of=trail_of)
 
-    assert report == Report(0, 3, 3, None)
+    assert report == LedgerIntegrityReport(0, 3, 3, None)
     assert ledger.head.height == 6
     ledger.close()
 
@@ -244,7 +244,9 @@ def test_a_certified_block_with_a_forged_signature_of_a_transaction_is_found(tmp
 
     finding = found(ledger_with(tmp_path, envelopes=spoil))
 
-    assert finding == Finding(1, "body", "a transaction is not valid: the signature does not verify under its key")
+    assert finding == IntegrityFinding(
+        1, "body", "a transaction is not valid: the signature does not verify under its key"
+    )
 
 
 def test_a_certified_result_that_executing_again_does_not_give_is_found(folder: Path) -> None:
@@ -254,7 +256,9 @@ def test_a_certified_result_that_executing_again_does_not_give_is_found(folder: 
 
     report = verify_folder(folder, GENESIS, GENESIS_STATE, execute_otherwise, silent, trail_of=trail_of)
 
-    assert report == Report(0, HEIGHT, 4, Finding(5, "state", "executing the block again gives a different state"))
+    assert report == LedgerIntegrityReport(
+        0, HEIGHT, 4, IntegrityFinding(5, "state", "executing the block again gives a different state")
+    )
 
 
 def ledger_with(folder: Path, *, envelopes: Callable[[bytes], bytes]) -> Path:

@@ -10,7 +10,7 @@ import pytest
 
 from caretrace.protocol.block import Header
 from caretrace.protocol.transaction import Transaction
-from storage.integrity import Finding, Report, verify_folder
+from storage.integrity import IntegrityFinding, LedgerIntegrityReport, verify_folder
 from storage.ledger import Ledger
 from storage.vote_log import VoteLog
 from tests.support.chain import GENESIS_STATE, Executed, execute, extend, make_genesis, trail_of
@@ -23,11 +23,11 @@ def execute_here(header: Header, transactions: Sequence[Transaction], ledger: Le
     return execute(GENESIS, header, transactions, ledger.state, ledger)
 
 
-def verified(folder: Path) -> Report:
+def verified(folder: Path) -> LedgerIntegrityReport:
     return verify_folder(folder, GENESIS, GENESIS_STATE, execute_here, lambda _height, _of: None, trail_of=trail_of)
 
 
-def found(folder: Path) -> Finding:
+def found(folder: Path) -> IntegrityFinding:
     first_bad = verified(folder).first_bad
     assert first_bad is not None
     return first_bad
@@ -38,7 +38,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("built") / "ledger"
     with closing(Ledger.open(folder, GENESIS, GENESIS_STATE)) as ledger:
         extend(GENESIS, ledger, block_count=HEIGHT, tx_count=2)
-        ledger.note_vote_log(bytes(32))
+        ledger.record_vote_log(bytes(32))
     return folder
 
 
@@ -83,7 +83,7 @@ def test_a_damaged_vote_log_is_found(folder: Path) -> None:
 def test_a_ledger_without_its_current_file_is_found(folder: Path) -> None:
     (folder / "CURRENT").unlink()
 
-    assert found(folder) == Finding(None, "database files", "CURRENT is gone")
+    assert found(folder) == IntegrityFinding(None, "database files", "CURRENT is gone")
 
 
 def test_a_changed_mark_beside_the_ledger_is_found_and_none_is_needed(built: Path, folder: Path) -> None:

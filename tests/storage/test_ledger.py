@@ -17,7 +17,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.epochs import load_epochs
 from caretrace.protocol.receipt import ReceiptError, verify_receipt, verify_state_proof
 from storage.database import DatabaseCorruptError
-from storage.ledger import Commit, Ledger
+from storage.ledger import BlockCommit, Ledger
 from tests.support.chain import (
     GENESIS_STATE,
     HANDOVER_HEIGHT,
@@ -196,8 +196,8 @@ def test_lists_of_seen_ids_go_once_their_minute_is_over(ledger: Ledger, folder: 
 def test_that_a_vote_log_was_begun_is_remembered(ledger: Ledger, folder: Path) -> None:
     assert not ledger.has_vote_log(b"k" * 32)
 
-    ledger.note_vote_log(b"k" * 32)
-    ledger.note_vote_log(b"k" * 32)
+    ledger.record_vote_log(b"k" * 32)
+    ledger.record_vote_log(b"k" * 32)
 
     again = reopened(ledger, folder)
     assert again.has_vote_log(b"k" * 32)
@@ -205,7 +205,7 @@ def test_that_a_vote_log_was_begun_is_remembered(ledger: Ledger, folder: Path) -
     again.close()
 
 
-def with_header(commit: Commit, **changes: Any) -> Commit:
+def with_header(commit: BlockCommit, **changes: Any) -> BlockCommit:
     return replace(commit, block=replace(commit.block, header=msgspec.structs.replace(commit.block.header, **changes)))
 
 
@@ -222,7 +222,7 @@ def with_header(commit: Commit, **changes: Any) -> Commit:
     ],
 )
 def test_what_does_not_fit_the_head_or_its_certificate_is_our_bug_and_changes_nothing(
-    ledger: Ledger, folder: Path, spoil: Callable[[Commit], Commit]
+    ledger: Ledger, folder: Path, spoil: Callable[[BlockCommit], BlockCommit]
 ) -> None:
     extend(GENESIS, ledger, block_count=2)
     head = ledger.head

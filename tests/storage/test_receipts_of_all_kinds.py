@@ -10,7 +10,7 @@ from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT
 from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import METHODS
 from caretrace.protocol.versions import NEWEST
-from storage.blocks import Block, Receipts
+from storage.blocks import Block, ReceiptBuilder
 from tests.support.json_views import audit_network
 from tests.support.source_tree import ROOT
 from tests.support.story import Story
@@ -45,7 +45,7 @@ def test_what_was_done_has_a_receipt_that_both_verifiers_accept(name: str) -> No
     tx_id = bytes.fromhex(MADE[name]["id"])
     page = one_page_verifier().Network(vector_bytes("genesis.json"), None)
 
-    receipt = Receipts(vector_block).receipt(tx_id, 3, BLOCK["transactions"].index(name))
+    receipt = ReceiptBuilder(vector_block).receipt(tx_id, 3, BLOCK["transactions"].index(name))
 
     proven = verify_receipt(receipt, vector_genesis())
     assert (proven.transaction.id, proven.outcome.id) == (tx_id, tx_id)

@@ -7,23 +7,23 @@ import pytest
 
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
-from storage.database import HistoryError
-from storage.files import arriving_folder, replace_ledger
+from storage.database import HistoryIncompleteError
+from storage.files import incoming_snapshot_folder, replace_ledger
 from storage.snapshot import (
-    FOUNDATION,
-    Arriving,
-    Foundation,
+    SNAPSHOT_MANIFEST,
     HistoryMismatchError,
-    Part,
+    IncomingSnapshot,
+    SnapshotChunk,
     SnapshotError,
-    check_foundation,
+    SnapshotManifest,
     check_past_block,
-    is_whole,
+    is_snapshot_complete,
+    verify_manifest,
 )
-from tests.support.arrivals import NODE_KEY, arrive, depth_of, held, kept, on, opened, take_one_below
 from tests.support.chain import certify
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
+from tests.support.snapshot_imports import NODE_KEY, arrive, depth_of, held, kept, on, opened, take_one_below
 from tests.support.story import Story
 
 
@@ -59,31 +59,31 @@ def test_an_id_that_was_seen_is_known_and_that_its_block_is_not_here_is_said(sto
         assert ledger.contains(seen.id)
         assert ledger.history_from == ledger.head.height + 1
         for ask in (ledger.locate, ledger.receipt):
-            with pytest.raises(HistoryError, match=f"from block {ledger.history_from} on"):
+            with pytest.raises(HistoryIncompleteError, match=f"from block {ledger.history_from} on"):
                 ask(seen.id)
-        with pytest.raises(HistoryError):
+        with pytest.raises(HistoryIncompleteError):
             ledger.block(1)
         assert ledger.header(0) == story.genesis.header
 
 
-def with_other_state(story: Story, foundation: Foundation) -> Foundation:
+def with_other_state(story: Story, foundation: SnapshotManifest) -> SnapshotManifest:
     return msgspec.structs.replace(foundation, parts=foundation.parts[32:] + foundation.parts[:32])
 
 
-def with_other_history(story: Story, foundation: Foundation) -> Foundation:
+def with_other_history(story: Story, foundation: SnapshotManifest) -> SnapshotManifest:
     return msgspec.structs.replace(foundation, peaks=(bytes(32), *foundation.peaks[1:]))
 
 
-def with_too_few_signers(story: Story, foundation: Foundation) -> Foundation:
+def with_too_few_signers(story: Story, foundation: SnapshotManifest) -> SnapshotManifest:
     certificate = certify(story.genesis, foundation.header, foundation.result, signers=(0, 1))
     return msgspec.structs.replace(foundation, certificate=certificate)
 
 
-def with_another_result(story: Story, foundation: Foundation) -> Foundation:
+def with_another_result(story: Story, foundation: SnapshotManifest) -> SnapshotManifest:
     return msgspec.structs.replace(foundation, result=msgspec.structs.replace(foundation.result, outcome_count=9))
 
 
-def with_too_few_parts(story: Story, foundation: Foundation) -> Foundation:
+def with_too_few_parts(story: Story, foundation: SnapshotManifest) -> SnapshotManifest:
     return msgspec.structs.replace(foundation, parts=foundation.result.state_root)
 
 
@@ -92,44 +92,44 @@ def with_too_few_parts(story: Story, foundation: Foundation) -> Foundation:
     [with_other_state, with_other_history, with_too_few_signers, with_another_result, with_too_few_parts],
 )
 def test_a_foundation_hangs_on_its_certificate_with_all_that_it_states(
-    story: Story, tamper: Callable[[Story, Foundation], Foundation]
+    story: Story, tamper: Callable[[Story, SnapshotManifest], SnapshotManifest]
 ) -> None:
-    foundation = FOUNDATION.decode(encode(held(story).foundation))
+    foundation = SNAPSHOT_MANIFEST.decode(encode(held(story).foundation))
 
-    epochs = check_foundation(foundation, story.genesis)
+    epochs = verify_manifest(foundation, story.genesis)
     assert epochs.newest == story.genesis.validators
     with pytest.raises(SnapshotError):
-        check_foundation(tamper(story, foundation), story.genesis)
+        verify_manifest(tamper(story, foundation), story.genesis)
 
 
-def changed(part: Part) -> Part:
+def changed(part: SnapshotChunk) -> SnapshotChunk:
     return ((part[0][0], part[0][1] + b"\x00"), *part[1:])
 
 
-def without_one(part: Part) -> Part:
+def without_one(part: SnapshotChunk) -> SnapshotChunk:
     return part[1:]
 
 
-def with_one_more(part: Part) -> Part:
+def with_one_more(part: SnapshotChunk) -> SnapshotChunk:
     return (*part, (part[-1][0][:-1] + b"\xff", b"more"))
 
 
-def twice(part: Part) -> Part:
+def twice(part: SnapshotChunk) -> SnapshotChunk:
     return part + part
 
 
 @pytest.mark.parametrize("tamper", [changed, without_one, with_one_more, twice])
 def test_of_parts_that_are_not_what_the_certificate_covers_nothing_is_written(
-    story: Story, target: Path, tamper: Callable[[Part], Part]
+    story: Story, target: Path, tamper: Callable[[SnapshotChunk], SnapshotChunk]
 ) -> None:
     snapshot = held(story)
     target.parent.mkdir()
-    with closing(Arriving.open(arriving_folder(target), depth_of(story))) as arriving:
+    with closing(IncomingSnapshot.open(incoming_snapshot_folder(target), depth_of(story))) as arriving:
         arriving.begin(snapshot.foundation)
         good, bad, *_ = missing = arriving.missing
 
         with pytest.raises(SnapshotError):
-            arriving.add_parts({good: snapshot.part(good), bad: tamper(snapshot.part(bad))})
+            arriving.add_chunks({good: snapshot.part(good), bad: tamper(snapshot.part(bad))})
 
         assert arriving.missing == missing
         assert list(arriving._database.scan(b"s")) == []
@@ -138,9 +138,9 @@ def test_of_parts_that_are_not_what_the_certificate_covers_nothing_is_written(
 def test_a_list_of_seen_ids_that_is_changed_or_left_out_is_noticed(story: Story, target: Path) -> None:
     snapshot = held(story)
     target.parent.mkdir()
-    with closing(Arriving.open(arriving_folder(target), depth_of(story))) as arriving:
+    with closing(IncomingSnapshot.open(incoming_snapshot_folder(target), depth_of(story))) as arriving:
         arriving.begin(snapshot.foundation)
-        arriving.add_parts({part: snapshot.part(part) for part in arriving.missing})
+        arriving.add_chunks({part: snapshot.part(part) for part in arriving.missing})
         first, *others = snapshot.seen_after(0, 0)
 
         with pytest.raises(SnapshotError):
@@ -157,15 +157,15 @@ def test_a_list_of_seen_ids_that_is_changed_or_left_out_is_noticed(story: Story,
 def test_what_was_interrupted_goes_on_and_parts_that_changed_since_come_anew(story: Story, target: Path) -> None:
     early = held(story)
     arrive(story, target, early, parts_max=15)
-    half_way = is_whole(arriving_folder(target), story.genesis)
+    half_way = is_snapshot_complete(incoming_snapshot_folder(target), story.genesis)
     story.register(Actor("a patient who comes meanwhile"))
     late = held(story)
-    with closing(Arriving.open(arriving_folder(target), depth_of(story))) as arriving:
+    with closing(IncomingSnapshot.open(incoming_snapshot_folder(target), depth_of(story))) as arriving:
         arriving.begin(late.foundation)
         missing = arriving.missing
 
     assert arrive(story, target, late)
-    whole = is_whole(arriving_folder(target), story.genesis)
+    whole = is_snapshot_complete(incoming_snapshot_folder(target), story.genesis)
     replace_ledger(target)
 
     assert (half_way, whole) == (False, True)
@@ -178,10 +178,10 @@ def test_what_was_interrupted_goes_on_and_parts_that_changed_since_come_anew(sto
 
 def test_damage_in_what_arrives_lets_it_begin_anew(story: Story, target: Path) -> None:
     arrive(story, target, held(story), parts_max=15)
-    (arriving_folder(target) / "CURRENT").write_text("nothing")
+    (incoming_snapshot_folder(target) / "CURRENT").write_text("nothing")
 
     assert arrive(story, target, held(story))
-    assert is_whole(arriving_folder(target), story.genesis)
+    assert is_snapshot_complete(incoming_snapshot_folder(target), story.genesis)
 
 
 def test_a_ledger_that_was_replaced_is_kept_until_its_history_is_here_again(story: Story, target: Path) -> None:

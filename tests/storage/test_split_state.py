@@ -19,15 +19,15 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.receipt import verify_state_proof
 from caretrace.protocol.transaction import decode_transaction
 from node.ledger.contracts.members import genesis_state
-from node.ledger.execution.transition import execute_block, trail_of
+from node.ledger.execution.transition import execute_block, trail_index_entries
 from storage.database import STATE, Database, DatabaseCorruptError
 from storage.files import replace_ledger
 from storage.integrity import verify_folder
 from storage.ledger import genesis_root
-from storage.state import FILE_NAME, KeptHashes, State, SubtreeFile, memory_bytes_max
-from tests.support.arrivals import arrive, held, kept, on, opened
-from tests.support.council import Council
+from storage.state import FILE_NAME, BucketHashFile, State, SubtreeCache, memory_bytes_max
+from tests.support.governance_ledger import Council
 from tests.support.small_ledger import Actor, make_genesis, service
+from tests.support.snapshot_imports import arrive, held, kept, on, opened
 from tests.support.vectors import from_shown, vectors
 
 # Keys whose hashes share their first digit, and keys that share three, so that few of them make a deep tree.
@@ -94,7 +94,7 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
     monkeypatch.setattr("storage.state.BUCKETS_BYTES_MAX", 1000 << seed)
     monkeypatch.setattr("storage.state.memory_bytes_max", lambda: [0, 5000, 1 << 20][seed % 3])
     random, state, model = Random(seed), State(database, 1), {}
-    state.keep_hashes(KeptHashes(database.path))
+    state.keep_hashes(BucketHashFile(database.path))
     first_split = random.randrange(8)
     for height in range(24):
         version = 3 if height >= first_split else 2
@@ -105,7 +105,7 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
         write(database, state, changes, version)
         model = {key: value for key, value in (model | changes).items() if value is not None}
         if random.random() < 0.2:
-            state = State.resume(database, 1, KeptHashes(database.path), state.root, version)
+            state = State.resume(database, 1, BucketHashFile(database.path), state.root, version)
         elif random.random() < 0.2:
             state.close()  # The cached subtrees are lost.
 
@@ -195,7 +195,7 @@ def test_a_process_that_is_killed_during_the_change_starts_with_its_kept_hashes(
     database: Database, is_written: bool
 ) -> None:
     state = State(database, 1)
-    state.keep_hashes(KeptHashes(database.path))
+    state.keep_hashes(BucketHashFile(database.path))
     write(database, state, FULL, 2)
     prepared, batch = state.prepare({b"first": b"block"}, 3), database.batch()
     state.stage(prepared, batch)
@@ -203,7 +203,7 @@ def test_a_process_that_is_killed_during_the_change_starts_with_its_kept_hashes(
         database.write(batch)
 
     root, version = (prepared.root, 3) if is_written else (state.root, 2)
-    again = State.resume(database, 1, KeptHashes(database.path), root, version)
+    again = State.resume(database, 1, BucketHashFile(database.path), root, version)
     write(database, again, {b"first": b"block"})
 
     assert again.root == defined_root(FULL | {b"first": b"block"})
@@ -222,12 +222,12 @@ def test_a_process_that_is_killed_during_the_change_starts_with_its_kept_hashes(
 )
 def test_a_changed_entry_is_never_used_before_or_after_the_change(database: Database, version: int, use) -> None:
     state = State(database, 1)
-    state.keep_hashes(KeptHashes(database.path))
+    state.keep_hashes(BucketHashFile(database.path))
     write(database, state, FULL, version)
     batch = database.batch()
     batch.put(STATE + sha256(KEYS[-1]).digest(), b"forged")
     database.write(batch)
-    again = State.resume(database, 1, KeptHashes(database.path), state.root, version)
+    again = State.resume(database, 1, BucketHashFile(database.path), state.root, version)
     list(again.split_ahead())
 
     with pytest.raises(DatabaseCorruptError):
@@ -283,7 +283,7 @@ def test_verifying_a_running_ledger_fills_no_second_cache(database: Database) ->
 
 @pytest.mark.usefixtures("no_memory")
 def test_the_file_gives_no_subtree_that_is_outdated_or_damaged(tmp_path: Path) -> None:
-    file, (old, new) = SubtreeFile(tmp_path), (bytes([number]) * 32 for number in (1, 2))
+    file, (old, new) = SubtreeCache(tmp_path), (bytes([number]) * 32 for number in (1, 2))
     file.put_all({0x1AB: (old, bytes(128))})
     file.put_all({0x1AB: (new, bytes(64))})
     found = [file.get(0x1AB, old), file.get(0x1AB, new), file.get(0x1AC, new)]
@@ -297,7 +297,7 @@ def test_the_file_gives_no_subtree_that_is_outdated_or_damaged(tmp_path: Path) -
 
 @pytest.mark.usefixtures("no_memory")
 def test_the_file_gives_no_content_that_was_written_with_another_hash(tmp_path: Path) -> None:
-    file, (old, new) = SubtreeFile(tmp_path), (bytes([number]) * 32 for number in (1, 2))
+    file, (old, new) = SubtreeCache(tmp_path), (bytes([number]) * 32 for number in (1, 2))
     file.put_all({0x1AB: (old, bytes(64))})
 
     os.pwrite(file._file, new, 0)  # Another thread has begun to replace the record.
@@ -309,7 +309,7 @@ def test_subtrees_fill_the_memory_and_then_the_file_and_may_grow_from_one_into_t
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 3000)
-    file, random, has_file, old = SubtreeFile(tmp_path), Random(0), [], bytes([1]) * 32
+    file, random, has_file, old = SubtreeCache(tmp_path), Random(0), [], bytes([1]) * 32
     for size in (64, 256, 513, 128, 1024):
         subtrees = {path: (random.randbytes(32), random.randbytes(size)) for path in range(0x100, 0x108)}
 
@@ -357,7 +357,7 @@ def is_verified(council: Council, folder: Path) -> bool:
         return execute_block(header, transactions, ledger, council.genesis)
 
     first = genesis_state(council.genesis)
-    return verify_folder(folder, council.genesis, first, execute, lambda *_: None, trail_of=trail_of).ok
+    return verify_folder(folder, council.genesis, first, execute, lambda *_: None, trail_of=trail_index_entries).ok
 
 
 def test_a_network_changes_by_vote_and_is_fetched_reopened_and_verified_across_the_change(

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from caretrace.protocol.receipt import verify_state_proof
 from storage import state as module
 from storage.database import STATE, Database, DatabaseCorruptError
-from storage.state import Recent, State
+from storage.state import GenerationalCache, State
 
 DEPTH = 2
 keys = st.binary(min_size=1, max_size=2)
@@ -153,7 +153,9 @@ def test_an_absence_read_while_a_block_ended_it_is_not_remembered(folder: Path) 
     database = Interrupted.open(folder, create=True)
     state = State(database, DEPTH)
     write(database, state, {number.to_bytes(2, "big"): b"" for number in range(4096)})
-    state._buckets = Recent(0)  # Else the bucket tells that the key is absent, and the database is not asked.
+    state._buckets = GenerationalCache(
+        0
+    )  # Else the bucket tells that the key is absent, and the database is not asked.
     database.meanwhile = lambda: write(database, state, {b"exclusion": b"set"})
 
     assert state.get(b"exclusion") is None
@@ -228,7 +230,7 @@ def test_a_bucket_that_is_not_what_the_root_covers_is_never_built_upon(database:
     written = State(database, DEPTH)
     write(database, written, {b"key": b"value"})
     state = State.load(database, DEPTH)
-    state._buckets = Recent(0)
+    state._buckets = GenerationalCache(0)
     ((key, _),) = database.scan(STATE)
     batch = database.batch()
     batch.put(key, b"other")

@@ -15,16 +15,16 @@ from caretrace.protocol.receipt import ReceiptError, verify_state_receipt
 from caretrace.protocol.trail import NO_TRAIL, TRAIL_HEADS, TRAIL_PROOF, verify_head, verify_page
 from caretrace.protocol.transaction import decode_transaction
 from node.ledger.contracts.members import genesis_state
-from node.ledger.execution.transition import execute_block, trail_of
+from node.ledger.execution.transition import execute_block, trail_index_entries
 from storage.blocks import trail_key
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 from storage.files import replace_ledger
 from storage.integrity import verify
-from storage.ledger import TrailPages
-from storage.snapshot import drop_lowest
-from tests.support.arrivals import arrive, held, kept, on, opened, take_one_below
+from storage.ledger import TrailProofBuilder
+from storage.snapshot import prune_lowest_block
 from tests.support.json_views import audit
 from tests.support.small_ledger import Actor, service
+from tests.support.snapshot_imports import arrive, held, kept, on, opened, take_one_below
 from tests.support.source_tree import ROOT
 from tests.support.story import Story
 
@@ -41,11 +41,11 @@ def story(tmp_path: Path) -> Iterator[Story]:
 def proved(story, patient: bytes, ledger=None, limit: int = 2) -> list[str]:
     """Verify all pages, and return the transactions, oldest first."""
     ledger = ledger or kept(story)
-    page = TrailPages(ledger, patient).newest(limit)
+    page = TrailProofBuilder(ledger, patient).newest(limit)
     verify_page(page, patient, verify_head(page, patient, story.genesis).head)
     entries = page.entries
     while page.next is not None:
-        end, page = page.start, TrailPages(ledger, patient).older(page.next, limit)
+        end, page = page.start, TrailProofBuilder(ledger, patient).older(page.next, limit)
         verify_page(page, patient, end)
         entries = page.entries + entries
     return [OUTCOME.decode(entry.outcome).id.hex() for entry in entries]
@@ -60,7 +60,9 @@ def damage(story, ledger):
         return execute_block(header, transactions, parent, story.genesis)
 
     state = genesis_state(story.genesis)
-    return verify(ledger.database, story.genesis, state, execute, lambda *_: None, trail_of=trail_of).first_bad
+    return verify(
+        ledger.database, story.genesis, state, execute, lambda *_: None, trail_of=trail_index_entries
+    ).first_bad
 
 
 def put(ledger, key: bytes, value: bytes) -> None:
@@ -72,7 +74,7 @@ def put(ledger, key: bytes, value: bytes) -> None:
 def test_a_newest_page_that_is_cut_by_its_size_is_the_same_as_one_with_fewer_outcomes(story: Story) -> None:
     story.request()
     story.add_record("imaging")
-    pages = TrailPages(kept(story), story.pia.key)
+    pages = TrailProofBuilder(kept(story), story.pia.key)
 
     assert pages.newest(10, bytes_max=1) == pages.newest(1) != pages.newest(10, bytes_max=1 << 20) == pages.newest(10)
 
@@ -80,7 +82,7 @@ def test_a_newest_page_that_is_cut_by_its_size_is_the_same_as_one_with_fewer_out
 def test_a_line_that_is_left_out_changed_moved_or_repeated_is_refused(story: Story) -> None:
     story.request()
     story.add_record("imaging")
-    page = TrailPages(kept(story), story.pia.key).newest(10)
+    page = TrailProofBuilder(kept(story), story.pia.key).newest(10)
     head = verify_head(page, story.pia.key, story.genesis).head
     verify_page(page, story.pia.key, head)
     lines = page.entries
@@ -102,7 +104,7 @@ def test_a_line_that_is_left_out_changed_moved_or_repeated_is_refused(story: Sto
 
 def test_the_only_line_cannot_be_left_out_nor_replaced_by_another_patients(story: Story) -> None:
     story.register(max_ := Actor("max"))
-    page, hers = (TrailPages(kept(story), each.key).newest(10) for each in (max_, story.pia))
+    page, hers = (TrailProofBuilder(kept(story), each.key).newest(10) for each in (max_, story.pia))
     head = verify_head(page, max_.key, story.genesis).head
 
     assert head.count == 1
@@ -145,22 +147,22 @@ def test_a_node_that_begins_from_a_snapshot_proves_a_trail(story: Story, tmp_pat
     arrive(story, target, held(story))
     replace_ledger(target)
     with closing(opened(story, target)) as ledger:
-        empty = TrailPages(ledger, pia).newest(10)
+        empty = TrailProofBuilder(ledger, pia).newest(10)
         story.request()
         block = kept(story).block(kept(story).head.height)
         on(story, ledger).append([decode_transaction(each) for each in block.envelopes], block.header.time_ms)
-        page = TrailPages(ledger, pia).newest(10)
+        page = TrailProofBuilder(ledger, pia).newest(10)
         verify_page(page, pia, verify_head(page, pia, story.genesis).head)
         assert (empty.skipped, page.skipped, len(page.entries)) == (2, 2, 1)
 
         while ledger.history_from > 1:
-            with pytest.raises(HistoryError):
-                TrailPages(ledger, pia).older(page.next, 10)
+            with pytest.raises(HistoryIncompleteError):
+                TrailProofBuilder(ledger, pia).older(page.next, 10)
             assert damage(story, ledger) is None
             take_one_below(story, ledger)
 
         assert damage(story, ledger) is None
-        verify_page(TrailPages(ledger, pia).older(empty.next, 10), pia, empty.start)
+        verify_page(TrailProofBuilder(ledger, pia).older(empty.next, 10), pia, empty.start)
         assert proved(story, pia, ledger) == shown(story, pia)
         assert all(mark for _, mark in ledger.trail_marks(pia, (0, 0), (99, 0)))
         assert damage(story, ledger) is None
@@ -172,8 +174,8 @@ def test_a_changed_mark_is_found_and_a_pruned_node_proves_the_rest(story: Story,
     ledger, pia = kept(story), story.pia.key
     if is_pruned:
         transactions = [decode_transaction(each) for each in ledger.block(1).envelopes]
-        drop_lowest(ledger, transactions, trail_of(transactions, [ledger.outcome(1, 0)]))
-    page = TrailPages(ledger, pia).newest(10)
+        prune_lowest_block(ledger, transactions, trail_index_entries(transactions, [ledger.outcome(1, 0)]))
+    page = TrailProofBuilder(ledger, pia).newest(10)
     verify_page(page, pia, verify_head(page, pia, story.genesis).head)
     assert (page.skipped, damage(story, ledger)) == (int(is_pruned), None)
 

@@ -29,8 +29,8 @@ from caretrace.protocol.people import PatientRegistered, RegisterPatient
 from caretrace.protocol.signatures import public_key_of, sign
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
 from node.ledger.contracts.protocol import header_version
-from storage.blocks import Block, Indexes
-from storage.ledger import Commit, Ledger
+from storage.blocks import Block, LedgerIndexes
+from storage.ledger import BlockCommit, Ledger
 from storage.state import PreparedState, State
 
 NAMES = ("east", "north", "south", "west")
@@ -104,7 +104,7 @@ def trail_of(transactions: Sequence[Transaction], _: Sequence[object]) -> list[t
 
 
 def execute(
-    genesis: Genesis, header: Header, transactions: Sequence[Transaction], state: State, indexes: Indexes | Ledger
+    genesis: Genesis, header: Header, transactions: Sequence[Transaction], state: State, indexes: LedgerIndexes | Ledger
 ) -> Executed:
     outcomes = tuple(
         encode(Outcome("transaction", t.id, "ok", (PatientRegistered(t.body.signers[0], t.body.payer),)))
@@ -168,12 +168,12 @@ def certify_by(genesis: Genesis, header: Header, result: Result, seeds: Sequence
     )
 
 
-def make_commit(genesis: Genesis, ledger: Ledger, transactions: Sequence[Transaction], time_ms: int) -> Commit:
+def make_commit(genesis: Genesis, ledger: Ledger, transactions: Sequence[Transaction], time_ms: int) -> BlockCommit:
     header = make_header(genesis, ledger, transactions, time_ms)
     executed = execute(genesis, header, transactions, ledger.state, ledger)
     certificate = certify(genesis, header, executed.result)
     envelopes = tuple(transaction.envelope for transaction in transactions)
-    return Commit(
+    return BlockCommit(
         block=Block(header, envelopes, certificate, executed.result, executed.outcomes),
         ids=tuple(transaction.id for transaction in transactions),
         state=executed.prepared,

@@ -27,8 +27,8 @@ from caretrace.protocol.block import Event
 from caretrace.protocol.transaction import seen_key
 from tests.support.refusal_facts import facts_of_refusals
 from tests.support.source_tree import ROOT
-from tests.support.state_forms import FORMS
-from tests.support.state_forms import TABLES as STATE_TABLES
+from tests.support.state_tables import FORMS
+from tests.support.state_tables import TABLES as STATE_TABLES
 
 PAGES = [
     ROOT / "docs" / "spec" / "contracts.md",

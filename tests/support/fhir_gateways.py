@@ -11,13 +11,13 @@ import httpx
 from caretrace.keys.did import encode_did
 from node.formats.fhir.elements import URI_SYSTEM
 from node.servers.gateway.app import create_gateway
-from node.servers.gateway.consent import Drafts
+from node.servers.gateway.consent import ConsentDraftStore
 from testnet.openid_provider import OpenIdProvider
+from tests.support.api_server import services_of
 from tests.support.fhir_profiles import faults
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import FHIR, LABORATORY, URL, letting_logins_in, token_form
-from tests.support.served import services_of
 from tests.support.small_ledger import Actor
+from tests.support.sso_hospital import FHIR, LABORATORY, URL, letting_logins_in, token_form
 
 PROGRAMS = f"{URL}/services/fhir"
 PIA = Actor("pia")
@@ -106,7 +106,7 @@ async def gateway_of(
     node: MemberNode, chain: LiveChain, provider: OpenIdProvider, folder: Path, **settings: Any
 ) -> AsyncIterator[Hospital]:
     """A hospital whose gateway answers while the context lasts."""
-    drafts = Drafts(folder / "drafts.db")
+    drafts = ConsentDraftStore(folder / "drafts.db")
     services = services_of(node, chain)
     async with letting_logins_in(services, provider, folder, **settings):
         app = create_gateway(folder / "gateway.sock", drafts, folder, chain.wall_ms)

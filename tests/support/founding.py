@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from node.config import multiaddr
-from testnet.cluster import Cluster, NodePlace
+from node.config import format_multiaddr
+from testnet.cluster import Cluster, ClusterNode
 from tests.support.running_network import RunningNetwork, base_port
 
 HOST = "127.0.0.1"
@@ -29,7 +29,7 @@ def found(
     """
     ports = iter(range(base_port(), 1 << 16))
     places = [
-        NodePlace(name, network.folder / name, f"{HOST}:{next(ports)}", multiaddr(HOST, next(ports)))
+        ClusterNode(name, network.folder / name, f"{HOST}:{next(ports)}", format_multiaddr(HOST, next(ports)))
         for name in (*founders, *later)
     ]
     Cluster(network.folder, "four", tuple(places)).save()

@@ -11,14 +11,14 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.erasure import Erasures, Retention
+from node.hospital.records.erasure import ErasureWorker, RetentionPolicy
 from node.hospital.records.read_messages import ReleasedKey
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support.live_node import LiveChain, MemberNode, all_is_done, sealing_secret
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
-from tests.support.stored import change_blob
+from tests.support.store_damage import change_blob
 
 PIA, BEN = Actor("pia"), Actor("ben")
 CONTENT = bytes(range(256)) * 6000  # Two pieces on the way.
@@ -44,8 +44,8 @@ class Hospitals:
             node.peers.nodes = nodes
         self.chain.register(PIA)
         self.chain.enrol(BEN)
-        about = About(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
-        self.record = trio.run(self.north.deposits.take, content_of(CONTENT), about).record
+        about = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
+        self.record = trio.run(self.north.deposits.upload, content_of(CONTENT), about).record
 
     def grant(self, **criteria: object) -> bytes:
         return self.chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",), **criteria))
@@ -77,16 +77,16 @@ class Hospitals:
         return [each.id for each in outcomes if each.code == "ok" and isinstance(each.events[0], AccessServed)]
 
 
-def erasures_of(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> Erasures:
-    retention = Retention("legal-obligation", retain_years)
-    erasures = Erasures(node.context, node.vault, node.data_keys, retention, node.copies)
-    node.copies.on_kept.append(erasures.note_copy)
+def erasures_of(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> ErasureWorker:
+    retention = RetentionPolicy("legal-obligation", retain_years)
+    erasures = ErasureWorker(node.context, node.vault, node.data_keys, retention, node.copies)
+    node.copies.on_kept.append(erasures.track_copy)
     chain.followers.append(erasures)
     return erasures
 
 
 @asynccontextmanager
-async def erasing(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> AsyncIterator[Erasures]:
+async def erasing(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> AsyncIterator[ErasureWorker]:
     """Let a member carry out erasures and give up copies, as after a start of its node."""
     erasures = erasures_of(chain, node, retain_years)
     async with trio.open_nursery() as nursery:

@@ -16,11 +16,11 @@ from caretrace.protocol.versions import FIRST_PROGRAMS, RELEASED
 from consensus.pbft.state import MESSAGE, Message
 from consensus.votes import Vote
 from node.hospital.records.read_messages import CONTENT_SERVICE, KEY_SERVICE
-from node.ledger.network.host import Network
+from node.ledger.network.host import PeerNetwork
 from node.ledger.network.peers import MIB, NetworkLimits, Peer, PeerStatus, RequestError, RequestRefusedError
 from node.ledger.network.transport import STREAM_ENDS, quiet_library_logs
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.ledger.replication.peer_info import PROGRAM_SERVICE, Program
+from node.ledger.replication.peer_info import PROGRAM_SERVICE, ReleaseInfo
 from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CHANNEL
 from node.ledger.replication.transaction_relay import OVERDUE_CHANNEL
 from node.ledger.replication.wire import BATCH, BLOCKS_SERVICE, BODIES_SERVICE, HEADS_TOPIC, TRANSACTIONS_TOPIC
@@ -56,7 +56,7 @@ class HostileMember:
         self.answers: dict[str, Callable[[str, bytes], bytes]] = {}
         self.answered: Counter[str] = Counter()
         known = [Peer(m.name, m.node_key, m.addresses) for m in genesis.body.members if m.name in peers]
-        self.network = Network(name, node_seed, (listen,) if listen else (), known, limits=LIMITS)
+        self.network = PeerNetwork(name, node_seed, (listen,) if listen else (), known, limits=LIMITS)
         for channel in CHANNELS:
             self.network.on_message(channel, partial(self._hear, channel))
         for service in SERVICES:
@@ -81,7 +81,7 @@ class HostileMember:
         return answer
 
     async def _name_program(self, _peer: str, _payload: bytes) -> bytes:
-        return encode(Program(FIRST_PROGRAMS[RELEASED], RELEASED))
+        return encode(ReleaseInfo(FIRST_PROGRAMS[RELEASED], RELEASED))
 
     async def serve(self) -> None:
         """Run until ``stop``."""

@@ -13,10 +13,10 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.versions import FOUNDING
 from cli.founding.draft import draft_genesis, sign_draft
-from cli.home import Card, NewHome, create_home
-from node.config import multiaddr
+from cli.home import MemberCard, NewHomeSettings, create_home
+from node.config import format_multiaddr
 from node.home import Home
-from testnet.cluster import Cluster, NodePlace
+from testnet.cluster import Cluster, ClusterNode
 from tests.support.chain import seed_of
 from tests.support.hostile_member import HostileMember, running
 from tests.support.running_network import RunningNetwork, base_port, running_network, until
@@ -45,9 +45,9 @@ def found(
     places, cards, organisation_seeds = [], [], []
     for name in NAMES:
         cold = folder / "cold" / f"{name}-organisation.key"
-        address, http = multiaddr("127.0.0.1", next(ports)), f"127.0.0.1:{next(ports)}"
-        places.append(NodePlace(name, folder / name, http, address))
-        wanted = NewHome(
+        address, http = format_multiaddr("127.0.0.1", next(ports)), f"127.0.0.1:{next(ports)}"
+        places.append(ClusterNode(name, folder / name, http, address))
+        wanted = NewHomeSettings(
             home=Home(folder / name),
             name=name,
             listen=(address,),
@@ -69,13 +69,13 @@ def found(
     Cluster(folder, "testnet", tuple(places)).save()
 
 
-def guest_card(name: str) -> Card:
+def guest_card(name: str) -> MemberCard:
     """What the founders know of a guest; it has no address, so the others wait until it dials."""
     organisation, node, service = (
         public_key_of(seed_of(f"{name}/{kind}")).hex() for kind in ("organisation", "node", "service")
     )
     encryption = crypto_scalarmult_base(seed_of(f"{name}/encryption")).hex()
-    return Card(
+    return MemberCard(
         schema="caretrace.card/1",
         name=name,
         organisation_key=organisation,

@@ -22,19 +22,27 @@ from caretrace.protocol.block import (
 from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction, envelope_leaf
-from consensus.pbft.state import NO_SIGNATURE, Change, NewView, Prepared, SignedChange, Status, ViewChange
-from consensus.votes import Ask, Proposal, Vote
+from consensus.pbft.state import (
+    NO_SIGNATURE,
+    NewView,
+    PreparedBlock,
+    SignedViewChange,
+    Status,
+    ViewChange,
+    ViewChangeBody,
+)
+from consensus.votes import Proposal, StatusResponders, Vote
 from node.ledger.contracts.members import genesis_state
 from node.ledger.contracts.protocol import header_version
-from node.ledger.replication.chain import Chain
-from node.ledger.replication.wire import BLOCKS_ANSWER, BLOCKS_SERVICE, BlocksRequest
+from node.ledger.replication.chain import Blockchain
+from node.ledger.replication.wire import BLOCKS_RESPONSE, BLOCKS_SERVICE, BlocksRequest
 from node.metrics import Metrics
 from node.runtime.ledger import LEDGER_FOLDER
 from storage.ledger import Ledger
 from tests.support.hostile_member import HostileMember, running
 from tests.support.hostile_network import HONEST, HOSTILE
 from tests.support.patience import PATIENCE_S
-from tests.support.raw_calls import order
+from tests.support.raw_transactions import order
 from tests.support.running_network import RunningNetwork, until
 
 T = TypeVar("T")
@@ -68,7 +76,7 @@ class HostileValidator:
         self.network = network
         self.member = member
         self.genesis = network.genesis
-        self.chain = Chain(ledger, self.genesis, Metrics())
+        self.chain = Blockchain(ledger, self.genesis, Metrics())
         position = self.genesis.validators.position(member.name)
         assert position is not None
         self.position = position
@@ -117,15 +125,17 @@ class HostileValidator:
             signature=signature,
         )
 
-    def change(self, view: int, certificate: Certificate | None = None, prepared: Prepared | None = None) -> ViewChange:
+    def change(
+        self, view: int, certificate: Certificate | None = None, prepared: PreparedBlock | None = None
+    ) -> ViewChange:
         """A well signed wish for a view, on the head or on what a certificate names."""
         shown = certificate or self.chain.head.certificate
         height = 0 if shown is None else shown.height
-        wish = Change(0, self.position, view, height, shown, prepared)
-        preimage = SignedChange(wish, NO_SIGNATURE).preimage(self.genesis.chain_id)
-        return ViewChange(SignedChange(wish, sign(self.member.node_seed, preimage)), ())
+        wish = ViewChangeBody(0, self.position, view, height, shown, prepared)
+        preimage = SignedViewChange(wish, NO_SIGNATURE).preimage(self.genesis.chain_id)
+        return ViewChange(SignedViewChange(wish, sign(self.member.node_seed, preimage)), ())
 
-    def new_view(self, view: int, *changes: SignedChange) -> NewView:
+    def new_view(self, view: int, *changes: SignedViewChange) -> NewView:
         """A well signed NEW-VIEW that shows these changes."""
         preimage = NewView(0, self.position, view, changes, NO_SIGNATURE).preimage(self.genesis.chain_id)
         return NewView(0, self.position, view, changes, sign(self.member.node_seed, preimage))
@@ -142,7 +152,7 @@ class HostileValidator:
             height=height,
             certificate=shown,
             proposal=ZERO_DIGEST,
-            ask=Ask.EVERYBODY,
+            ask=StatusResponders.EVERYBODY,
             signature=NO_SIGNATURE,
         )
         return replace(status, signature=sign(self.member.node_seed, status.preimage(self.genesis.chain_id)))
@@ -156,7 +166,7 @@ class HostileValidator:
         source = next(name for name in HONEST if self.member.is_connected(name))
         while True:
             request = encode(BlocksRequest(self.chain.head.header.height + 1, self.chain.ledger.validators.epoch))
-            answer = BLOCKS_ANSWER.decode(self.member.ask(source, BLOCKS_SERVICE, request))
+            answer = BLOCKS_RESPONSE.decode(self.member.ask(source, BLOCKS_SERVICE, request))
             if not answer.blocks:
                 return
             for block in map(decode_certified_block, answer.blocks):

@@ -23,70 +23,70 @@ from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import Transaction, derived_id
 from node.config import Config, MailSettings
 from node.home import Home
-from node.hospital.access_log.checkpoints import OwnLog, Sealer
-from node.hospital.access_log.notices import FileNotices
-from node.hospital.access_log.patient_queries import NamePolicy, PatientLogs
-from node.hospital.ehr.gaps import Gaps
-from node.hospital.ehr.wiring import Source
+from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
+from node.hospital.access_log.notices import ChartNoticeLogger
+from node.hospital.access_log.patient_queries import PatientLogService, StaffNamePolicy
+from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
 from node.hospital.mail.messages import MailServer
 from node.hospital.member import threads
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian, Peers, PeerUnreachableError
-from node.hospital.member.peer_service import Handler, handlers_of
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.messages.wiring import Messages
-from node.hospital.people.demographics_store import PatientNames
-from node.hospital.people.emergency_links import LinkedFiles
-from node.hospital.people.key_backups import KeyBoxes, KeyBoxStore
-from node.hospital.people.linked_charts import OtherFiles
-from node.hospital.people.links import LinkNotices
-from node.hospital.people.patient_erasure import Forgetting, PatientData
-from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.member.peer_service import Handler, collect_peer_handlers
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.messages.wiring import MessagingComponents
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.emergency_links import LinkedChartFinder
+from node.hospital.people.key_backups import KeyBackupService, KeyBoxStore
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.links import ChartLinkNotifier
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.possible_matches import Namesakes
-from node.hospital.people.protections import Protections
-from node.hospital.people.search_log import SearchNotes
-from node.hospital.people.staff import Staff
-from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.access import Gatekeeper
-from node.hospital.records.chart_holds import Closures
-from node.hospital.records.classification import MisfiledRecords
-from node.hospital.records.copies import Copies
-from node.hospital.records.fact_store import KnownRecords
-from node.hospital.records.fetcher import Reader
+from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.protections import PatientProtections
+from node.hospital.people.search_log import PatientSearchLog
+from node.hospital.people.staff import StaffListService
+from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.records.chart_holds import ChartHolds
+from node.hospital.records.classification import ClassificationReviewer
+from node.hospital.records.copies import RecordCopyService
+from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.records.held_records import HeldRecords, RecordLinks
-from node.hospital.records.ingest_request import FilingParts, PatientTurns
-from node.hospital.records.inspection import Inspection
-from node.hospital.records.label_keys import LabelKeys
-from node.hospital.records.labels import Labels
-from node.hospital.records.new_ids import copy_to_new_ids
-from node.hospital.records.record_search import Catalogue, Listings
-from node.hospital.records.release_policy import Clearance
-from node.hospital.records.uploads import Deposits
+from node.hospital.records.held_records import HeldRecords, PartLinkService
+from node.hospital.records.ingest_request import IngestComponents, PatientLocks
+from node.hospital.records.inspection import VaultVerifier
+from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.label_keys import LabelKeyStore
+from node.hospital.records.labels import LabelService
+from node.hospital.records.new_ids import copy_metadata_to_new_ids
+from node.hospital.records.record_search import ListingLogger, RecordSearchService
+from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.uploads import UploadService
 from node.hospital.research.loinc_map import LoincMap
-from node.hospital.research.study import Matching
-from node.hospital.research.study_records import StudyRecords
-from node.hospital.research.wiring import StudyData
-from node.hospital.services import Commits
-from node.hospital.supply_chain.epcis.capture import Capture
+from node.hospital.research.study import StudyMatcher
+from node.hospital.research.study_records import StudyRecordReader
+from node.hospital.research.wiring import ResearchComponents
+from node.hospital.services import CommitNotifier
+from node.hospital.supply_chain.epcis.capture import CaptureService
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.hospital.vault.data_keys import DataKeys
-from node.hospital.vault.folder import BlobFolder, Folder
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.tombstones import TombstoneFile
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.execution.includable import AdmissionError, admit, check_denials, check_payer
-from node.ledger.replication.chain import Chain
-from node.ledger.views.access import treats
-from node.ledger.views.people import NamedPeople
+from node.ledger.execution.includable import AdmissionError, admit_transaction, check_denial_limit, check_payer
+from node.ledger.replication.chain import Blockchain
+from node.ledger.views.access import has_care_relationship
+from node.ledger.views.people import GranteeIndex
 from node.metrics import Metrics
 from storage.ledger import Ledger
 from tests.support.chain import seed_of
-from tests.support.kept_ledger import KeptLedger
+from tests.support.persistent_ledger import KeptLedger
 from tests.support.small_ledger import Actor, of_member, service
-from tests.support.stored import store_in, stored_names
+from tests.support.store_damage import store_in, stored_names
 from tests.support.story import DAY_S, World
 
 
@@ -104,7 +104,7 @@ def sealing_secret(actor: Actor) -> bytes:
 
 async def all_is_done() -> None:
     """Wait until no task has anything to do, and no thread works for one: a disk may take its time."""
-    limiters, is_busy = (threads.limiter(), trio.to_thread.current_default_thread_limiter()), True
+    limiters, is_busy = (threads.disk_thread_limiter(), trio.to_thread.current_default_thread_limiter()), True
     while is_busy:
         is_busy = any(each.borrowed_tokens for each in limiters)
         await trio.testing.wait_all_tasks_blocked(0.05)
@@ -118,15 +118,15 @@ class LiveChain(World):
         super().__init__(path=folder / "ledger", version=version)
         assert isinstance(self.ledger, KeptLedger)
         self.kept: Ledger = self.ledger.ledger
-        self.commits = Commits(0)
+        self.commits = CommitNotifier(0)
         self.listeners: list[Callable[[int, list[bytes]], None]] = []
-        self.followers: list[Follower] = []
+        self.followers: list[Worker] = []
         """They get each new block. A test runs those that it needs, or calls their ``step``."""
         self.is_holding = False
         self.held: list[Transaction] = []
         self.closing = ExitStack()
         """Closes the members' files with the chain."""
-        self.named = NamedPeople(self.kept)
+        self.named = GranteeIndex(self.kept)
 
     def wall_ms(self) -> int:
         return self.time_ms
@@ -147,9 +147,9 @@ class LiveChain(World):
         answers: list[bytes | Refused] = []
         for envelope in envelopes:
             try:
-                transaction = admit(envelope, self.genesis.chain_id, self.time_s, verify=True)
+                transaction = admit_transaction(envelope, self.genesis.chain_id, self.time_s, verify=True)
                 check_payer(transaction, self.kept.state)
-                check_denials(transaction, self.kept.state, self.genesis.parameters, self.time_s)
+                check_denial_limit(transaction, self.kept.state, self.genesis.parameters, self.time_s)
             except AdmissionError as error:
                 answers.append(Refused(error.code, error.detail, error.field))
                 continue
@@ -165,7 +165,7 @@ class LiveChain(World):
 
     def foreseen(self) -> StateReader:
         """The state as what is held back would leave it."""
-        return Chain(self.kept, self.genesis, Metrics()).foresee(self.held, self.time_ms)
+        return Blockchain(self.kept, self.genesis, Metrics()).simulate_block(self.held, self.time_ms)
 
     def order_held(self) -> None:
         """Commit a block of what waits."""
@@ -241,70 +241,87 @@ class MemberNode:
         )
         self.store = store_in(folder)
         chain.closing.callback(self.store.close)
-        self.vault = Vault(BlobFolder(Folder(folder / "vault")), self.store)
+        self.vault = Vault(BlobFolder(PrivateFolder(folder / "vault")), self.store)
         kept, clock, secrets = chain.kept, chain.wall_ms, self.custodian.encryption_secrets
-        self.data_keys = DataKeys(self.store, member.encryption_key, secrets, lambda: version_in_force(kept.state))
+        self.data_keys = DataKeyStore(self.store, member.encryption_key, secrets, lambda: version_in_force(kept.state))
         self.peers = DirectPeers(name)
         self.context = context = chain.context_of(self.custodian, self.peers)
         self.checked = trio.Event()
         self.checked.set()
-        self.own_log = OwnLog(folder / "own_log", self.custodian, self.store)
+        self.own_log = AccessLog(folder / "own_log", self.custodian, self.store)
         chain.closing.callback(self.own_log.close)
-        self.sealer = Sealer(self.context, self.own_log)
-        self.staff = Staff(context, Folder(folder / "staff"))
+        self.sealer = CheckpointWorker(self.context, self.own_log)
+        self.staff = StaffListService(context, PrivateFolder(folder / "staff"))
         self._make_clearance()
-        self.gatekeeper = Gatekeeper(
-            context, self.vault, self.data_keys, self.clearance, chain.foreseen, self.checked, self.own_log.note_repeats
+        self.gatekeeper = KeyReleaseService(
+            context,
+            self.vault,
+            self.data_keys,
+            self.clearance,
+            chain.foreseen,
+            self.checked,
+            self.own_log.record_repeated_reads,
         )
         self.held = HeldRecords(self.custodian, kept, self.vault, self.data_keys)
-        self.inspection = Inspection(self.held, kept, self.vault, self.folder)
-        self.label_keys = LabelKeys(self.context, self.data_keys)
-        self.labels = Labels(self.context, self.gatekeeper, self.label_keys)
-        self.deposits = Deposits(context, self.vault, self.data_keys, self.labels)
-        self.wholes = RecordLinks(self.context, self.data_keys)
+        self.inspection = VaultVerifier(self.held, kept, self.vault, self.folder)
+        self.label_keys = LabelKeyStore(self.context, self.data_keys)
+        self.labels = LabelService(self.context, self.gatekeeper, self.label_keys)
+        self.deposits = UploadService(context, self.vault, self.data_keys, self.labels)
+        self.wholes = PartLinkService(self.context, self.data_keys)
         chain.followers.append(self.wholes)
-        self.copies = Copies(self.context, self.gatekeeper, self.vault, self.data_keys, self.wholes)
-        self.known = KnownRecords(name, kept, self.data_keys, self.held, self.deposits)
+        self.copies = RecordCopyService(self.context, self.gatekeeper, self.vault, self.data_keys, self.wholes)
+        self.known = RecordFactStore(name, kept, self.data_keys, self.held, self.deposits)
         names, notes = self._make_names()
-        self.misfiled = MisfiledRecords(self.custodian, kept, self.held, self.data_keys, clock)
-        self.reader = Reader(self.context, self.gatekeeper)
-        self.listings = Listings(self.context)
-        self.linked = LinkedFiles(context)
-        self.gaps, self.turns = Gaps(context, self.data_keys), PatientTurns()
-        self.matching = Matching(self.context, chain.genesis.parameters)
-        records = StudyRecords(context, self.held, self.clearance, names, LoincMap(None))
+        self.misfiled = ClassificationReviewer(self.custodian, kept, self.held, self.data_keys, clock)
+        self.reader = RecordFetcher(self.context, self.gatekeeper)
+        self.listings = ListingLogger(self.context)
+        self.linked = LinkedChartFinder(context)
+        self.gaps, self.turns = GapExchange(context, self.data_keys), PatientLocks()
+        self.matching = StudyMatcher(self.context, chain.genesis.parameters)
+        records = StudyRecordReader(context, self.held, self.clearance, names, LoincMap(None))
         for_studies = (records, self.matching, self.data_keys)
-        self.study_data = StudyData(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
-        self.catalogue = Catalogue(self.context, self.held, self.clearance)
-        self.patient_logs = PatientLogs(self.context, self.own_log, NamePolicy(), self.patient_numbers)
-        self.key_boxes = KeyBoxes(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
-        data = PatientData(self.data_keys, self.patient_numbers, names, notes, self._forget_mail, self.own_log.forget)
-        self.forgetting = Forgetting(context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists())
+        self.study_data = ResearchComponents(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
+        self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
+        self.patient_logs = PatientLogService(self.context, self.own_log, StaffNamePolicy(), self.patient_numbers)
+        self.key_boxes = KeyBackupService(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
+        data = PatientDataStores(
+            self.data_keys, self.patient_numbers, names, notes, self._forget_mail, self.own_log.forget
+        )
+        self.forgetting = PatientErasureService(
+            context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists()
+        )
         self.tombstones = self.forgetting.exchange
         self.protections.on_change = self.namesakes.on_found = self.forgetting.replay_soon
-        self.deposits.registrations.on_new_ids = partial(copy_to_new_ids, self.known, self.wholes)
+        self.deposits.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
         chain.followers.append(self.deposits.registrations)
 
-    def _make_names(self) -> tuple[PatientNames, SearchNotes]:
+    def _make_names(self) -> tuple[DemographicsStore, PatientSearchLog]:
         context, folder = self.context, self.folder
-        self.patient_numbers = PatientNumbers(self.data_keys)
-        names = PatientNames(self.data_keys, self.patient_numbers)
-        notes = SearchNotes(folder / "logins", self.custodian)
-        self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, self.protections, is_on=False)
+        self.patient_numbers = MrnIndex(self.data_keys)
+        names = DemographicsStore(self.data_keys, self.patient_numbers)
+        notes = PatientSearchLog(folder / "logins", self.custodian)
+        self.registrar = PatientRegistrar(
+            context, self.data_keys, self.patient_numbers, names, self.protections, is_on=False
+        )
         self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
-        self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
-        self.namesakes = Namesakes(context, self.clearance.other_files, self.patient_search, self.notices.of_namesake)
-        self.namesakes.send_notice = lambda *about: self.messages.tell_of_namesake(*about)  # noqa: PLW0108
+        self.patient_search = PatientSearch(self.context, names, notes, has_care_relationship, self.registrar)
+        self.namesakes = PatientMatchWorker(
+            context, self.clearance.other_files, self.patient_search, self.notices.log_possible_match
+        )
+        self.namesakes.send_notice = lambda *about: self.messages.notify_of_possible_match(*about)  # noqa: PLW0108
         return names, notes
 
     def _make_clearance(self) -> None:
-        self.notices, files = FileNotices(self.context, self.own_log, self.staff), OtherFiles(self.data_keys)
-        self.closures = Closures(self.context, self.data_keys, self.notices.of_misfiled_reads)
-        self.link_notices = LinkNotices(self.context, self.data_keys, files)
+        self.notices, files = (
+            ChartNoticeLogger(self.context, self.own_log, self.staff),
+            ChartRelationStore(self.data_keys),
+        )
+        self.closures = ChartHolds(self.context, self.data_keys, self.notices.log_misfiled_reads)
+        self.link_notices = ChartLinkNotifier(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
-        self.protections = Protections(self.data_keys, wall_ms=self.context.wall_ms)
-        self.clearance = Clearance(self.context, self.data_keys, self.closures, files, self.protections)
+        self.protections = PatientProtections(self.data_keys, wall_ms=self.context.wall_ms)
+        self.clearance = ReleasePolicy(self.context, self.data_keys, self.closures, files, self.protections)
 
     @cached_property
     def mailer(self) -> Mailer:
@@ -312,28 +329,28 @@ class MemberNode:
         return self.new_mailer(MailSettings(), Metrics())
 
     @cached_property
-    def messages(self) -> Messages:
+    def messages(self) -> MessagingComponents:
         limits, mail = (self.guardian_limits, self.closures), _CurrentMail(self)
-        return Messages(self.context, self.data_keys, *limits, mail, lambda: self.trade.recall_work.listed())  # noqa: PLW0108
+        return MessagingComponents(self.context, self.data_keys, *limits, mail, lambda: self.trade.recall_work.listed())  # noqa: PLW0108
 
     @cached_property
-    def source(self) -> Source:
+    def source(self) -> EhrConnector:
         """The member's way to its EHR. It has none unless a test assigns the result of ``new_source``."""
         return self.new_source(Config(name=self.name, listen=()))
 
     @property
-    def filing(self) -> FilingParts:
+    def filing(self) -> IngestComponents:
         own = {
             name: getattr(self, name)
             for name in ("deposits", "known", "held", "misfiled", "closures", "wholes", "turns")
         }
         chain = self._chain
         shared = {"ledger": chain.kept, "commits": chain.commits, "wall_ms": chain.wall_ms}
-        return FilingParts(**own, **shared, patient_numbers=self.patient_numbers)
+        return IngestComponents(**own, **shared, patient_numbers=self.patient_numbers)
 
-    def new_source(self, config: Config, **more: Callable[[float], object]) -> Source:
+    def new_source(self, config: Config, **more: Callable[[float], object]) -> EhrConnector:
         people = (self.patient_search, self.registrar, self.forgetting)
-        return Source(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
+        return EhrConnector(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
 
     async def _forget_mail(self, person: bytes) -> bool:
         return await self.messages.forget(person)
@@ -352,10 +369,10 @@ class MemberNode:
         return house
 
     @cached_property
-    def capture(self) -> Capture:
+    def capture(self) -> CaptureService:
         """The member's capture of EPCIS events."""
         chain = self._chain
-        capture = Capture(self.folder / "trade" / "events.db", self.trade, chain.kept, chain.wall_ms)
+        capture = CaptureService(self.folder / "trade" / "events.db", self.trade, chain.kept, chain.wall_ms)
         chain.closing.callback(capture.close)
         return capture
 
@@ -397,9 +414,9 @@ class DirectPeers:
         assert timeout_s > 0
         if node is None:
             raise PeerUnreachableError("connection refused")
-        services: dict[str, Handler] = handlers_of(*vars(node).values(), *node.study_data.answering) | {}
+        services: dict[str, Handler] = collect_peer_handlers(*vars(node).values(), *node.study_data.answering) | {}
         if service in ("custody.request", "custody.messages", "custody.message-waits"):
-            services |= handlers_of(*node.messages.answering)
+            services |= collect_peer_handlers(*node.messages.answering)
         if service.startswith("trade."):
             services |= node.trade.services
         return await services[service](self._asker, payload)

@@ -8,7 +8,7 @@ import sys
 
 import trio
 
-from tests.support.members import TOPIC, VOTE, Member, make_node
+from tests.support.libp2p_members import TOPIC, VOTE, Member, make_node
 
 
 async def main(member: Member, peers: list[Member]) -> None:

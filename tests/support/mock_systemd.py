@@ -9,7 +9,7 @@ import shlex
 import sys
 from pathlib import Path
 
-from cli.home import end_holder, start_holding
+from cli.home import start_with_pid_file, stop_by_pid_file
 from tests.support.source_tree import ROOT
 
 SERVICES = ("caretrace", "caretrace-gateway")
@@ -39,7 +39,7 @@ def install_systemd(root: Path) -> Path:
 
 def stop_services(root: Path) -> None:
     for name in reversed(SERVICES):
-        end_holder(root / f"{name}.pid")
+        stop_by_pid_file(root / f"{name}.pid")
 
 
 def _restart(root: Path, name: str) -> None:
@@ -48,9 +48,9 @@ def _restart(root: Path, name: str) -> None:
     unit = unit.replace("${CREDENTIALS_DIRECTORY}", str(root / "etc/caretrace"))
     environment = [f"PATH={os.environ['PATH']}", *re.findall("^Environment=(CARETRACE.*)", unit, re.MULTILINE)]
     command = shlex.split(re.findall("^ExecStart=(.*)", unit, re.MULTILINE)[-1])
-    end_holder(root / f"{name}.pid")
+    stop_by_pid_file(root / f"{name}.pid")
     with (root / f"{name}.log").open("ab") as log:
-        start_holding(root / f"{name}.pid", ["/usr/bin/env", "-i", *environment, *command], log, root)
+        start_with_pid_file(root / f"{name}.pid", ["/usr/bin/env", "-i", *environment, *command], log, root)
 
 
 if __name__ == "__main__":

@@ -25,11 +25,11 @@ from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
 from cli.main import caretrace
 from node.home import Home, load_config
 from node.ledger.contracts.protocol import version_in_force
-from node.runtime.ledger import verify_running
+from node.runtime.ledger import verify_open_ledger
 from node.servers.api.app import create_app
+from tests.support.api_server import served, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.program import PATIENCE_S
-from tests.support.served import served, services_of
 from tests.support.small_ledger import of_member
 
 NAMES = ("north", "south")
@@ -112,7 +112,7 @@ def operated(
                     genesis_file=genesis_file.read_bytes(),
                     why_not_ready=lambda: why_not_ready,
                     log_sources=load_config(Home(folder / name), {}).log_sources,
-                    verify=partial(verify_running, chain.kept, chain.genesis),
+                    verify=partial(verify_open_ledger, chain.kept, chain.genesis),
                 )
                 await stack.enter_async_context(served(create_app(services), folder / name / "run" / "node.sock"))
             tokens.append(trio.lowlevel.current_trio_token())

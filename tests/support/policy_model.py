@@ -4,10 +4,12 @@ from collections.abc import Collection, Iterable
 
 from caretrace.protocol.consent import Provision
 from node.ledger.contracts.entries import ConsentEntry
-from node.ledger.contracts.policy import DAY_MAX, Request
+from node.ledger.contracts.policy import DAY_MAX, PolicyRequest
 
 
-def model_permits(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request, spent: Collection[bytes]) -> bool:
+def model_permits(
+    consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest, spent: Collection[bytes]
+) -> bool:
     standing = [(name, entry) for name, entry in consents if entry.ended_ms is None]
     excluded = any(verdict(entry.provision, request) == "deny" for _, entry in standing if entry.is_exclusion)
     granted = any(
@@ -18,7 +20,7 @@ def model_permits(consents: Iterable[tuple[bytes, ConsentEntry]], request: Reque
     return granted and not excluded
 
 
-def verdict(root: Provision, request: Request) -> str:
+def verdict(root: Provision, request: PolicyRequest) -> str:
     """The effect of the longest chains that match in every link, or nothing."""
     matching = [chain for chain in chains(root) if all(matches(link, request) for link in chain)]
     longest = max(map(len, matching), default=0)
@@ -32,7 +34,7 @@ def chains(root: Provision) -> list[list[Provision]]:
     return [[root]] + [[root, *chain] for child in root.provisions for chain in chains(child)]
 
 
-def matches(link: Provision, request: Request) -> bool:
+def matches(link: Provision, request: PolicyRequest) -> bool:
     named = {*link.practitioners, *link.members, *link.roles, *link.care_teams, *link.studies}
     asking = {request.practitioner, request.member, request.role, *request.care_teams, request.study}
     listed = [

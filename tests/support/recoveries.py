@@ -6,7 +6,7 @@ from caretrace.protocol.block import Validator, ValidatorSet
 from caretrace.protocol.epochs import NewKeys, ReopenedLink, Reopening
 from caretrace.protocol.signatures import sign
 from storage.ledger import Ledger
-from tests.support.council import organisation
+from tests.support.governance_ledger import organisation
 from tests.support.small_ledger import of_member
 
 

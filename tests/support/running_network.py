@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.versions import FOUNDING
-from testnet.cluster import Cluster, NodePlace, is_free, load_cluster, stop_gateways
+from testnet.cluster import Cluster, ClusterNode, is_port_free, load_cluster, stop_gateways
 from testnet.relay import stop_relay
 from testnet.tour.process import stop_tour
 from tests.support import forks
@@ -42,7 +42,7 @@ def base_port() -> int:
     own = own_ports()
     for turn in count(os.getpid()):
         base = own[turn * 7 % len(own)]
-        if all(map(is_free, range(base, base + PORTS.step))):
+        if all(map(is_port_free, range(base, base + PORTS.step))):
             return base
     raise AssertionError("counting ends never")
 
@@ -132,19 +132,19 @@ class RunningNetwork:
         return load_file((self.folder / "genesis.json").read_bytes())
 
     @property
-    def places(self) -> tuple[NodePlace, ...]:
+    def places(self) -> tuple[ClusterNode, ...]:
         return self.cluster.places
 
     @property
     def names(self) -> list[str]:
         return [place.name for place in self.places]
 
-    def place(self, name: str) -> NodePlace:
+    def place(self, name: str) -> ClusterNode:
         return self.cluster.place(name)
 
-    def node(self, name: str, timeout_s: float = PATIENCE_S) -> Node:
+    def node(self, name: str, timeout_s: float = PATIENCE_S) -> NodeClient:
         """The socket of a node, to send it whatever bytes a test likes."""
-        return Node(name, self.place(name).socket, timeout_s)
+        return NodeClient(name, self.place(name).socket, timeout_s)
 
     def status(self, name: str) -> Json:
         return self.node(name).get("/v1/status", Json)

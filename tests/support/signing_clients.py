@@ -12,9 +12,9 @@ import httpx
 from nacl.signing import SigningKey
 
 from caretrace.keys.did import encode_did
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.servers.api.app import create_app
-from tests.support.served import asking, served
+from tests.support.api_server import asking, served
 from tests.support.small_ledger import Actor
 
 URL = "http://node"
@@ -49,7 +49,7 @@ class By(httpx.Auth):
 
 
 @asynccontextmanager
-async def letting_people_in(services: Services, path: Path) -> AsyncIterator[httpx.AsyncClient]:
+async def letting_people_in(services: NodeServices, path: Path) -> AsyncIterator[httpx.AsyncClient]:
     """A client of what a node answers over the network."""
     async with served(create_app(services, URL), path), asking(path) as client:
         yield client

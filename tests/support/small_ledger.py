@@ -14,7 +14,7 @@ from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction
 from node.ledger.contracts.members import genesis_state
 from node.ledger.execution.includable import check_block
-from node.ledger.execution.transition import Execution, execute_block
+from node.ledger.execution.transition import BlockExecution, execute_block
 from tests.support.chain import NAMES, make_header, seed_of
 
 
@@ -165,7 +165,7 @@ class SmallLedger:
     def block(self, height: int) -> "SmallBlock":
         return SmallBlock(tuple(transaction.envelope for transaction in self.blocks[height][1]))
 
-    def append(self, transactions: Sequence[Transaction], time_ms: int) -> Execution:
+    def append(self, transactions: Sequence[Transaction], time_ms: int) -> BlockExecution:
         """Judge, execute and commit a block of these transactions."""
         header = make_header(self.genesis, self, transactions, time_ms)
         check_block(header, transactions, self, self.genesis)

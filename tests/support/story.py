@@ -20,9 +20,9 @@ from caretrace.protocol.transaction import (
 )
 from node.ledger.contracts.entries import load_validators
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import execute
-from node.ledger.contracts.rule import Call, Changes
-from tests.support.kept_ledger import KeptLedger
+from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.rule import ExecutionContext, StateChanges
+from tests.support.persistent_ledger import KeptLedger
 from tests.support.small_ledger import Actor, SmallLedger, make_genesis, service
 
 START_MS = 1_800_000_000_000
@@ -75,10 +75,10 @@ class World:
         """Sign a call and order it alone."""
         return self.order(self.sign(method, arguments, signers, payer))[0]
 
-    def apply(self, transaction: Transaction) -> Changes:
+    def apply(self, transaction: Transaction) -> StateChanges:
         """Put a transaction to its rule alone, as when what the block did before has changed its ground."""
         body = transaction.body
-        call = Call(
+        call = ExecutionContext(
             tx_id=transaction.id,
             signers=body.signers,
             payer=body.payer,
@@ -91,7 +91,7 @@ class World:
             chain_id=self.genesis.chain_id,
             version=version_in_force(self.ledger.state),
         )
-        return execute(call, self.ledger.state)
+        return execute_rule(call, self.ledger.state)
 
     def wait(self, seconds: int) -> None:
         """Let time pass, without a block."""

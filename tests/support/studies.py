@@ -18,16 +18,16 @@ from caretrace.protocol.study import (
     permits,
 )
 from caretrace.protocol.transaction import derived_id
-from node.hospital.research.encrypted_rules import seal_choice
-from node.hospital.research.study import load_file
+from node.hospital.research.encrypted_rules import encrypt_research_choice
+from node.hospital.research.study import load_research_profile
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.study import ENROLLING
-from tests.support.cohorts import rule
-from tests.support.council import organisation
+from tests.support.governance_ledger import organisation
 from tests.support.live_node import LiveChain, sealing_secret
 from tests.support.operated_nodes import Operated
 from tests.support.provisions import provision
+from tests.support.research_ledger import rule
 from tests.support.running_network import RunningNetwork
 from tests.support.small_ledger import Actor, service
 from tests.support.source_tree import ROOT
@@ -70,10 +70,12 @@ def diagnosis(name: str, code: str = "E11.9", verified: str = "confirmed") -> di
 def sealed_choice(chain: LiveChain, patient: Actor, said: ResearchRule | bytes) -> SealedChoice:
     """Seal a rule or a withdrawal as a wallet does."""
     state, chain_id = chain.kept.state, chain.genesis.chain_id
-    file, is_rule = load_file(state, patient.key, chain.time_s), isinstance(said, ResearchRule)
+    file, is_rule = load_research_profile(state, patient.key, chain.time_s), isinstance(said, ResearchRule)
     verdicts = {each.study: permits(said, each.study, each) if is_rule else each.study != said for each in file.studies}
     readers = [patient.sealing_key, MEMBERS.get(state, file.member).encryption_key]
-    return seal_choice(said, chain_id, patient.key, readers, verdicts, file.open([sealing_secret(patient)], chain_id))
+    return encrypt_research_choice(
+        said, chain_id, patient.key, readers, verdicts, file.decrypt_choices([sealing_secret(patient)], chain_id)
+    )
 
 
 class Studies:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import until
 from tests.support.required_programs import require_program
 

@@ -12,8 +12,8 @@ from trio.testing import memory_stream_pair
 
 from node.ledger.network.peers import NetworkLimits, PeerStatus
 from node.ledger.network.tcp import ConnectError, TcpStream
-from tests.support.delay_line import Line, join
-from tests.support.members import Member, Node, make_node
+from tests.support.delayed_link import Line, join
+from tests.support.libp2p_members import Member, Node, make_node
 
 BYTES = "bytes"
 """A service that answers with as many bytes as the request names."""

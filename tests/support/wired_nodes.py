@@ -24,13 +24,13 @@ from caretrace.protocol.versions import NEWEST
 from consensus.engine import Engine
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.mempool import Mempool
-from node.ledger.network.host import Network
-from node.ledger.replication.peer_info import Program
-from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log, take_arrived
-from node.runtime.replica import Identity, Replica, other_members
+from node.ledger.network.host import PeerNetwork
+from node.ledger.replication.peer_info import ReleaseInfo
+from node.runtime.ledger import OpenLedger, install_fetched_snapshot, open_ledger, open_vote_log
+from node.runtime.replica import ReplicaComponents, ReplicaIdentity, other_members
 from storage.vote_log import VoteLog, VoteLogAheadError, VoteLogError
 from tests.support.chain import NAMES
-from tests.support.members import free_port, until
+from tests.support.libp2p_members import free_port, until
 from tests.support.small_ledger import Actor, of_member, service
 
 
@@ -80,7 +80,7 @@ def is_registered(node: "WiredNode", number: int) -> bool:
 
 
 @dataclass
-class WiredNode(Replica):
+class WiredNode(ReplicaComponents):
     """The node of one member, which runs once; its folder outlives it, so that it can be made again."""
 
     name: str
@@ -106,7 +106,7 @@ class WiredNode(Replica):
         genesis, name = self.genesis, self.name
         founder = genesis.member(name)
         self.folder.mkdir(exist_ok=True)
-        take_arrived(self.folder, genesis)
+        install_fetched_snapshot(self.folder, genesis)
         self.ledger = open_ledger(self.folder, genesis)
         self.vote_log: VoteLog | None = None
         try:
@@ -116,10 +116,10 @@ class WiredNode(Replica):
         log_height = self.halted_log.height if isinstance(self.halted_log, VoteLogAheadError) else 0
         listen = founder.addresses if founder else self.listen
         super().__init__(
-            Identity(name, self.node_seed, self.sign, self.wall_ms, Program("simulated", NEWEST)),
+            ReplicaIdentity(name, self.node_seed, self.sign, self.wall_ms, ReleaseInfo("simulated", NEWEST)),
             genesis,
             OpenLedger(self.ledger, self.vote_log, log_height),
-            Network(name, self.node_seed, listen, other_members(self.ledger.state, name)),
+            PeerNetwork(name, self.node_seed, listen, other_members(self.ledger.state, name)),
             Mempool(self.mempool_max),
             self.blocks_behind_max,
             self.home_recovery,

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node
+from caretrace.client.http import Json, NodeClient
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import Value, typed_id
 from caretrace.protocol.consent import ConsentGranted, Revoke
@@ -22,8 +22,8 @@ from caretrace.protocol.epochs import Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import Proven, ReceiptError, verify_receipt
 from caretrace.protocol.transaction import decode_transaction, encode_body, encode_envelope, sign_body
-from testnet.population import Person, add_records, enrol, grant_to, signed
-from tests.support.history import Acknowledged, read_chain, violations
+from testnet.population import BenchSigner, add_records, enrol, grant_to, make_signed_envelope
+from tests.support.history_checker import Acknowledged, read_chain, violations
 from tests.support.running_network import RunningNetwork, until
 
 NODE_TIMEOUT_S = 5.0
@@ -52,9 +52,9 @@ class Client:
 
     name: str
     genesis: Genesis
-    nodes: list[Node]
-    patient: Person
-    practitioner: Person
+    nodes: list[NodeClient]
+    patient: BenchSigner
+    practitioner: BenchSigner
     record: bytes
     draw: random.Random
     pause_s: float
@@ -141,12 +141,12 @@ class Client:
         return error.exit_code in (Exit.UNREACHABLE, Exit.NOT_COMMITTED) or error.code in self.passing
 
     @property
-    def _node(self) -> Node:
+    def _node(self) -> NodeClient:
         return self.nodes[self._turn % len(self.nodes)]
 
-    def _settle(self, expected: str, person: Person, method: str, arguments: Value) -> tuple[Node, Proven]:
+    def _settle(self, expected: str, person: BenchSigner, method: str, arguments: Value) -> tuple[NodeClient, Proven]:
         """Sign a call and hand it in until it is acknowledged; returns by whom, and what the receipt proves."""
-        envelope = signed(self.genesis.chain_id, person, method, arguments)
+        envelope = make_signed_envelope(self.genesis.chain_id, person, method, arguments)
         tx_id = decode_transaction(envelope).id.hex()
         submitted_s = time.monotonic()
         while (proven := self._try(envelope, tx_id)) is None:
@@ -185,7 +185,7 @@ class Client:
             self._epochs = load_epochs(self._node.get_bytes("/v1/epochs"), self.genesis)
             return verify_receipt(receipt, self.genesis, self._epochs)
 
-    def _read_back(self, node: Node, consent: bytes, *, is_ended: bool) -> None:
+    def _read_back(self, node: NodeClient, consent: bytes, *, is_ended: bool) -> None:
         """Whoever acknowledged a write must show it at once."""
         try:
             shown = node.get(f"/v1/consents/{typed_id('c', consent)}", Json)

@@ -13,21 +13,21 @@ import pytest
 import testnet.cluster
 from consensus.replica import LOG_LOST
 from node.home import Home
-from node.hospital.vault.mounts import Mount
-from node.runtime.supervision import locked
+from node.hospital.vault.mounts import MountGuard
+from node.runtime.supervision import lock_home
 from testnet.cluster import (
     Cluster,
     ClusterError,
-    NodePlace,
+    ClusterNode,
+    deferring_signals,
     end_processes,
+    interrupting_on_termination,
     kill_node,
-    last_lines,
     load_cluster,
     send_signal,
     start_node,
     stop_node,
-    taking_down_when_ended,
-    uninterrupted,
+    tail_node_log,
     wait_for,
     why_not_started,
 )
@@ -35,10 +35,10 @@ from tests.support.operated_nodes import operated
 from tests.support.program import PATIENCE_S
 
 
-def place_in(folder: Path, name: str = "north") -> NodePlace:
+def place_in(folder: Path, name: str = "north") -> ClusterNode:
     home = folder / name
     (home / "run").mkdir(parents=True)
-    return NodePlace(name, home, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    return ClusterNode(name, home, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
 
 
 def test_a_network_is_found_again_by_its_file(tmp_path: Path) -> None:
@@ -80,7 +80,7 @@ def test_a_node_that_does_not_run_cannot_be_signalled_or_killed_and_need_not_be_
 def test_a_node_that_runs_is_not_started_again(tmp_path: Path) -> None:
     place = place_in(tmp_path)
 
-    with locked(Home(place.home)):
+    with lock_home(Home(place.home)):
         assert place.pid == os.getpid()
         with pytest.raises(ClusterError, match="already running"):
             start_node(place)
@@ -99,7 +99,7 @@ with locked(Home(Path(sys.argv[1]))):
 """
 
 
-def hold(place: NodePlace, how: str) -> "subprocess.Popen[str]":
+def hold(place: ClusterNode, how: str) -> "subprocess.Popen[str]":
     """A process that holds a home as a node does, and does nothing else."""
     process = subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(place.home), how], stdout=subprocess.PIPE, text=True, cwd=Path.cwd()
@@ -148,12 +148,12 @@ def test_waiting_ends_when_all_are_ready_and_tells_the_last_words_of_who_has_end
     assert "south has ended" in str(ended.value)
     assert "full" not in str(ended.value)
     assert str(ended.value).endswith("line 19")
-    assert last_lines(south, 2) == "line 18\nline 19"
-    assert last_lines(north) == "(it printed nothing)"
+    assert tail_node_log(south, 2) == "line 18\nline 19"
+    assert tail_node_log(north) == "(it printed nothing)"
 
 
 def test_a_node_that_needs_new_keys_is_not_waited_for_because_it_gets_no_further(tmp_path: Path) -> None:
-    place = NodePlace("north", tmp_path / "north", "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    place = ClusterNode("north", tmp_path / "north", "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
     reasons = []
 
     with operated(tmp_path) as network:
@@ -167,19 +167,19 @@ def test_a_node_that_needs_new_keys_is_not_waited_for_because_it_gets_no_further
 def test_the_log_of_the_previous_run_does_not_end_the_wait_for_a_node_without_a_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = NodePlace("north", tmp_path, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    place = ClusterNode("north", tmp_path, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
     place.log_file.parent.mkdir()
     place.log_file.write_text(f"{LOG_LOST}\nvault takes no writes\n")
-    monkeypatch.setattr(NodePlace, "pid", 1)
+    monkeypatch.setattr(ClusterNode, "pid", 1)
 
     with pytest.raises(ClusterError, match="not ready in 0 s"):
         wait_for((place,), why_not_started, 0)
 
 
 def test_a_node_that_cannot_become_ready_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = NodePlace("north", tmp_path, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
-    monkeypatch.setattr(NodePlace, "pid", 1)
-    reasons = iter(["it is 9 blocks behind and catches up", Mount(tmp_path / "vault", tmp_path).problem])
+    place = ClusterNode("north", tmp_path, "127.0.0.1:1", "/ip4/127.0.0.1/tcp/2")
+    monkeypatch.setattr(ClusterNode, "pid", 1)
+    reasons = iter(["it is 9 blocks behind and catches up", MountGuard(tmp_path / "vault", tmp_path).problem])
 
     with pytest.raises(ClusterError, match=r"cannot become ready: .* is not mounted"):
         wait_for((place,), lambda _: next(reasons), 600)
@@ -267,9 +267,9 @@ def test_what_would_end_a_command_is_held_back_until_what_must_be_whole_is_done(
     done = []
     before = signal.getsignal(number)
 
-    @taking_down_when_ended()
+    @interrupting_on_termination()
     def start_and_wait() -> None:
-        with uninterrupted():
+        with deferring_signals():
             os.kill(os.getpid(), number)
             os.kill(os.getpid(), number)
             done.append("started and noted")
@@ -286,7 +286,7 @@ def test_what_would_end_a_command_is_held_back_until_what_must_be_whole_is_done(
 def test_only_the_first_signal_counts_so_that_taking_down_comes_to_its_end(number: int) -> None:
     done = []
 
-    @taking_down_when_ended()
+    @interrupting_on_termination()
     def be_ended() -> None:
         try:
             os.kill(os.getpid(), number)
@@ -305,7 +305,7 @@ def test_only_the_first_signal_counts_so_that_taking_down_comes_to_its_end(numbe
 def test_under_nohup_the_end_of_the_terminal_ends_nothing() -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
-        with taking_down_when_ended(), uninterrupted():
+        with interrupting_on_termination(), deferring_signals():
             os.kill(os.getpid(), signal.SIGHUP)
 
         assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN

@@ -8,24 +8,24 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from node.config import multiaddr, parse_multiaddr
-from testnet.cluster import Cluster, NodePlace
+from node.config import format_multiaddr, parse_multiaddr
+from testnet.cluster import Cluster, ClusterNode
 from testnet.relay import (
-    Forecast,
-    Relay,
-    Slowness,
-    Weather,
-    ask_relay,
-    change_weather,
+    FaultInjectingRelay,
+    LinkImpairment,
+    NetworkFaults,
+    RelayCommand,
+    fetch_network_faults,
     main,
     relay_socket,
+    send_relay_command,
+    set_network_faults,
     stop_relay,
-    weather_of,
 )
 from tests.support.patience import PATIENCE_S, taking_at_least, until
 from tests.support.running_network import base_port
 
-CUT_BOTH = Weather(frozenset({("north", "south"), ("south", "north")}))
+CUT_BOTH = NetworkFaults(frozenset({("north", "south"), ("south", "north")}))
 
 
 class Lab:
@@ -33,10 +33,10 @@ class Lab:
 
     def __init__(self, folder: Path) -> None:
         port = base_port()
-        north, south, north_to_south, south_to_north = (multiaddr("127.0.0.1", port + n) for n in range(4))
+        north, south, north_to_south, south_to_north = (format_multiaddr("127.0.0.1", port + n) for n in range(4))
         places = (
-            NodePlace("north", folder / "north", "off", north, (("south", north_to_south),)),
-            NodePlace("south", folder / "south", "off", south, (("north", south_to_north),)),
+            ClusterNode("north", folder / "north", "off", north, (("south", north_to_south),)),
+            ClusterNode("south", folder / "south", "off", south, (("north", south_to_north),)),
         )
         self.cluster = Cluster(folder, "testnet", places)
         self._door = parse_multiaddr(north_to_south)
@@ -58,7 +58,7 @@ class Lab:
 def lab(tmp_path: Path) -> Iterator[Lab]:
     made = Lab(tmp_path)
     # Loss is decided by the second of two draws, so the middle of every range means none.
-    relay = Relay(made.cluster, lambda low, high: (low + high) / 2)
+    relay = FaultInjectingRelay(made.cluster, lambda low, high: (low + high) / 2)
     thread = threading.Thread(target=relay.run)
     thread.start()
     yield made
@@ -119,11 +119,11 @@ def test_a_call_to_a_node_that_does_not_listen_ends(lab: Lab) -> None:
 def test_a_cut_holds_what_is_sent_and_mending_lets_it_arrive_in_order(lab: Lab) -> None:
     near, far = lab.pair()
     with near, far:
-        change_weather(lab.cluster, CUT_BOTH)
+        set_network_faults(lab.cluster, CUT_BOTH)
         near.sendall(b"one ")
         near.sendall(b"two")
         was_silent = is_silent(far)
-        change_weather(lab.cluster, Weather())
+        set_network_faults(lab.cluster, NetworkFaults())
 
         assert was_silent
         assert received(far, 7) == b"one two"
@@ -132,7 +132,7 @@ def test_a_cut_holds_what_is_sent_and_mending_lets_it_arrive_in_order(lab: Lab) 
 def test_a_cut_in_one_direction_leaves_the_other_open(lab: Lab) -> None:
     near, far = lab.pair()
     with near, far:
-        change_weather(lab.cluster, Weather(frozenset({("north", "south")})))
+        set_network_faults(lab.cluster, NetworkFaults(frozenset({("north", "south")})))
         near.sendall(b"lost")
         far.sendall(b"heard")
 
@@ -143,10 +143,10 @@ def test_a_cut_in_one_direction_leaves_the_other_open(lab: Lab) -> None:
 def test_the_end_of_a_connection_is_not_heard_through_a_cut(lab: Lab) -> None:
     near, far = lab.pair()
     with far:
-        change_weather(lab.cluster, CUT_BOTH)
+        set_network_faults(lab.cluster, CUT_BOTH)
         near.close()
         was_silent = is_silent_and_open(far)
-        change_weather(lab.cluster, Weather())
+        set_network_faults(lab.cluster, NetworkFaults())
 
         assert was_silent
         assert far.recv(1) == b""
@@ -165,12 +165,12 @@ def is_silent_and_open(end: socket.socket) -> bool:
 
 @pytest.mark.parametrize("cut", [("north", "south"), ("south", "north")])
 def test_no_call_gets_through_a_cut_in_either_direction(lab: Lab, cut: tuple[str, str]) -> None:
-    change_weather(lab.cluster, Weather(frozenset({cut})))
+    set_network_faults(lab.cluster, NetworkFaults(frozenset({cut})))
     lab.south.settimeout(0.3)
     with lab.call() as given_up, lab.call() as near:
         with pytest.raises(TimeoutError):
             lab.south.accept()
-        change_weather(lab.cluster, Weather())
+        set_network_faults(lab.cluster, NetworkFaults())
         lab.south.settimeout(PATIENCE_S)
         far, _ = lab.south.accept()
         with far:
@@ -183,7 +183,7 @@ def test_no_call_gets_through_a_cut_in_either_direction(lab: Lab, cut: tuple[str
 
 def test_each_piece_takes_longer_over_a_slow_cable_each_way(lab: Lab) -> None:
     near, far = lab.pair()
-    change_weather(lab.cluster, Weather(slow={"south": Slowness(150, 0, 0)}))
+    set_network_faults(lab.cluster, NetworkFaults(slow={"south": LinkImpairment(150, 0, 0)}))
     with near, far:
         for sender, receiver in ((near, far), (far, near)):
             with taking_at_least(0.15):
@@ -193,7 +193,7 @@ def test_each_piece_takes_longer_over_a_slow_cable_each_way(lab: Lab) -> None:
 
 def test_the_connections_of_a_node_share_the_rate_of_its_line(lab: Lab) -> None:
     (first, first_far), (second, second_far) = lab.pair(), lab.pair()
-    change_weather(lab.cluster, Weather(slow={"south": Slowness(0, 0, 0, kbit_per_s=800)}))
+    set_network_faults(lab.cluster, NetworkFaults(slow={"south": LinkImpairment(0, 0, 0, kbit_per_s=800)}))
     with first, first_far, second, second_far, taking_at_least(0.4):
         first.sendall(b"a" * 20_000)
         second.sendall(b"b" * 20_000)
@@ -203,7 +203,7 @@ def test_the_connections_of_a_node_share_the_rate_of_its_line(lab: Lab) -> None:
 
 def test_a_lost_piece_arrives_when_it_was_sent_again(lab: Lab) -> None:
     near, far = lab.pair()
-    change_weather(lab.cluster, Weather(slow={"south": Slowness(0, 0, 100)}))
+    set_network_faults(lab.cluster, NetworkFaults(slow={"south": LinkImpairment(0, 0, 100)}))
     with near, far, taking_at_least(0.2):
         near.sendall(b"ping")
 
@@ -214,12 +214,12 @@ def test_nothing_overtakes_over_a_cable_whose_delay_changes(tmp_path: Path) -> N
     lab = Lab(tmp_path)
     # By turns the longest and the shortest delay, and never a loss.
     draws = iter([50.0, 100.0, -50.0, 100.0] * 1000)
-    relay = Relay(lab.cluster, lambda *_: next(draws))
+    relay = FaultInjectingRelay(lab.cluster, lambda *_: next(draws))
     thread = threading.Thread(target=relay.run)
     thread.start()
     try:
         near, far = lab.pair()
-        change_weather(lab.cluster, Weather(slow={"north": Slowness(50, 50, 0)}))
+        set_network_faults(lab.cluster, NetworkFaults(slow={"north": LinkImpairment(50, 50, 0)}))
         with near, far:
             for number in range(200):
                 near.sendall(b"%03d" % number)
@@ -232,11 +232,11 @@ def test_nothing_overtakes_over_a_cable_whose_delay_changes(tmp_path: Path) -> N
 
 
 def test_the_weather_is_told_and_stays_until_it_changes(lab: Lab) -> None:
-    changed = change_weather(lab.cluster, Weather(CUT_BOTH.cuts, {"north": Slowness(5, 1, 2)}))
+    changed = set_network_faults(lab.cluster, NetworkFaults(CUT_BOTH.cuts, {"north": LinkImpairment(5, 1, 2)}))
 
-    assert weather_of(lab.cluster) == changed
+    assert fetch_network_faults(lab.cluster) == changed
     assert changed.weather.cuts == CUT_BOTH.cuts
-    assert changed.weather.slow == {"north": Slowness(5, 1, 2)}
+    assert changed.weather.slow == {"north": LinkImpairment(5, 1, 2)}
 
 
 @pytest.mark.parametrize("said", [b"", b"{", b'{"weather": 1}', b'{"more": 1}', bytes(2 << 20)], ids=len)
@@ -252,15 +252,15 @@ def test_who_talks_nonsense_to_the_relay_gets_no_answer_and_it_goes_on(lab: Lab,
             answer = b""
 
     assert answer == b""
-    assert ask_relay(lab.cluster.folder, Forecast()) is not None
+    assert send_relay_command(lab.cluster.folder, RelayCommand()) is not None
 
 
 def test_a_network_whose_relay_has_ended_says_so(lab: Lab) -> None:
     stop_relay(lab.cluster)
 
-    until(lambda: ask_relay(lab.cluster.folder, Forecast()) is None)
+    until(lambda: send_relay_command(lab.cluster.folder, RelayCommand()) is None)
     with pytest.raises(CareTraceError, match="the relay is not running"):
-        weather_of(lab.cluster)
+        fetch_network_faults(lab.cluster)
 
 
 def test_a_relay_that_cannot_listen_says_why(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,9 +13,9 @@ import msgspec
 
 from caretrace.answers.access import AccessLine
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import ask, find_did, find_id
-from caretrace.client.reading import confirm_on_ledger, creating_transaction
+from caretrace.client.http import Json, convert_response
+from caretrace.client.lookup import call_operation, find_did, find_id
+from caretrace.client.reading import confirm_record_received, require_creating_transaction
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.writing import await_commit
@@ -23,18 +23,18 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQuestion, OnePermit
 from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
-from cli.command import Answer, Noun
-from cli.layout import facts, field_words, purpose_words, refusal_words, short, table
-from cli.local_time import hospital_zone, time_cell, zone_title
-from cli.lookup import actor_of, whom_to_ask
-from cli.options import any_case, concerned, reading, signing
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_field_name, format_fields, format_purpose, format_refusal, format_table, short_id
+from cli.local_time import format_time_cell, hospital_zone, zone_title
+from cli.lookup import format_entry_actor, format_hospital_contacts
+from cli.options import normalise_case, reading_command, scoped_to_member, signing_command
 from cli.session import home_of_node
-from cli.summary import Summary, counted
+from cli.summary import Summary, format_count
 from cli.times import SINCE, UP_TO
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     elsewhere={
         "ask": "cli.commands.access.ask:ask_patient",
         "cases": "cli.commands.access.emergency:cases",
@@ -52,11 +52,11 @@ def access() -> None:
 @access.command("confirm", example="caretrace access confirm a-mfrgg --as ben --node south")
 @click.argument("access_id", metavar="ACCESS")
 @click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
-@signing
-def confirm_received(session: Session, access_id: str, who: str | None) -> Answer:
+@signing_command
+def confirm_received(session: Session, access_id: str, who: str | None) -> CommandResult:
     """Confirm on the ledger that a record was received, if record get could not do it."""
     found, key = find_id(session, IdKind.ACCESS, access_id), session.only_key(who)
-    committed = confirm_on_ledger(session, key, session.open(key), IdKind.ACCESS.parse(found))
+    committed = confirm_record_received(session, key, session.open(key), IdKind.ACCESS.parse(found))
     fields = {
         "transaction": committed.proven.transaction.id.hex(),
         "height": committed.proven.header.height,
@@ -64,8 +64,8 @@ def confirm_received(session: Session, access_id: str, who: str | None) -> Answe
         "latency_ms": committed.latency_ms,
         "access": found,
     }
-    return Answer(fields, facts(fields.items())).summarised(
-        lambda: Summary("The ledger now says that you have received the record.", [short(found)])
+    return CommandResult(fields, format_fields(fields.items())).with_summary(
+        lambda: Summary("The ledger now says that you have received the record.", [short_id(found)])
     )
 
 
@@ -82,8 +82,8 @@ _PAGE_LENGTH = 1000
 @click.option("--from", "from_s", type=SINCE, help="From this block time on; 7d is a week ago.")
 @click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
 @click.option("--all", "is_whole", is_flag=True, help="Show a line for each request, also for repeated ones.")
-@reading
-@concerned
+@reading_command
+@scoped_to_member
 def list_accesses(
     session: Session,
     patient_name: str | None,
@@ -91,7 +91,7 @@ def list_accesses(
     from_s: int | None,
     until_s: int | None,
     is_whole: bool,
-) -> Answer:
+) -> CommandResult:
     """List the results of all requests to read records: denied, permitted, served, received.
 
     A permit that was not served remains listed, with the time since when its custodian does not answer. Repeated
@@ -107,9 +107,9 @@ def list_accesses(
         fold=not is_whole,
         limit=_PAGE_LENGTH,
     )
-    page, fields = ask(session, ACCESSES, question)
+    page, fields = call_operation(session, ACCESSES, question)
     fields.pop("folded_by", None)
-    lines = fields["accesses"] = _folded(fields["accesses"], page.folded_by)
+    lines = fields["accesses"] = _merge_repeats(fields["accesses"], page.folded_by)
     rows = [_access_row(session, each) for each in lines]
     columns = [
         f"LAST ({zone_title(hospital_zone(session))})",
@@ -127,11 +127,13 @@ def list_accesses(
         for each in page.custodians
         if each.unreachable_since
     ]
-    text = table(columns, rows, "the ledger has no request")
-    brief = table([columns[0], "WHO", "OUTCOME", "ID"], map(_brief_row, rows), text)
-    listed = Answer(fields, text, "\n".join(silent)).summarised(lambda: Summary(body=brief))
-    listed = listed.listing(rows, f"Found {counted(sum(each.count for each in page.accesses), 'request')} to read.")
-    return replace(listed, text=text + whom_to_ask(lines))
+    text = format_table(columns, rows, "the ledger has no request")
+    brief = format_table([columns[0], "WHO", "OUTCOME", "ID"], map(_brief_row, rows), text)
+    listed = CommandResult(fields, text, "\n".join(silent)).with_summary(lambda: Summary(body=brief))
+    listed = listed.listing(
+        rows, f"Found {format_count(sum(each.count for each in page.accesses), 'request')} to read."
+    )
+    return replace(listed, text=text + format_hospital_contacts(lines))
 
 
 def _brief_row(row: list[object]) -> list[object]:
@@ -141,39 +143,39 @@ def _brief_row(row: list[object]) -> list[object]:
     return [str(time)[:16], f"{who}, {member}", f"{what}: {result}{times}".removeprefix(": "), thing]
 
 
-def _folded(lines: Sequence[Json], folded_by: Sequence[str]) -> list[Json]:
+def _merge_repeats(lines: Sequence[Json], folded_by: Sequence[str]) -> list[Json]:
     """Merge entries that repeat across pages, and order them by their last time."""
     folded: dict[object, Json] = {}
     for number, line in enumerate(lines):
         same = tuple(str(line.get(name)) for name in folded_by) if folded_by else number
         before = folded.pop(same, None)
         if before is not None:
-            earlier, later = as_answer([before, line], list[AccessLine])
+            earlier, later = convert_response([before, line], list[AccessLine])
             line |= {"count": earlier.count + later.count, "first": earlier.first}
         folded[same] = line
     return list(folded.values())
 
 
 def _access_row(session: Session, fields: Json) -> list[object]:
-    each = as_answer(fields, AccessLine)
+    each = convert_response(fields, AccessLine)
     return [
-        time_cell(each.time, hospital_zone(session)),
+        format_time_cell(each.time, hospital_zone(session)),
         each.count,
-        actor_of(session.wallet, fields),
+        format_entry_actor(session.wallet, fields),
         each.hospital or each.member,
-        short(each.record),
+        short_id(each.record),
         each.category,
-        purpose_words(each.purpose or "") or each.reason,
-        _access_words(each),
-        short(each.access or each.case or each.transaction),
+        format_purpose(each.purpose or "") or each.reason,
+        _format_access_state(each),
+        short_id(each.access or each.case or each.transaction),
     ]
 
 
-def _access_words(each: AccessLine) -> str:
+def _format_access_state(each: AccessLine) -> str:
     state = each.state
     if state == "denied":
         calls = {"serve": "serving ", "emergency": "emergency ", "vouch": "agreement ", "review": "review "}
-        return f"{calls.get(each.action, '')}denied: {refusal_words(str(each.code))}"
+        return f"{calls.get(each.action, '')}denied: {format_refusal(str(each.code))}"
     if each.unreachable_since:
         return f"{state}: {each.custodian} is unreachable since {each.unreachable_since}"
     said = {
@@ -193,23 +195,25 @@ def _access_words(each: AccessLine) -> str:
     "login",
     example="caretrace access login a-mfrgg --node south\ncaretrace access login b-mfrgg --home /var/lib/caretrace",
 )
-@click.argument("thing", metavar="CASE|ACCESS", type=any_case)
-@reading
-def login(session: Session, thing: str) -> Answer:
+@click.argument("thing", metavar="CASE|ACCESS", type=normalise_case)
+@reading_command
+def login(session: Session, thing: str) -> CommandResult:
     """Show who was logged in for a read or an emergency, where the hospital keeps the practitioner's key.
 
     Only the practitioner's own hospital can do this, at its node. With --json the output has the proof:
     the SHA-256 of its fields "key" and "said" equals the login commitment on the ledger.
     """
     # Imported late: reading a record does not need it.
-    from node.hospital.access_log.login_journal import Proof, TokenClaims, find_proof
+    from node.hospital.access_log.login_journal import Proof, TokenClaims, find_login_proof
 
     kind = IdKind.CASE if thing.startswith(IdKind.CASE.letter) else IdKind.ACCESS
     found = find_id(session, kind, thing)
     known, _ = (
-        ask(session, EMERGENCY, OneEmergency(found)) if kind is IdKind.CASE else ask(session, PERMIT, OnePermit(found))
+        call_operation(session, EMERGENCY, OneEmergency(found))
+        if kind is IdKind.CASE
+        else call_operation(session, PERMIT, OnePermit(found))
     )
-    committed = await_commit(session, creating_transaction(known.transaction or None, found), time.monotonic())
+    committed = await_commit(session, require_creating_transaction(known.transaction or None, found), time.monotonic())
     transaction = committed.proven.transaction
     on_the_ledger: bytes | None = getattr(transaction.arguments, "login", None)
     if on_the_ledger is None:
@@ -217,7 +221,7 @@ def login(session: Session, thing: str) -> Answer:
             "login.none", "this access has no single sign-on login: the practitioner signed with their own key"
         )
     # Release 0.5.0 writes plaintext entries. Only the node can decrypt newer ones.
-    proof = find_proof(home_of_node(session).logins_folder, on_the_ledger, ())
+    proof = find_login_proof(home_of_node(session).logins_folder, on_the_ledger, ())
     try:
         proof = proof or session.node.get(LOGIN_PROOF.path(login=on_the_ledger.hex()), Proof)
     except CareTraceError as error:
@@ -238,5 +242,5 @@ def login(session: Session, thing: str) -> Answer:
         "token": said.jti,
     }
     proven = {"login": proof.login, "key": proof.key, "said": proof.said}
-    text = facts((field_words(name), value) for name, value in shown.items())
-    return Answer(shown | proven, text).headed(f"{said.sub} was logged in for {short(found)}.")
+    text = format_fields((format_field_name(name), value) for name, value in shown.items())
+    return CommandResult(shown | proven, text).with_heading(f"{said.sub} was logged in for {short_id(found)}.")

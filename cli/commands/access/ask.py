@@ -3,8 +3,8 @@
 import click
 
 from caretrace.client.lookup import find_did
-from caretrace.client.provisions import category, purpose
-from caretrace.client.sending import seal_text
+from caretrace.client.provisions import parse_category, parse_purpose
+from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.consent import (
@@ -12,15 +12,15 @@ from caretrace.protocol.consent import (
     ConsentRequested,
 )
 from caretrace.protocol.ids import IdKind
-from cli.command import Answer, Verb
-from cli.options import writing
+from cli.command import CliCommand, CommandResult
+from cli.options import writing_command
 from cli.times import END
-from cli.writing import write
+from cli.writing import submit_payload
 
 
 @click.command(
     "ask",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace access ask --patient pia --purpose TREAT --category laboratory --until 30d "
     '--words "I see you on Monday and need your last blood tests" --as ben --node south',
 )
@@ -35,7 +35,7 @@ from cli.writing import write
     help="Your reason. Only the patient, the patient's hospital and you can read it.",
 )
 @click.option("--as", "who", metavar="NAME", help="The practitioner who asks.  [the only key in the wallet]")
-@writing
+@writing_command
 def ask_patient(
     session: Session,
     patient_name: str,
@@ -44,14 +44,14 @@ def ask_patient(
     until_s: int,
     words: str,
     who: str | None,
-) -> Answer:
+) -> CommandResult:
     """Ask a patient to let you read records.
 
     The request appears in the patient's trail, and can be answered for 14 days. If the patient declines, you can ask
     again after that time. consent requests --practitioner shows the answers.
     """
     key, patient = session.only_key(who), find_did(session, patient_name)
-    sealed = seal_text(
+    sealed = encrypt_text_for_readers(
         session,
         words,
         "--words",
@@ -60,9 +60,9 @@ def ask_patient(
         people=(patient, encode_did(key.did)),
         members=(session.present_name(session.member_of(patient)),),
     )
-    named = tuple(dict.fromkeys(map(category, categories)))
-    arguments = AskForConsent(parse_did(patient), purpose(code), named, until_s, sealed)
-    return write(
+    named = tuple(dict.fromkeys(map(parse_category, categories)))
+    arguments = AskForConsent(parse_did(patient), parse_purpose(code), named, until_s, sealed)
+    return submit_payload(
         session,
         key,
         "access.ask",

@@ -15,20 +15,20 @@ from caretrace.answers.access import AccessPermit
 from caretrace.answers.emergency import Emergency
 from caretrace.client.emergencies import (
     EmergencyAccess,
-    emergency_call,
-    emergency_categories,
-    emergency_in,
-    linked_files,
-    naming_a_second,
-    open_already,
+    emergency_from_receipt,
+    fetch_linked_charts,
+    find_open_emergency,
+    hinting_at_second_hospital,
+    parse_emergency_categories,
+    prepare_emergency,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import ask, entries_of, find_did, find_id, person_of
+from caretrace.client.lookup import call_operation, fetch_person, find_did, find_id, iter_list_entries
 from caretrace.client.receipts import Receipt
-from caretrace.client.sending import make_body, read_draft, require_protocol, send, write_draft
+from caretrace.client.sending import make_body, read_partly_signed, require_protocol, send, write_partly_signed
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339, show_time
+from caretrace.client.times import format_rfc3339, rfc3339
 from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did, parse_did
@@ -54,19 +54,25 @@ from caretrace.protocol.emergency import (
 )
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, sign_body
-from cli.command import Answer, Verb
-from cli.layout import facts, short, table
-from cli.lookup import actor, actor_of
-from cli.options import FILE, any_case, concerned, reading, signing, writing
-from cli.summary import Mark, Summary, counted, listed, when
-from cli.writing import answer, awaiting_second, confirm_second, write, write_call
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_fields, format_table, short_id
+from cli.lookup import format_actor, format_entry_actor
+from cli.options import FILE, normalise_case, reading_command, scoped_to_member, signing_command, writing_command
+from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
+from cli.writing import (
+    await_commit_result,
+    awaiting_cosigner_result,
+    confirm_cosigning,
+    submit_payload,
+    submit_prepared,
+)
 
 # --- Opening and reviewing --------------------------------------------------------------------------------------------
 
 
 @click.command(
     "emergency",
-    cls=Verb,
+    cls=CliCommand,
     example=(
         'caretrace access emergency --patient pia --reason OVRER --words "found unconscious" --as ben --node south\n'
         'caretrace access emergency --patient pia --reason OVRER --words "found unconscious" '
@@ -97,7 +103,7 @@ from cli.writing import answer, awaiting_second, confirm_second, write, write_ca
 @click.option("--second", "second_name", metavar="WHO", help="The second signer: a practitioner of another member.")
 @click.option("--for-second", "draft_file", metavar="FILE", type=FILE, help="File for the second signer.")
 @click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
-@writing
+@writing_command
 def emergency(
     session: Session,
     patient_name: str,
@@ -108,7 +114,7 @@ def emergency(
     second_name: str | None,
     draft_file: Path | None,
     who: str | None,
-) -> Answer:
+) -> CommandResult:
     """Break the glass: read a patient's records for some hours, whatever the patient has granted.
 
     The command opens an emergency, which record get --case uses. It informs the patient, your hospital, the patient's
@@ -121,18 +127,18 @@ def emergency(
     """
     if (second_name is None) is not (draft_file is None):
         raise usage_error("--second and --for-second require each other", "--second WHO --for-second FILE")
-    named = emergency_categories(categories)
+    named = parse_emergency_categories(categories)
     key, patient = session.only_key(who), parse_did(find_did(session, patient_name))
-    if not another and (case := open_already(session, key.did, patient, named)):
-        told = answer(session, case.transaction, time.monotonic(), _opened_fields)
+    if not another and (case := find_open_emergency(session, key.did, patient, named)):
+        told = await_commit_result(session, case.transaction, time.monotonic(), _opened_fields)
         told = replace(told, fields=told.fields | {"already_open": True}, note=_ALREADY_OPEN)
-        return _with_linked_files(session, told)
-    call = emergency_call(session, key, patient, reason, named, (words or "").strip() or _ask_what_happened())
+        return _with_linked_charts(session, told)
+    call = prepare_emergency(session, key, patient, reason, named, (words or "").strip() or _ask_what_happened())
     if second_name is not None and draft_file is not None:
         return _draft_for_second(session, key, second_name, call.arguments, draft_file)
-    with naming_a_second(session, key.did):
-        told = write_call(session, call, _emergency_fields)
-    return _with_linked_files(session, told)
+    with hinting_at_second_hospital(session, key.did):
+        told = submit_prepared(session, call, _emergency_fields)
+    return _with_linked_charts(session, told)
 
 
 def _ask_what_happened() -> str:
@@ -143,36 +149,36 @@ def _ask_what_happened() -> str:
     return said
 
 
-def _with_linked_files(session: Session, told: Answer) -> Answer:
+def _with_linked_charts(session: Session, told: CommandResult) -> CommandResult:
     """Add the patient's linked charts to the output, because they may list an allergy."""
     if "case" not in told.fields:
         return told  # The user did not wait for the commit.
     try:
-        found = linked_files(session, told.fields["case"])
+        found = fetch_linked_charts(session, told.fields["case"])
     except CareTraceError as error:
         # The emergency is open, so an error here must not look as if it had failed.
         return replace(told, text=f"{told.text}\n\nUnknown whether the patient has other charts: {error.message}")
     lines = [f"{each.patient} at {each.member}" for each in found.linked]
     text = told.text
     if lines:
-        text += f"\n\n{_OTHER_FILES}\n" + "\n".join(lines)
+        text += f"\n\n{_OTHER_CHARTS}\n" + "\n".join(lines)
     if found.unanswered:
         text += f"\n\nUnknown whether the patient has other charts: {', '.join(found.unanswered)} did not answer."
     return replace(told, fields=told.fields | msgspec.to_builtins(found), text=text)
 
 
-_OTHER_FILES = (
+_OTHER_CHARTS = (
     "THE PATIENT HAS OTHER CHARTS. This emergency does not cover them, and they may list allergies.\n"
     "Open an emergency for each: caretrace access emergency --patient DID"
 )
 _ALREADY_OPEN = "you already have this open emergency, so nothing was sent; to open one more, add --another"
 
 
-@click.command("review", cls=Verb, example="caretrace access review b-mfrgg --verdict justified --node north")
+@click.command("review", cls=CliCommand, example="caretrace access review b-mfrgg --verdict justified --node north")
 @click.argument("case_id", metavar="CASE")
 @click.option("--verdict", required=True, type=click.Choice(["justified", "unjustified"]), help="Result of the review.")
-@writing
-def review(session: Session, case_id: str, verdict: Any) -> Answer:
+@writing_command
+def review(session: Session, case_id: str, verdict: Any) -> CommandResult:
     """Review a break-glass access, as the privacy officer of the node's member.
 
     The patient's sponsor or a custodian judges it, never the member whose practitioner opened it. An emergency that was
@@ -188,11 +194,11 @@ def review(session: Session, case_id: str, verdict: Any) -> Answer:
         return {"case": IdKind.CASE.id(event.case), "verdict": event.verdict, "reviewer": event.reviewer}
 
     arguments = ReviewCase(IdKind.CASE.parse(found), verdict)
-    told = write(session, None, "access.review", arguments, made, sponsored=True)
+    told = submit_payload(session, None, "access.review", arguments, made, sponsored=True)
     if "case" not in told.fields or session.status.protocol.version < 3:
         return told
     try:
-        note = _consequences(ask(session, EMERGENCY, OneEmergency(found))[0])
+        note = _consequences(call_operation(session, EMERGENCY, OneEmergency(found))[0])
     except CareTraceError as error:
         # The verdict is on the ledger, so an error here must not look as if it had failed.
         note = f"The verdict counts, but its consequences cannot be shown: {error.message}"
@@ -217,20 +223,23 @@ def _consequences(case: Emergency) -> str:
 
 @click.command(
     "cases",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace access cases --open --node north\ncaretrace access cases --patient pia --node north",
 )
 @click.option("--patient", "patient_name", metavar="PATIENT", help="Emergencies about this patient.")
 @click.option("--practitioner", "practitioner_name", metavar="WHO", help="Emergencies that this practitioner opened.")
 @click.option(
-    "--member", metavar="NAME", type=any_case, help="Emergencies that this member was informed of.  [the node's member]"
+    "--member",
+    metavar="NAME",
+    type=normalise_case,
+    help="Emergencies that this member was informed of.  [the node's member]",
 )
 @click.option("--open", "is_open", is_flag=True, help="Only emergencies that wait for their review.")
 @click.option(
     "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
-@reading
-@concerned
+@reading_command
+@scoped_to_member
 def cases(
     session: Session,
     patient_name: str | None,
@@ -238,7 +247,7 @@ def cases(
     member: str | None,
     is_open: bool,
     limit: int,
-) -> Answer:
+) -> CommandResult:
     """List emergencies, the newest first, with the deadline of each review."""
     if [patient_name, practitioner_name, member].count(None) < 2:
         raise usage_error("choose whose emergencies to list", "one of --patient, --practitioner, --member")
@@ -248,13 +257,13 @@ def cases(
         member=member,
         open=is_open,
     )
-    found = list(islice(entries_of(session, EMERGENCIES, question, Emergency), limit))
+    found = list(islice(iter_list_entries(session, EMERGENCIES, question, Emergency), limit))
     rows = [_case_row(session, each) for each, _ in found]
     columns = ["CASE", "STATUS", "PATIENT", "BY", "MEMBER", "REASON", "OPENED", "UNTIL", "REVIEW BY", "REVIEWED BY"]
-    text = table(columns, rows, "no emergencies", minor=("UNTIL", "REASON", "MEMBER"))
+    text = format_table(columns, rows, "no emergencies", minor=("UNTIL", "REASON", "MEMBER"))
     waiting = sum(each.status == "open" for each, _ in found)
-    sentence = f"Found {counted(len(rows), 'emergency', 'emergencies')}. Not reviewed yet: {waiting or 'none'}."
-    return Answer({"cases": [fields for _, fields in found]}, text).listing(rows, sentence)
+    sentence = f"Found {format_count(len(rows), 'emergency', 'emergencies')}. Not reviewed yet: {waiting or 'none'}."
+    return CommandResult({"cases": [fields for _, fields in found]}, text).listing(rows, sentence)
 
 
 def _case_row(session: Session, case: Emergency) -> list[object]:
@@ -262,7 +271,7 @@ def _case_row(session: Session, case: Emergency) -> list[object]:
         case.case,
         "open, overdue" if case.overdue else case.status,
         session.wallet.shown(case.patient),
-        actor(session.wallet, case.practitioner, case.actor_name, case.actor_role),
+        format_actor(session.wallet, case.practitioner, case.actor_name, case.actor_role),
         case.hospital or case.member,
         case.reason,
         case.time,
@@ -274,14 +283,14 @@ def _case_row(session: Session, case: Emergency) -> list[object]:
 
 @click.command(
     "show",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace access show b-mfrgg --node north\ncaretrace access show b-mfrgg --as pia --node north",
 )
-@click.argument("thing", metavar="CASE|ACCESS", type=any_case)
+@click.argument("thing", metavar="CASE|ACCESS", type=normalise_case)
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the justification.  [the node's member]")
-@signing
-@concerned
-def show(session: Session, thing: str, who: str | None) -> Answer:
+@signing_command
+@scoped_to_member
+def show(session: Session, thing: str, who: str | None) -> CommandResult:
     """Show an emergency with its justification, or the outcome of one permit (a-...).
 
     The justification is decrypted with the keys of the node's member, or with those of the patient (--as).
@@ -289,22 +298,22 @@ def show(session: Session, thing: str, who: str | None) -> Answer:
     if thing.startswith(IdKind.ACCESS.letter):
         if who:
             raise usage_error("a permit has no text to decrypt", "leave --as out")
-        permit, fields = ask(session, PERMIT, OnePermit(find_id(session, IdKind.ACCESS, thing)))
-        reader = actor(session.wallet, permit.requester, permit.actor_name, permit.actor_role)
+        permit, fields = call_operation(session, PERMIT, OnePermit(find_id(session, IdKind.ACCESS, thing)))
+        reader = format_actor(session.wallet, permit.requester, permit.actor_name, permit.actor_role)
         text = _facts(session, fields | {"requester": reader})
-        return Answer(fields, text).summarised(lambda: _permit_summary(session, permit, reader))
-    case, fields = ask(session, EMERGENCY, OneEmergency(find_id(session, IdKind.CASE, thing)))
+        return CommandResult(fields, text).with_summary(lambda: _permit_summary(session, permit, reader))
+    case, fields = call_operation(session, EMERGENCY, OneEmergency(find_id(session, IdKind.CASE, thing)))
     if who:
-        case.words = fields["words"] = _open_words(session, from_hex(case.transaction).hex(), who)
-    note = "" if case.words or not case.words_sealed else _SEALED
+        case.words = fields["words"] = _decrypt_justification(session, from_hex(case.transaction).hex(), who)
+    note = "" if case.words or not case.words_sealed else _CANNOT_DECRYPT
     consequences = _consequences(case) if case.status == "open" and not who else ""
-    opener = actor(session.wallet, case.practitioner, case.actor_name, case.actor_role)
+    opener = format_actor(session.wallet, case.practitioner, case.actor_name, case.actor_role)
     text, notes = _facts(session, fields | {"practitioner": opener}), "\n".join(filter(None, (note, consequences)))
-    return Answer(fields, text, notes).summarised(lambda: _case_summary(session, case, opener))
+    return CommandResult(fields, text, notes).with_summary(lambda: _case_summary(session, case, opener))
 
 
 def _permit_summary(session: Session, permit: AccessPermit, reader: str) -> Summary:
-    record = f"{short(permit.record)} of {session.wallet.shown(permit.patient)}"
+    record = f"{short_id(permit.record)} of {session.wallet.shown(permit.patient)}"
     purpose = PURPOSES.get(permit.purpose, permit.purpose)
     about = {
         "state": permit.state,
@@ -315,24 +324,27 @@ def _permit_summary(session: Session, permit: AccessPermit, reader: str) -> Summ
         "unreachable since": permit.unreachable_since or None,
     }
     sentence = f"{reader} ({permit.hospital or permit.member}) was permitted to read {record} for {purpose}."
-    return Summary(sentence, [short(permit.access), f"block {permit.height:,}"], facts(about.items()), None)
+    return Summary(sentence, [short_id(permit.access), f"block {permit.height:,}"], format_fields(about.items()), None)
 
 
 def _case_summary(session: Session, case: Emergency, opener: str) -> Summary:
-    due = f"{'overdue since' if case.overdue else 'due by'} {when(case.review_by)}, from {listed(case.reviewers, 'or')}"
+    due = (
+        f"{'overdue since' if case.overdue else 'due by'} {format_local_time(case.review_by)}, "
+        f"from {format_list(case.reviewers, 'or')}"
+    )
     about = {
         "reason": EMERGENCY_REASONS.get(case.reason, case.reason),
         "words": case.words or None,
         "agreed by": case.second and session.wallet.shown(case.second),
         "categories": case.categories or None,
-        "reading": f"permitted until {when(case.until)}" if case.permits else "has ended",
-        "review": f"{case.status}, by {case.reviewer} on {when(case.reviewed)}" if case.reviewed else due,
+        "reading": f"permitted until {format_local_time(case.until)}" if case.permits else "has ended",
+        "review": f"{case.status}, by {case.reviewer} on {format_local_time(case.reviewed)}" if case.reviewed else due,
     }
     sentence = (
         f"{opener} ({case.hospital or case.member}) opened an emergency for {session.wallet.shown(case.patient)}."
     )
-    mark = Mark.BAD if case.overdue or case.status == "unjustified" else None
-    return Summary(sentence, [short(case.case), when(case.time)], facts(about.items()), mark)
+    mark = StatusMark.BAD if case.overdue or case.status == "unjustified" else None
+    return Summary(sentence, [short_id(case.case), format_local_time(case.time)], format_fields(about.items()), mark)
 
 
 def _facts(session: Session, fields: Json) -> str:
@@ -340,17 +352,17 @@ def _facts(session: Session, fields: Json) -> str:
     # The node names the actor's hospital first. People look for the permit or the emergency.
     names = sorted(fields, key=lambda name: name in ("hospital", "ask", "logged_in"))
     said = {name: fields[name] for name in names if name not in _SAID_IN_WORDS}
-    return facts(session.wallet.named(said).items())
+    return format_fields(session.wallet.named(said).items())
 
 
 _SAID_IN_WORDS = (
     *("actor", "actor_name", "actor_role"),
     *("verdict_has_consequences", "justified_restores_trust", "practitioner_needs_second"),
 )
-_SEALED = "these keys cannot decrypt the justification: only the patient (--as) and the informed members can"
+_CANNOT_DECRYPT = "these keys cannot decrypt the justification: only the patient (--as) and the informed members can"
 
 
-def _open_words(session: Session, transaction: str, who: str) -> str | None:
+def _decrypt_justification(session: Session, transaction: str, who: str) -> str | None:
     """Decrypt an emergency's justification with a person's key, from the receipt that proves its author."""
     from caretrace.keys.encryption import Words, find_words
 
@@ -368,14 +380,14 @@ def _open_words(session: Session, transaction: str, who: str) -> str | None:
 _SECOND_LIFETIME_S = 3600
 
 
-def _draft_for_second(session: Session, key: Key, second_name: str, arguments: Value, file: Path) -> Answer:
+def _draft_for_second(session: Session, key: Key, second_name: str, arguments: Value, file: Path) -> CommandResult:
     """Sign an emergency as the first of two, and write it to a file for the second; nothing is sent.
 
     Raises:
         CareTraceError: the ledger does not know the second signer, or the file exists.
     """
     did = find_did(session, second_name)
-    other = person_of(session, did)
+    other = fetch_person(session, did)
     payer = session.member_of(encode_did(key.did))
     if other.member == payer:
         detail = f"{second_name} belongs to {payer} too"
@@ -384,24 +396,24 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
     signers = [key.signing_key, from_hex(other.signing_key)]
     body = make_body(session, payer, signers, "access.emergency", arguments, _SECOND_LIFETIME_S)
     signature = sign_body(body, session.open(key)["signing"])
-    write_draft(file, body, signature)
+    write_partly_signed(file, body, signature)
     fields = {"status": "unsigned", "file": str(file), "second": did, "member": other.member}
     sign = f"caretrace access second {shlex.quote(file.name)}"
-    return awaiting_second(fields, f"{second_name} of {other.member} must sign {file} within an hour", sign)
+    return awaiting_cosigner_result(fields, f"{second_name} of {other.member} must sign {file} within an hour", sign)
 
 
-@click.command("second", cls=Verb, example="caretrace access second case.json --as dora --node east")
+@click.command("second", cls=CliCommand, example="caretrace access second case.json --as dora --node east")
 @click.argument("file", metavar="FILE", type=FILE)
 @click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
-@writing
-def second(session: Session, file: Path, who: str | None, yes: bool) -> Answer:
+@writing_command
+def second(session: Session, file: Path, who: str | None, yes: bool) -> CommandResult:
     """Sign a colleague's emergency as a practitioner of another hospital, and send it.
 
     The command shows who wants to read whose records, and asks. The patient's trail shows your name too.
     """
     key = session.only_key(who)
-    call, first = read_draft(session, file, OpenEmergency, "an emergency")
+    call, first = read_partly_signed(session, file, OpenEmergency, "an emergency")
     if call.body.signers[1] != key.signing_key:
         raise CareTraceError(
             "second.not_yours", f"{file} must be signed with another key than {key.name}'s", exit_code=Exit.REFUSED
@@ -412,13 +424,13 @@ def second(session: Session, file: Path, who: str | None, yes: bool) -> Answer:
     signatures = [first, sign_body(body, session.open(key)["signing"])]
     started = time.monotonic()
     send(session, body, signatures)
-    return answer(session, call.id.hex(), started, _opened_fields)
+    return await_commit_result(session, call.id.hex(), started, _opened_fields)
 
 
 def _ask_second(session: Session, call: Transaction) -> None:
     arguments: OpenEmergency = call.arguments
     # People who have replaced their key sign with another key than the one in their DID.
-    first = person_of(session, encode_did(call.body.signers[0]))
+    first = fetch_person(session, encode_did(call.body.signers[0]))
     told = {
         "patient": session.wallet.shown(encode_did(arguments.patient)),
         "practitioner": session.wallet.shown(first.did),
@@ -426,15 +438,15 @@ def _ask_second(session: Session, call: Transaction) -> None:
         "reason": f"{arguments.reason}, {EMERGENCY_REASONS.get(arguments.reason, 'unknown')}",
         "categories": arguments.categories or f"all but {NOT_IN_EMERGENCIES}",
     }
-    confirm_second(told, "Sign it as the second")
+    confirm_cosigning(told, "Sign it as the second")
 
 
-@click.command("vouch", cls=Verb, example="caretrace access vouch 5f3a9c2177d0 --as dora --node east")
+@click.command("vouch", cls=CliCommand, example="caretrace access vouch 5f3a9c2177d0 --as dora --node east")
 @click.argument("number", metavar="NUMBER", nargs=-1, required=True)
 @click.option("--as", "who", metavar="NAME", help="Who agrees.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask; you know whose emergency this is.")
-@writing
-def vouch(session: Session, number: tuple[str, ...], who: str | None, yes: bool) -> Answer:
+@writing_command
+def vouch(session: Session, number: tuple[str, ...], who: str | None, yes: bool) -> CommandResult:
     """Agree to the emergency of a colleague at another hospital, who reads you the NUMBER of their refusal.
 
     The command shows who wants to read whose records, and asks. Your colleague can then open one emergency within 15
@@ -442,31 +454,36 @@ def vouch(session: Session, number: tuple[str, ...], who: str | None, yes: bool)
     """
     require_protocol(session, DECLARED[Vouch].since)
     key, digits = session.only_key(who), "".join(filter(str.isalnum, "".join(number))) or "-"
-    refused, fields = ask(session, REFUSED_EMERGENCY, OneRefusal(digits))
+    refused, fields = call_operation(session, REFUSED_EMERGENCY, OneRefusal(digits))
     patient, practitioner, reason = refused.patient, refused.practitioner, refused.reason
     told = {
         "patient": session.wallet.shown(patient),
-        "practitioner": actor_of(session.wallet, fields),
+        "practitioner": format_entry_actor(session.wallet, fields),
         "member": refused.hospital or refused.member,
         "reason": f"{reason}, {EMERGENCY_REASONS.get(reason, 'unknown')}",
         "refused": refused.why,
     }
     if not yes:
-        confirm_second(told, "Agree to this emergency")
+        confirm_cosigning(told, "Agree to this emergency")
 
     def made(committed: Receipt) -> dict[str, Any]:
         until_ms = committed.event(EmergencyVouched).until_ms
         return {"patient": patient, "practitioner": practitioner, "until": rfc3339(until_ms)}
 
-    done = write(session, key, "access.vouch", Vouch(parse_did(patient), parse_did(practitioner), None), made)
+    done = submit_payload(session, key, "access.vouch", Vouch(parse_did(patient), parse_did(practitioner), None), made)
     return (
         replace(done, note="Tell your colleague to open the emergency again now.") if "until" in done.fields else done
     )
 
 
 def _opened_fields(receipt: Receipt) -> Json:
-    return _emergency_fields(emergency_in(receipt))
+    return _emergency_fields(emergency_from_receipt(receipt))
 
 
 def _emergency_fields(case: EmergencyAccess) -> Json:
-    return {"case": case.id, "until": show_time(case.until), "review_by": show_time(case.review_by), "told": case.told}
+    return {
+        "case": case.id,
+        "until": format_rfc3339(case.until),
+        "review_by": format_rfc3339(case.review_by),
+        "told": case.told,
+    }

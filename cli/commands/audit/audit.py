@@ -19,10 +19,18 @@ from caretrace.answers.fields import Omittable
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import entries_of, find_did, find_id, member_named, person_of
+from caretrace.client.lookup import fetch_member, fetch_person, find_did, find_id, iter_list_entries
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339, show_time
-from caretrace.client.trail import Query, TrailPage, VerifiedTrail, between, prove_trail, trail_pages, whole_trail
+from caretrace.client.times import format_rfc3339, rfc3339
+from caretrace.client.trail import (
+    Query,
+    TrailPage,
+    VerifiedTrail,
+    fetch_whole_trail,
+    period_query,
+    trail_pages,
+    verify_linked_trails,
+)
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONER_TRAIL, RECORD_TRAIL
 from caretrace.protocol.block import Event
@@ -30,29 +38,29 @@ from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
-from cli.access_log import AccessHistory, answer_list, show_list, show_repeats
-from cli.command import Answer, Noun
-from cli.layout import code_words, refusal_words, short, table, to_the_second
-from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
-from cli.lookup import actor
-from cli.options import any_case, concerned, reading
-from cli.summary import Mark, Summary, counted, when
+from cli.access_log import AccessHistory, access_report_result, format_access_report, show_repeated_reads
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_code, format_refusal, format_table, format_timestamp, short_id
+from cli.local_time import Zone, format_time_cell, hospital_zone, with_local_times, zone_title
+from cli.lookup import format_actor
+from cli.options import normalise_case, reading_command, scoped_to_member
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import SINCE, UP_TO
-from cli.trail_forms import (
+from cli.trail_formats import (
     NAMED,
     OF_FINDINGS,
     OF_PATIENT,
     OF_PRACTITIONER,
-    ShownLine,
+    AnnotatedTrailEntry,
     as_csv,
     as_spreadsheet,
-    form,
-    line_in,
-    period,
-    settle,
-    trail_answer,
+    format_option,
+    parse_trail_entry,
+    period_options,
+    select_output_format,
+    trail_result,
 )
-from node.formats.fhir.audit_event import bundle
+from node.formats.fhir.audit_event import audit_event_bundle
 
 # --- caretrace audit --------------------------------------------------------------------------------------------------
 
@@ -106,7 +114,7 @@ _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     elsewhere={
         "import": "cli.commands.audit.log_import:import_log",
         "source": "cli.commands.audit.source:propose_source",
@@ -123,15 +131,15 @@ def audit() -> None:
     "caretrace audit patient pia --looks --unfold --node north\ncaretrace audit patient pia --format csv",
 )
 @click.argument("who", metavar="PATIENT")
-@period
-@form
+@period_options
+@format_option
 @_without
 @click.option("--looks", is_flag=True, help="Show only access events, from CareTrace and hospitals' own systems.")
 @click.option("--unfold", is_flag=True, help="Show every access event, also of service clients and ward lists.")
 @click.option("--repeats", is_flag=True, help="Show instead how often permits were used again, from this member's log.")
 @click.option("--prove", is_flag=True, help="Verify each entry, and prove that none is missing. Includes linked DIDs.")
-@reading
-@concerned
+@reading_command
+@scoped_to_member
 def patient(
     session: Session,
     who: str,
@@ -143,7 +151,7 @@ def patient(
     repeats: bool,
     prove: bool,
     **bounds: int | None,
-) -> Answer:
+) -> CommandResult:
     """Show a patient's audit trail, oldest first, and then who accessed their records, newest first.
 
     The second list has one row for each person and day. It covers linked DIDs, and the logs of the hospitals that have
@@ -160,12 +168,12 @@ def patient(
         raise usage_error(
             "--looks cannot be combined with --format fhir or --without", "--format table, json, csv or excel"
         )
-    query, did = between(**bounds), find_did(session, who)
+    query, did = period_query(**bounds), find_did(session, who)
     if repeats:
-        return show_repeats(session, did, query, form)
+        return show_repeated_reads(session, did, query, form)
     history = AccessHistory(session, did, may_prompt=looks)
     if looks and not prove:
-        return answer_list(session, history.fetch(query), form, is_unfolded=unfold)
+        return access_report_result(session, history.fetch(query), form, is_unfolded=unfold)
     if prove:
         shown = _proved_trail(session, did, query, form, without)
     else:
@@ -174,13 +182,13 @@ def patient(
         shown = _with_successions(session, shown, did)
     if not looks and (form not in ("table", "json") or _KINDS["reads"] <= without):
         return shown
-    return _with_looks(session, shown, history, query, form, looks=looks, unfold=unfold, prove=prove)
+    return _with_access_history(session, shown, history, query, form, looks=looks, unfold=unfold, prove=prove)
 
 
-def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
+def _with_successions(session: Session, shown: CommandResult, did: str) -> CommandResult:
     """Add completed and proposed takeovers of the patient's hospitals. One vote cannot write to every trail."""
     try:
-        found = person_of(session, did).successions or []
+        found = fetch_person(session, did).successions or []
     except CareTraceError as error:
         if error.code != "identity.unknown":
             raise
@@ -195,9 +203,9 @@ def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
     return replace(shown, fields=shown.fields | {"successions": msgspec.to_builtins(found)}, text=text)
 
 
-def _with_looks(
+def _with_access_history(
     session: Session,
-    shown: Answer,
+    shown: CommandResult,
     history: AccessHistory,
     query: Query,
     form: str,
@@ -205,7 +213,7 @@ def _with_looks(
     looks: bool,
     unfold: bool,
     prove: bool,
-) -> Answer:
+) -> CommandResult:
     """Add the access history to a trail's output. With ``--looks`` it replaces the trail's entries."""
     try:
         found = history.fetch(query, shown.fields["entries"], with_linked=not prove)
@@ -217,9 +225,9 @@ def _with_looks(
     if prove:
         history.check(found, query)
     if not looks:
-        text = f"{shown.text}\n\n{show_list(session, found, is_unfolded=unfold)}"
+        text = f"{shown.text}\n\n{format_access_report(session, found, is_unfolded=unfold)}"
         return replace(shown, fields=shown.fields | found.fields, text=text)
-    listed = answer_list(session, found, form, is_unfolded=unfold)
+    listed = access_report_result(session, found, form, is_unfolded=unfold)
     proved = shown.text.rpartition("\n\n")[2] if form == "table" else shown.note
     fields = {name: value for name, value in shown.fields.items() if name != "entries"} | listed.fields
     return replace(listed, fields=fields, note=f"{listed.note}\n{proved}".strip(), exit_code=shown.exit_code)
@@ -227,15 +235,15 @@ def _with_looks(
 
 @audit.command("record", example="caretrace audit record r-mfrgg --from 2026-11-01 --node north")
 @click.argument("record_id", metavar="RECORD")
-@period
-@form
+@period_options
+@format_option
 @_without
-@reading
-@concerned
-def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
+@reading_command
+@scoped_to_member
+def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> CommandResult:
     """Show what happened to one record, oldest first."""
     path = RECORD_TRAIL.path(record=find_id(session, IdKind.RECORD, record_id))
-    return _trail_answer(session, path, between(**bounds), form, without, OF_PATIENT)
+    return _trail_answer(session, path, period_query(**bounds), form, without, OF_PATIENT)
 
 
 @audit.command(
@@ -244,31 +252,32 @@ def record(session: Session, record_id: str, form: str, without: frozenset[str],
     "caretrace audit practitioner ben --format csv --node south",
 )
 @click.argument("who", metavar="WHO")
-@period
-@form
+@period_options
+@format_option
 @_without
-@reading
-@concerned
-def practitioner(session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
+@reading_command
+@scoped_to_member
+def practitioner(session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None) -> CommandResult:
     """Show what a practitioner requested, read and was refused, oldest first."""
     path = PRACTITIONER_TRAIL.path(did=find_did(session, who))
-    return _trail_answer(session, path, between(**bounds), form, without, OF_PRACTITIONER)
+    return _trail_answer(session, path, period_query(**bounds), form, without, OF_PRACTITIONER)
 
 
 def _trail_answer(
     session: Session, path: str, query: Query, form: str, without: frozenset[str], columns: tuple[str, ...]
-) -> Answer:
-    found = whole_trail(session, path, **query)
-    found.entries = [line for line in found.entries if line_in(line).action not in without]
+) -> CommandResult:
+    found = fetch_whole_trail(session, path, **query)
+    found.entries = [line for line in found.entries if parse_trail_entry(line).action not in without]
     fields = msgspec.structs.asdict(found)
     del fields["next"]
     if not found.withheld:
         del fields["withheld"]
     note = "Some records may be hidden from you. Their entries, and some others, are left out."
-    answer = trail_answer(session, fields, form, columns)
+    answer = trail_result(session, fields, form, columns)
     if form == "table":
         answer = answer.listing(
-            found.entries, f"Found {counted(len(found.entries), 'entry', 'entries')} in the trail, the oldest first."
+            found.entries,
+            f"Found {format_count(len(found.entries), 'entry', 'entries')} in the trail, the oldest first.",
         )
     return replace(answer, note=note) if found.withheld else answer
 
@@ -280,12 +289,12 @@ def _trail_answer(
     "member",
     example="caretrace audit member --from 1d --node north\ncaretrace audit member south --format csv --node south",
 )
-@click.argument("name", metavar="[MEMBER]", type=any_case, required=False)
-@period
-@form
-@reading
-@concerned
-def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> Answer:
+@click.argument("name", metavar="[MEMBER]", type=normalise_case, required=False)
+@period_options
+@format_option
+@reading_command
+@scoped_to_member
+def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> CommandResult:
     """Show a member's privacy officer what needs attention.
 
     First all open emergencies: those that this member has to review (review-due), and those of its own people and
@@ -295,14 +304,14 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     counts as read. The command also counts the emergencies that each of its people opened, and those about its
     patients.
     """
-    query, member = between(**bounds), name or session.status.member
+    query, member = period_query(**bounds), name or session.status.member
     entries = list(_open_emergencies(session, member))
-    found = whole_trail(session, NETWORK_TRAIL.path(), member=member, **query)
-    names = {member, *member_named(session, member).predecessors}
-    lines = [(line_in(each), each) for each in found.entries]
+    found = fetch_whole_trail(session, NETWORK_TRAIL.path(), member=member, **query)
+    names = {member, *fetch_member(session, member).predecessors}
+    lines = [(parse_trail_entry(each), each) for each in found.entries]
     for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own"):
         entries += [
-            {"finding": finding, **each} for line, each in lines if _of_member(line, names, found.time) == finding
+            {"finding": finding, **each} for line, each in lines if _member_finding(line, names, found.time) == finding
         ]
     fields = {"member": member, "height": found.height, "time": found.time}
     openings = [line for line, _ in lines if _is_opening(line)]
@@ -311,7 +320,7 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
 
 def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
     """Yield the open emergencies that a member was informed of, first those that it must review itself."""
-    cases = entries_of(session, EMERGENCIES, EmergenciesQuestion(member=member, open=True), Emergency)
+    cases = iter_list_entries(session, EMERGENCIES, EmergenciesQuestion(member=member, open=True), Emergency)
     for case, fields in sorted(cases, key=lambda each: (member not in each[0].reviewers, each[0].review_by)):
         finding = "review-due" if member in case.reviewers else "emergency-open"
         yield {
@@ -332,11 +341,11 @@ def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
         }
 
 
-def _is_opening(line: ShownLine) -> bool:
+def _is_opening(line: AnnotatedTrailEntry) -> bool:
     return (line.action, line.outcome) == ("emergency", "ok")
 
 
-class _Opener(msgspec.Struct):
+class _EmergencyCount(msgspec.Struct):
     """Somebody who has opened ``count`` emergencies."""
 
     actor: str
@@ -347,16 +356,18 @@ class _Opener(msgspec.Struct):
     count: int = 0
 
 
-def _by_person(openings: Iterable[ShownLine]) -> list[_Opener]:
+def _by_person(openings: Iterable[AnnotatedTrailEntry]) -> list[_EmergencyCount]:
     """Count emergencies by the person who opened them, the highest number first."""
-    found: dict[str, _Opener] = {}
+    found: dict[str, _EmergencyCount] = {}
     for line in openings:
-        who = _Opener(line.actor, line.actor_name or None, line.actor_role or None, line.member, line.hospital or None)
+        who = _EmergencyCount(
+            line.actor, line.actor_name or None, line.actor_role or None, line.member, line.hospital or None
+        )
         found.setdefault(line.actor, who).count += 1
     return sorted(found.values(), key=lambda each: -each.count)
 
 
-def _of_member(line: ShownLine, names: set[str], now: str) -> str | None:
+def _member_finding(line: AnnotatedTrailEntry, names: set[str], now: str) -> str | None:
     if line.outcome != "ok":
         return "refused"
     if line.action not in ("read", "hold-record"):
@@ -376,25 +387,25 @@ def _of_member(line: ShownLine, names: set[str], now: str) -> str | None:
     example="caretrace audit network --from 2026-11-01 --until 2026-11-30 --node west\n"
     "caretrace audit network --from 30d --all --format csv --node west",
 )
-@period
+@period_options
 @click.option("--all", "is_whole", is_flag=True, help="Also list the entries without a finding.")
-@form
-@reading
-def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> Answer:
+@format_option
+@reading_command
+def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> CommandResult:
     """Show an auditor all activity in the network in a period, and what looks wrong.
 
     That is: permits that were not served (not-served), records that were served but not confirmed (not-received),
     emergencies that were reviewed late or not at all (overdue) or found unjustified, and members whose nodes signed
     contradicting votes (equivocation). The command also counts the emergencies that each person opened.
     """
-    query, counts = between(**bounds), Counter[tuple[str, str]]()
+    query, counts = period_query(**bounds), Counter[tuple[str, str]]()
     entries: list[Json] = []
-    openings: list[ShownLine] = []
+    openings: list[AnnotatedTrailEntry] = []
     fields: Json = {}
     for page in trail_pages(session, NETWORK_TRAIL.path(), **query):
         fields = {"height": page.height, "time": page.time}
         for each in page.entries:
-            line = line_in(each)
+            line = parse_trail_entry(each)
             counts[line.action, line.code] += 1
             if _is_opening(line):
                 openings.append(line)
@@ -407,7 +418,7 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     return _findings_answer(session, fields, entries, openings, form, empty, done)
 
 
-def _irregularity(line: ShownLine, now: str) -> str | None:
+def _irregularity(line: AnnotatedTrailEntry, now: str) -> str | None:
     """Return what is wrong with an entry, judged at the ledger's time ``now``."""
     if line.outcome != "ok":
         return None
@@ -424,29 +435,35 @@ def _findings_answer(
     session: Session,
     about: Json,
     entries: list[Json],
-    openings: Iterable[ShownLine],
+    openings: Iterable[AnnotatedTrailEntry],
     form: str,
     empty: str,
     done: Iterable[tuple[str, str, int]] = (),
-) -> Answer:
+) -> CommandResult:
     """Return the findings; the table format shows counts above them. ``done`` counts actions by outcome."""
     counts, people = Counter(filter(None, (each["finding"] for each in entries))), _by_person(openings)
     fields = about | {"counts": counts, "emergencies_opened": msgspec.to_builtins(people), "entries": entries}
-    told = trail_answer(session, fields, form, OF_FINDINGS, empty=empty)
+    told = trail_result(session, fields, form, OF_FINDINGS, empty=empty)
     if form != "table":
         return told
     rows = [
-        [actor(session.wallet, each.actor, each.actor_name, each.actor_role), each.hospital or each.member, each.count]
+        [
+            format_actor(session.wallet, each.actor, each.actor_name, each.actor_role),
+            each.hospital or each.member,
+            each.count,
+        ]
         for each in people
     ]
-    actions = [[code_words(action), refusal_words(code), count] for action, code, count in done]
+    actions = [[format_code(action), format_refusal(code), count] for action, code, count in done]
     tables = [
-        table(["DONE", "OUTCOME", "TIMES"], actions, ""),
-        table(["FOUND", "TIMES"], [[code_words(finding), count] for finding, count in counts.items()], ""),
-        table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
+        format_table(["DONE", "OUTCOME", "TIMES"], actions, ""),
+        format_table(["FOUND", "TIMES"], [[format_code(finding), count] for finding, count in counts.items()], ""),
+        format_table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
     told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
-    return told.headed(f"Found {counted(counts.total(), 'entry', 'entries') if counts else 'nothing'} to look into.")
+    return told.with_heading(
+        f"Found {format_count(counts.total(), 'entry', 'entries') if counts else 'nothing'} to look into."
+    )
 
 
 # --- The accounting of disclosures ------------------------------------------------------------------------------------
@@ -504,15 +521,15 @@ class _Disclosure(msgspec.Struct, kw_only=True):
 @click.argument("who", metavar="PATIENT")
 @click.option("--from", "from_s", type=SINCE, help="From this block time on.  [six years ago]")
 @click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
-@click.option("--by", metavar="MEMBER", type=any_case, help="Only disclosures by this member.")
+@click.option("--by", metavar="MEMBER", type=normalise_case, help="Only disclosures by this member.")
 @click.option("--fold", "is_folded", is_flag=True, help="Combine disclosures to one recipient for one purpose.")
 @click.option("--all", "is_whole", is_flag=True, help="Also list exempt disclosures, with the reason.")
 @click.option(
     "--authorised", "is_authorised", is_flag=True, help="Leave out disclosures with a consent that meets 164.508(c)."
 )
-@form
-@reading
-@concerned
+@format_option
+@reading_command
+@scoped_to_member
 def disclosures(
     session: Session,
     who: str,
@@ -524,7 +541,7 @@ def disclosures(
     is_folded: bool,
     is_whole: bool,
     is_authorised: bool,
-) -> Answer:
+) -> CommandResult:
     """List the disclosures of a patient's records (45 CFR 164.528).
 
     Each line has the date, the recipient, the records and the purpose. Exempt disclosures (for treatment, payment and
@@ -534,13 +551,13 @@ def disclosures(
     if by is not None:
         _address(session, by)  # For an unknown member the list would be empty, as if it had disclosed nothing.
     did, from_s = find_did(session, who), _six_years_ago() if from_s is None else from_s
-    period, found = between(from_s, until_s), _trail_since(session, did, from_s)
+    period, found = period_query(from_s, until_s), _trail_since(session, did, from_s)
     since, until = str(period["from"]), str(period["to"] or found.time)
-    lines = [line_in(name_export(each, did)) for each in found.entries]
+    lines = [parse_trail_entry(name_export(each, did)) for each in found.entries]
     unjustified = {line.case for line in lines if line.case and line.verdict == "unjustified"}
     served = {
         (line.served_transaction, line.record): line
-        for line in filter(None, map(_handed_over, lines))
+        for line in filter(None, map(_as_disclosed, lines))
         if since <= (line.served_time or "") <= until and (by is None or line.custodian in (None, by))
     }
     why = {read: _exemption(line, unjustified, is_authorised=is_authorised) for read, line in served.items()}
@@ -557,20 +574,26 @@ def disclosures(
     ]
     entries = msgspec.to_builtins(listed)
     fields = {"patient": did, "from": since, "until": until, "disclosures": entries, "excluded": excluded}
-    settle(form)
+    select_output_format(form)
     note = "" if is_whole else "\n".join(f"{each['count']} left out, {each['rule']}" for each in excluded)
     if form == "fhir":
         reads = [_as_read(served[each.transaction, each.record]) for each in listed]
-        return Answer(fields, json.dumps(bundle(reads, session.genesis, session.members(), are_disclosures=True)), note)
+        return CommandResult(
+            fields,
+            json.dumps(audit_event_bundle(reads, session.genesis, session.members(), are_disclosures=True)),
+            note,
+        )
     rows = with_local_times(entries, zone := hospital_zone(session))
     if form == "excel":
-        return Answer(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
+        return CommandResult(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
     if form == "csv":
-        return Answer(fields, as_csv(rows, _DISCLOSURE_FIELDS), note)
-    sentence = f"Found {counted(sum(each.count for each in listed), 'disclosure')} since {when(since)}."
-    shown = Answer(fields, _disclosures_table(listed, zone, is_whole=is_whole), note)
+        return CommandResult(fields, as_csv(rows, _DISCLOSURE_FIELDS), note)
+    sentence = (
+        f"Found {format_count(sum(each.count for each in listed), 'disclosure')} since {format_local_time(since)}."
+    )
+    shown = CommandResult(fields, _disclosures_table(listed, zone, is_whole=is_whole), note)
     if is_whole and listed:
-        return shown.summarised(lambda: Summary(sentence, body=_by_exemption(listed, zone), mark=None))
+        return shown.with_summary(lambda: Summary(sentence, body=_by_exemption(listed, zone), mark=None))
     return shown.listing(listed, sentence)
 
 
@@ -585,14 +608,16 @@ def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
     path = PATIENT_TRAIL.path(did=did)
     try:
         # What is served in the period may have been permitted before it.
-        return whole_trail(session, path, **between(max(0, from_s - session.genesis.parameters.permit_s), None))
+        return fetch_whole_trail(
+            session, path, **period_query(max(0, from_s - session.genesis.parameters.permit_s), None)
+        )
     except CareTraceError as error:
         if error.code != "history.incomplete":
             raise
-    return whole_trail(session, path, **between(from_s, None))  # The node has removed the blocks before it.
+    return fetch_whole_trail(session, path, **period_query(from_s, None))  # The node has removed the blocks before it.
 
 
-def _handed_over(line: ShownLine) -> ShownLine | None:
+def _as_disclosed(line: AnnotatedTrailEntry) -> AnnotatedTrailEntry | None:
     """Return an entry if it disclosed data. A copy at another member is for treatment, as the consent says.
 
     An export counts too. The ledger does not say which custodians gave something, so it is listed for each.
@@ -605,11 +630,11 @@ def _handed_over(line: ShownLine) -> ShownLine | None:
     )
 
 
-def _as_read(line: ShownLine) -> Json:
+def _as_read(line: AnnotatedTrailEntry) -> Json:
     return {**msgspec.to_builtins(line), "action": "read"}
 
 
-def _exemption(line: ShownLine, unjustified: set[str], *, is_authorised: bool) -> str | None:
+def _exemption(line: AnnotatedTrailEntry, unjustified: set[str], *, is_authorised: bool) -> str | None:
     """Return the rule that exempts a read, if there is one."""
     if line.actor == line.patient or line.for_:
         return "individual"
@@ -628,13 +653,13 @@ def _exemption(line: ShownLine, unjustified: set[str], *, is_authorised: bool) -
 
 
 def _disclosure(
-    session: Session, line: ShownLine, addresses: Mapping[str, str], excluded: Omittable[str | None]
+    session: Session, line: AnnotatedTrailEntry, addresses: Mapping[str, str], excluded: Omittable[str | None]
 ) -> _Disclosure:
     category = CATEGORIES.get(str(line.category))
     what = category.display if category else line.category
     if line.action == EXPORT_ACTION:
-        what = f"records without name or numbers for the study {short(line.study)}, if its criteria were met"
-    who = actor(session.wallet, line.actor, line.actor_name, line.actor_role)
+        what = f"records without name or numbers for the study {short_id(line.study)}, if its criteria were met"
+    who = format_actor(session.wallet, line.actor, line.actor_name, line.actor_role)
     return _Disclosure(
         date=line.served_time or "",
         recipient=", ".join(dict.fromkeys([who, line.hospital or line.member])),
@@ -654,7 +679,7 @@ def _disclosure(
 
 def _address(session: Session, member: str) -> str:
     """Return a member's address: that of its node, because the ledger has no postal address."""
-    return " ".join(member_named(session, member).addresses)
+    return " ".join(fetch_member(session, member).addresses)
 
 
 def _folded_disclosures(listed: list[_Disclosure]) -> Iterator[_Disclosure]:
@@ -685,13 +710,13 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
     columns = [f"DATE ({zone_title(zone)})", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
     rows = [
         [
-            *(time_cell(each.date, zone)[:10], each.recipient, each.address, each.what, each.purpose),
-            *(each.count, time_cell(each.last, zone)[:10], short(each.transaction)),
+            *(format_time_cell(each.date, zone)[:10], each.recipient, each.address, each.what, each.purpose),
+            *(each.count, format_time_cell(each.last, zone)[:10], short_id(each.transaction)),
             *([_EXEMPTIONS.get(each.excluded or "", "listed")] if is_whole else []),
         ]
         for each in listed
     ]
-    return table(
+    return format_table(
         [*columns, *(["WHY LEFT OUT"] if is_whole else [])],
         rows,
         "no disclosures that the rule requires",
@@ -705,19 +730,19 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
 _SINGLY = "Each {}entry has a valid receipt, but entries may be missing."
 
 
-def _proved_trail(session: Session, did: str, query: Query, form: str, without: frozenset[str]) -> Answer:
+def _proved_trail(session: Session, did: str, query: Query, form: str, without: frozenset[str]) -> CommandResult:
     """Verify the trail of a DID and of the DIDs that are linked to it.
 
     The exit code is 0 only if the node has proved all that a node of this network can prove, from version 3 on.
     """
-    trail = prove_trail(session, did, query)
+    trail = verify_linked_trails(session, did, query)
     trails, gaps, lines, is_proved = trail.parts, trail.gaps, trail.entries, trail.is_proved
     fields: Json = {
-        "entries": [line for line in lines if line_in(line).action not in without],
+        "entries": [line for line in lines if parse_trail_entry(line).action not in without],
         "height": trail.height,
-        "time": show_time(trail.until),
+        "time": format_rfc3339(trail.until),
         "complete": trail.is_complete,
-        "complete_since": trail.complete_since and show_time(trail.complete_since),
+        "complete_since": trail.complete_since and format_rfc3339(trail.complete_since),
         "patients": trail.patients,
         "not_proved": gaps,
         "unchecked": trail.unchecked,
@@ -729,15 +754,17 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
     if trail.unchecked:
         said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
-    shown = replace(trail_answer(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED)
+    shown = replace(trail_result(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED)
     words = "\n".join(said)
     if form != "table":
         return replace(shown, note=words)
     verdict, mark = (
-        ("None is missing", Mark.GOOD) if trail.is_complete and is_proved else ("Others may be missing", Mark.WARNING)
+        ("None is missing", StatusMark.GOOD)
+        if trail.is_complete and is_proved
+        else ("Others may be missing", StatusMark.WARNING)
     )
-    return shown.followed_by(f"\n\n{words}").headed(
-        f"Verified {counted(len(lines), 'entry', 'entries')} of the trail. {verdict}.", mark
+    return shown.followed_by(f"\n\n{words}").with_heading(
+        f"Verified {format_count(len(lines), 'entry', 'entries')} of the trail. {verdict}.", mark
     )
 
 
@@ -760,4 +787,4 @@ def _statement(who: str, trail: VerifiedTrail) -> str:
 
 
 def _moment(time_ms: int) -> str:
-    return f"{to_the_second(rfc3339(time_ms))} UTC"
+    return f"{format_timestamp(rfc3339(time_ms))} UTC"

@@ -17,31 +17,38 @@ from caretrace.answers.access_log import KnownOwners, StoredLines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
-from cli.command import Answer, Verb
-from cli.import_files import Part, digest_of, files_in, forms_note, read_parts, unreadable
-from cli.layout import facts, table
-from cli.local_time import time_cell, zone_title
-from cli.options import reading
+from cli.command import CliCommand, CommandResult
+from cli.import_files import (
+    TableInput,
+    digest_of,
+    files_in,
+    mrn_variants_warning,
+    read_file_or_sheets,
+    unreadable_file_error,
+)
+from cli.layout import format_fields, format_table
+from cli.local_time import format_time_cell, zone_title
+from cli.options import reading_command
 from cli.progress import Progress
 from cli.session import home_of_node
-from cli.summary import Mark, counted
-from node.config import Config, LogSource
+from cli.summary import StatusMark, format_count
+from node.config import Config, LogSourceSettings
 from node.home import load_config
-from node.hospital.access_log.days import zone_name, zone_of
+from node.hospital.access_log.days import hospital_zone_name, zone_of
 from node.hospital.access_log.entries import Access, ImportedFile
-from node.hospital.access_log.formats import NOT_UTF8, Delivery
+from node.hospital.access_log.formats import NOT_UTF8, AuditFileReader
 from node.hospital.access_log.ingest import (
     LINES,
     OWNERS,
     UNPLACED,
+    AuditEventIngester,
     Batch,
-    FormError,
-    Intake,
     OwnersQuestion,
     Report,
-    add_report,
-    clean,
-    unplaced_text,
+    UnreadableInputError,
+    format_unmatched_counts,
+    merge_ingest_report,
+    sanitise_text,
 )
 
 # --- Logs of accesses -------------------------------------------------------------------------------------------------
@@ -53,7 +60,7 @@ _SHOWN_LINES = 10
 
 
 @dataclass(kw_only=True)
-class _LineSender:
+class _EntrySender:
     """Sends access events to the node, and counts the results.
 
     If the node fails in a dry run, it sets ``failure`` and continues.
@@ -91,15 +98,15 @@ class _LineSender:
 
 @click.command(
     "import",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace audit import events.ndjson --node north\n"
     "caretrace audit import access-log.csv --source ehr --dry-run --node north",
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--source", metavar="NAME", help="The system that wrote it, as named in config.toml.  [the only one]")
 @click.option("--dry-run", is_flag=True, help="Show the first entries and how many are new, but store nothing.")
-@reading
-def import_log(session: Session, file: Path, source: str | None, dry_run: bool) -> Answer:
+@reading_command
+def import_log(session: Session, file: Path, source: str | None, dry_run: bool) -> CommandResult:
     """Import an audit log of the hospital's EHR into the access log.
 
     The file may have FHIR AuditEvents (JSON, NDJSON or XML), ATNA messages, or a table (CSV or xlsx), and may be packed
@@ -109,35 +116,39 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
     """
     config = load_config(home_of_node(session), os.environ)
     name, settings = _choose_source(config, source)
-    sender = _LineSender(session=session, source=name, dry_run=dry_run)
+    sender = _EntrySender(session=session, source=name, dry_run=dry_run)
     report, notes, failed = _read_log(files_in(file), settings, sender)
     guess = NOT_UTF8 in notes
     fields = {"source": name, "dry_run": dry_run, **msgspec.to_builtins(report), "encoding_guessed": bool(guess)}
     fields |= {"shortened": len(sender.shortened), "known_lines": None if sender.failure else sender.known}
-    parts = [facts([("source", name), *_counts(report, dry_run=dry_run)])]
+    parts = [format_fields([("source", name), *_counts(report, dry_run=dry_run)])]
     if dry_run:
         known = sender.failure or f"The log has {sender.known} of these {report.lines} entries already."
-        parts.append(preview(sender.first, config.log_sources, "the file has no entries"))
+        parts.append(format_entry_preview(sender.first, config.log_sources, "the file has no entries"))
         parts.append(f"{known}\nNothing was stored: this was a dry run.")
-    parts.append(refusal_table(report))
+    parts.append(format_refused_events(report))
     notes += [f"{count} of the events have {doubt}" for doubt, count in report.doubts.items()]
     if unplaced := sum(report.unplaced.values()):
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
-    note = "\n".join(filter(None, [*dict.fromkeys(notes), forms_note(sender.shortened), *failed]))
-    sentence = f"{'Dry run: read' if dry_run else 'Imported'} {counted(report.lines, 'entry', 'entries')} from {file}."
-    return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code).headed(
-        sentence, Mark.GOOD
+    note = "\n".join(filter(None, [*dict.fromkeys(notes), mrn_variants_warning(sender.shortened), *failed]))
+    sentence = (
+        f"{'Dry run: read' if dry_run else 'Imported'} {format_count(report.lines, 'entry', 'entries')} from {file}."
     )
+    return CommandResult(
+        fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code
+    ).with_heading(sentence, StatusMark.GOOD)
 
 
-def refusal_table(report: Report) -> str:
+def format_refused_events(report: Report) -> str:
     """Format the reasons why events were refused as a table; empty if none was."""
     rows = [[each.count, each.first, each.element, each.value, each.reason] for each in report.refusals]
-    return table(("REFUSED", "FIRST AT", "ELEMENT", "VALUE", "WHY"), rows, "")
+    return format_table(("REFUSED", "FIRST AT", "ELEMENT", "VALUE", "WHY"), rows, "")
 
 
-def _read_log(files: Sequence[Path], settings: LogSource, sender: _LineSender) -> tuple[Report, list[str], list[str]]:
+def _read_log(
+    files: Sequence[Path], settings: LogSourceSettings, sender: _EntrySender
+) -> tuple[Report, list[str], list[str]]:
     """Pass the accesses of some files to the node. Return the report, notes, and why files could not be read.
 
     Raises:
@@ -147,42 +158,42 @@ def _read_log(files: Sequence[Path], settings: LogSource, sender: _LineSender) -
     sizes = [each.stat().st_size for each in files]
     with Progress("read", "KiB") as progress:
 
-        def take(file: Path, digest: bytes, before: int, part: Part) -> None:
+        def take(file: Path, digest: bytes, before: int, part: TableInput) -> None:
             def counting(accesses: Sequence[Access]) -> Sequence[bool]:
                 progress.tell((before + part.position()) >> 10, sum(sizes) >> 10)
                 return sender.send(accesses, imported)
 
             # With other settings a file gives other entries, so it is another delivery.
             key = sha256(msgspec.json.encode([digest, part.sheet, sender.source, settings])).digest()
-            imported = ImportedFile(int.from_bytes(key[:6]) or 1, clean(f"{file.name} {part.sheet}"))
-            intake = Intake(sender.source, counting, lambda: round(time.time() * 1000), sender.owners)
-            delivery = Delivery(part.read, settings)
+            imported = ImportedFile(int.from_bytes(key[:6]) or 1, sanitise_text(f"{file.name} {part.sheet}"))
+            intake = AuditEventIngester(sender.source, counting, lambda: round(time.time() * 1000), sender.owners)
+            delivery = AuditFileReader(part.read, settings)
             try:
-                intake.take(delivery)
+                intake.ingest(delivery)
             finally:
-                add_report(report, intake.report, imported.name if len(files) > 1 else part.sheet)
+                merge_ingest_report(report, intake.report, imported.name if len(files) > 1 else part.sheet)
                 notes.append(delivery.guess)
 
         for file, before in zip(files, accumulate(sizes, initial=0), strict=False):
             try:
-                notes.extend(read_parts(file, partial(take, file, digest_of(file), before)))
-            except FormError as error:
+                notes.extend(read_file_or_sheets(file, partial(take, file, digest_of(file), before)))
+            except UnreadableInputError as error:
                 if len(files) == 1:
                     hint = "correct it and import it again: the events before this place are not added twice"
                     hint *= bool(report.taken or report.repeated)
-                    raise unreadable(file, error, hint, msgspec.to_builtins(report)) from None
+                    raise unreadable_file_error(file, error, hint, msgspec.to_builtins(report)) from None
                 # One stray file must not keep the later ones out of the log.
                 failed.append(f"{file.name} was not read to its end: {error}")
     return report, notes, failed
 
 
-def _choose_source(config: Config, name: str | None) -> tuple[str, LogSource]:
+def _choose_source(config: Config, name: str | None) -> tuple[str, LogSourceSettings]:
     """Return a configured log source. Under a mistyped name, all entries would be added a second time."""
-    sources = config.log_sources or {_DEFAULT_SOURCE: LogSource()}
+    sources = config.log_sources or {_DEFAULT_SOURCE: LogSourceSettings()}
     if name is None and len(sources) == 1:
         return next(iter(sources.items()))
     if name is not None and (name in sources or name in config.gateway.programs):
-        return name, sources.get(name, LogSource())
+        return name, sources.get(name, LogSourceSettings())
     problem = "config.toml has several sources" if name is None else f"config.toml has no source {name!r}"
     raise usage_error(problem, f"give --source {' or '.join(sources)}, or add [log_sources.NAME] to config.toml")
 
@@ -192,18 +203,18 @@ def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
     yield "repeated", f"{report.repeated} ({'within the file' if dry_run else 'the log has them already'})"
     yield "ignored", f"{report.ignored} (about no patient, such as logins)"
     if report.unplaced:
-        yield "without patient", unplaced_text(report)
+        yield "without patient", format_unmatched_counts(report)
     yield "refused", str(report.refused)
 
 
-def preview(accesses: Sequence[Access], sources: Mapping[str, LogSource], empty: str) -> str:
+def format_entry_preview(accesses: Sequence[Access], sources: Mapping[str, LogSourceSettings], empty: str) -> str:
     """Format access log entries as they would be stored, in the time zone of the log sources."""
-    zone = zone_of(zone_name(sources))
+    zone = zone_of(hospital_zone_name(sources))
 
     def cells(access: Access) -> list[str]:
         line = access.line
-        when = time_cell(rfc3339(line.time_ms), zone)
+        when = format_time_cell(rfc3339(line.time_ms), zone)
         return [when, access.patient, line.who, line.name, access.role, line.act, line.what, line.purpose, line.outcome]
 
     titles = (f"TIME ({zone_title(zone)})", "PATIENT", "WHO", "NAME", "ROLE", "ACT", "WHAT", "PURPOSE", "OUTCOME")
-    return table(titles, map(cells, accesses), empty)
+    return format_table(titles, map(cells, accesses), empty)

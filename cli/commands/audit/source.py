@@ -15,18 +15,18 @@ from msgspec.structs import replace
 
 from caretrace.client.errors import Exit, usage_error
 from caretrace.client.session import Session
-from cli.command import Answer, Verb
-from cli.commands.audit.log_import import preview, refusal_table
-from cli.import_files import files_in, named_columns, read_parts, unreadable
-from cli.options import reading
+from cli.command import CliCommand, CommandResult
+from cli.commands.audit.log_import import format_entry_preview, format_refused_events
+from cli.import_files import files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
+from cli.options import reading_command
 from cli.session import home_of_node
-from cli.summary import counted
-from node.config import LogColumn, LogSource, parse_config
+from cli.summary import format_count
+from node.config import LogColumn, LogSourceSettings, parse_config
 from node.home import load_config
-from node.hospital.access_log.days import zone_name
+from node.hospital.access_log.days import hospital_zone_name
 from node.hospital.access_log.entries import Access
-from node.hospital.access_log.formats import LOG_TITLES, Delivery, read_fields
-from node.hospital.access_log.ingest import FormError, HeaderError, Intake, Report
+from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields
+from node.hospital.access_log.ingest import AuditEventIngester, Report, TableHeaderError, UnreadableInputError
 
 _EVENTS_TRIED = 2000
 _LINES_SHOWN = 5
@@ -34,7 +34,7 @@ _LINES_SHOWN = 5
 
 @click.command(
     "source",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace audit source ehr access-log.xlsx --node north\n"
     "caretrace audit source ehr access-log.csv --column who=KENNUNG --zone Europe/Berlin --write --node north",
 )
@@ -45,7 +45,7 @@ _LINES_SHOWN = 5
 @click.option("--zone", help="The time zone of local times, such as Europe/Berlin.  [that of your other sources]")
 @click.option("--date-order", type=click.Choice(["dmy", "mdy", "ymd"]), help="How to read 01/02/2026.")
 @click.option("--write", is_flag=True, help="Add the settings to config.toml, unless an event was refused.")
-@reading
+@reading_command
 def propose_source(
     session: Session,
     name: str,
@@ -55,7 +55,7 @@ def propose_source(
     zone: str | None,
     date_order: Literal["dmy", "mdy", "ymd"] | None,
     write: bool,
-) -> Answer:
+) -> CommandResult:
     """Propose the settings of a new source NAME of the access log, from a FILE that it has written.
 
     The command recognises usual English and German column titles, tries the first 2000 events, and previews some. It
@@ -65,23 +65,23 @@ def propose_source(
     config = load_config(home, os.environ)
     if name in config.log_sources:
         raise usage_error(f"config.toml has the source {name!r} already", "change it there, or choose another name")
-    source = LogSource(
+    source = LogSourceSettings(
         system=system or config.patient_number_system,
-        zone=zone or zone_name(config.log_sources),
+        zone=zone or hospital_zone_name(config.log_sources),
         date_order=date_order or "",
     )
     before = home.config_file.read_bytes()
     parse_config(before + _as_toml(name, source).encode(), {})
     try:
-        source = replace(source, columns=_columns_of(file, source, named_columns(columns, LOG_TITLES)))
+        source = replace(source, columns=_columns_of(file, source, parse_column_options(columns, LOG_TITLES)))
         source, report, accesses, notes = _tried(file, name, source)
-    except FormError as error:
-        raise unreadable(file, error) from None
+    except UnreadableInputError as error:
+        raise unreadable_file_error(file, error) from None
     settings, is_written = _as_toml(name, source), write and bool(report.lines) and not report.refused
     if is_written:
         with home.config_file.open("ab") as opened:
             opened.write(settings.encode())
-    lines = preview(
+    lines = format_entry_preview(
         accesses[:_LINES_SHOWN], {**config.log_sources, name: source}, "No event of this file gives an entry."
     )
     if is_written:
@@ -91,39 +91,45 @@ def propose_source(
     else:
         step = "Nothing was written. If these entries are right, repeat the command with --write."
     fields = {"source": name, "settings": settings.strip(), "written": is_written, **msgspec.to_builtins(report)}
-    text = "\n\n".join(filter(None, (settings.strip(), lines, refusal_table(report), step)))
-    return Answer(
+    text = "\n\n".join(filter(None, (settings.strip(), lines, format_refused_events(report), step)))
+    return CommandResult(
         fields, text, "\n".join(notes), exit_code=Exit.OK if report.lines and not report.refused else Exit.ERROR
-    ).said(f"These settings read {counted(report.lines, 'entry', 'entries')} from {file.name}.", body=text)
+    ).with_sentence(
+        f"These settings read {format_count(report.lines, 'entry', 'entries')} from {file.name}.", body=text
+    )
 
 
-def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict[LogColumn, str | tuple[str, ...]]:
+def _columns_of(
+    file: Path, source: LogSourceSettings, named: Mapping[str, str]
+) -> dict[LogColumn, str | tuple[str, ...]]:
     """Return the columns of a table; none if the file has FHIR or ATNA events."""
     titles = {field: [named[field]] if field in named else each.split(",") for field, each in LOG_TITLES.items()}
     headers = list[dict[str, str]]()
     try:
         _sample(file, "", source)
-    except HeaderError:
-        read_parts(
+    except TableHeaderError:
+        read_file_or_sheets(
             file,
             lambda part: headers.append(
-                read_fields(Delivery(part.read, source).lines(), titles, ("patient", "who"))[0]
+                read_table_fields(AuditFileReader(part.read, source).lines(), titles, ("patient", "who"))[0]
             ),
         )
     if not headers:
         return {}
     found: dict[str, Any] = headers[0]
     if missing := [title for field, title in named.items() if field not in found]:
-        raise FormError(f"the header has no column {missing[0]}")
+        raise UnreadableInputError(f"the header has no column {missing[0]}")
     if not (time_columns := tuple(found.pop(each) for each in ("date", "time") if each in found)):
-        raise FormError("no column was recognised for the time", "name it with --column time=TITLE")
+        raise UnreadableInputError("no column was recognised for the time", "name it with --column time=TITLE")
     # A title such as "User name" may be the login or the person's name. Without another login, it is the login.
     if found.get("name") == found["who"]:
         del found["name"]
     return cast("dict[LogColumn, Any]", {"time": time_columns if len(time_columns) > 1 else time_columns[0]} | found)
 
 
-def _tried(file: Path, name: str, source: LogSource) -> tuple[LogSource, Report, list[Access], list[str]]:
+def _tried(
+    file: Path, name: str, source: LogSourceSettings
+) -> tuple[LogSourceSettings, Report, list[Access], list[str]]:
     """Read the first events. If only one order reads all dates, the source gets it: later days may be unclear."""
     report, accesses, notes = _sample(file, name, source)
     if not source.date_order:
@@ -135,19 +141,21 @@ def _tried(file: Path, name: str, source: LogSource) -> tuple[LogSource, Report,
     return source, report, accesses, notes
 
 
-def _sample(file: Path, name: str, source: LogSource) -> tuple[Report, list[Access], list[str]]:
+def _sample(file: Path, name: str, source: LogSourceSettings) -> tuple[Report, list[Access], list[str]]:
     accesses = list[Access]()
 
     def keep(some: Sequence[Access]) -> list[bool]:
         accesses.extend(some)
         return [True] * len(some)
 
-    intake = Intake(name, keep, lambda: round(time.time() * 1000))
-    notes = read_parts(file, lambda part: intake.take(islice(Delivery(part.read, source), _EVENTS_TRIED)))
+    intake = AuditEventIngester(name, keep, lambda: round(time.time() * 1000))
+    notes = read_file_or_sheets(
+        file, lambda part: intake.ingest(islice(AuditFileReader(part.read, source), _EVENTS_TRIED))
+    )
     return intake.report, accesses, notes
 
 
-def _as_toml(name: str, source: LogSource) -> str:
+def _as_toml(name: str, source: LogSourceSettings) -> str:
     """Format a log source as a TOML table. JSON strings and arrays are valid TOML."""
     written = partial(json.dumps, ensure_ascii=False)
     lines = [f"{key} = {written(value)}" for key in ("system", "zone", "date_order") if (value := getattr(source, key))]

@@ -4,29 +4,31 @@ import click
 
 from caretrace.answers.ledger import AccessLogReport, StoppedJob
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import as_answer, report_of
+from caretrace.client.http import convert_response, run_node_job
 from caretrace.client.session import Session
 from caretrace.operations.access_log import VERIFY_LOG
-from cli.command import Answer, Verb
-from cli.layout import facts, table
-from cli.options import reading
-from cli.summary import Mark, counted
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_fields, format_table
+from cli.options import reading_command
+from cli.summary import StatusMark, format_count
 
-_SEALS_SINCE = 3
+_CHECKPOINTS_SINCE = 3
 
 
-@click.command("verify-log", cls=Verb, example="caretrace audit verify-log --node north")
-@reading
-def verify_log(session: Session) -> Answer:
+@click.command("verify-log", cls=CliCommand, example="caretrace audit verify-log --node north")
+@reading_command
+def verify_log(session: Session) -> CommandResult:
     """Verify this hospital's whole access log against its checkpoints on the ledger.
 
     Exit code 6 if an entry was changed, added or removed after its checkpoint. The node keeps accepting entries
     meanwhile.
     """
-    report = report_of(session.node, VERIFY_LOG.path(), "checked", "seals")
+    report = run_node_job(session.node, VERIFY_LOG.path(), "checked", "seals")
     if "stopped" in report:
-        raise CareTraceError("log.failed", as_answer(report, StoppedJob).stopped, hint="see docs/operating/repair.md")
-    found = as_answer(report, AccessLogReport)
+        raise CareTraceError(
+            "log.failed", convert_response(report, StoppedJob).stopped, hint="see docs/operating/repair.md"
+        )
+    found = convert_response(report, AccessLogReport)
     changed, lost = found.changed, found.lost_seals
     shown = {
         "checkpoints verified": found.seals,
@@ -35,16 +37,16 @@ def verify_log(session: Session) -> Answer:
         "checkpoints lost, such as by a restore": [f"{first} to {last}" for first, last in lost] or None,
     }
     rows = [[each.seal, each.why] for each in changed]
-    empty = "No change was found." if found.seals else f"Nothing was checked: {_why_unsealed(session)}"
-    text = f"{facts(shown.items())}\n\n{table(['CHECKPOINT', 'WHAT DIFFERS'], rows, empty)}"
-    sentence = f"The log differs from {counted(len(changed), 'checkpoint')}." if changed else empty
-    mark = Mark.BAD if changed else Mark.GOOD if found.seals and not lost else Mark.WARNING
-    return Answer(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK).said(
-        sentence, body=text if changed else facts(shown.items()), mark=mark
+    empty = "No change was found." if found.seals else f"Nothing was checked: {_why_no_checkpoint(session)}"
+    text = f"{format_fields(shown.items())}\n\n{format_table(['CHECKPOINT', 'WHAT DIFFERS'], rows, empty)}"
+    sentence = f"The log differs from {format_count(len(changed), 'checkpoint')}." if changed else empty
+    mark = StatusMark.BAD if changed else StatusMark.GOOD if found.seals and not lost else StatusMark.WARNING
+    return CommandResult(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK).with_sentence(
+        sentence, body=text if changed else format_fields(shown.items()), mark=mark
     )
 
 
-def _why_unsealed(session: Session) -> str:
-    if session.status.protocol.version < _SEALS_SINCE:
-        return f"checkpoints need protocol version {_SEALS_SINCE}."
+def _why_no_checkpoint(session: Session) -> str:
+    if session.status.protocol.version < _CHECKPOINTS_SINCE:
+        return f"checkpoints need protocol version {_CHECKPOINTS_SINCE}."
     return "the log has no checkpoint yet. The node checkpoints new entries each hour."

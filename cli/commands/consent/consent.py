@@ -17,17 +17,29 @@ import click
 from msgspec import structs
 
 from caretrace.answers import consent as answers
-from caretrace.client.consents import end_of_exclusion_call, exclusion_call, grant_call, revocation_call
+from caretrace.client.consents import prepare_end_of_exclusion, prepare_exclusion, prepare_grant, prepare_revocation
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.http import Hex, Json, as_answer, part_of
-from caretrace.client.lookup import ask, find_acting, find_did, find_id, find_signer
-from caretrace.client.provisions import ConsentOptions, category, ledger_name, provision_of, purpose, with_tags
+from caretrace.client.http import Hex, Json, convert_response, response_field
+from caretrace.client.lookup import call_operation, find_did, find_id, find_signer, find_signer_and_patient
+from caretrace.client.provisions import (
+    ConsentOptions,
+    build_provision,
+    parse_category,
+    parse_purpose,
+    resolve_actor_name,
+    resolve_label_tags,
+)
 from caretrace.client.receipts import Receipt
-from caretrace.client.resending import call_fields, is_about, look_up_recent, open_calls
+from caretrace.client.resending import (
+    is_about_patient,
+    outbox_entry_fields,
+    refresh_recent_entries,
+    unfinished_outbox_entries,
+)
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339, show_time
+from caretrace.client.times import format_rfc3339, rfc3339
 from caretrace.client.wallet import Key, Wallet
-from caretrace.client.writing import Call, await_commit
+from caretrace.client.writing import PreparedTransaction, await_commit
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations import consent as operations
 from caretrace.operations.operation import OfPatient
@@ -48,29 +60,44 @@ from caretrace.protocol.consent import (
     Revoke,
 )
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
-from cli.command import Answer, Noun, read_input
-from cli.commands.outbox import calls_table
+from cli.command import CommandGroup, CommandResult, read_input
+from cli.commands.outbox import format_outbox_table
 from cli.consent_text import (
     CONSENT_COLUMNS,
-    category_words,
-    check_reasons,
     consent_row,
     consent_sentence,
-    provision_outline,
-    provision_tree,
+    explain_access_decision,
+    format_categories,
+    format_provision_outline,
+    format_provision_tree,
     status_of,
 )
-from cli.encrypted_research import decide_check
-from cli.layout import facts, purpose_words, short, table, to_the_second
-from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
-from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
-from cli.provisions import limits, wanted
-from cli.summary import Mark, Summary, counted, when
+from cli.encrypted_research import run_consent_check
+from cli.layout import format_fields, format_purpose, format_table, format_timestamp, short_id
+from cli.lookup import (
+    HOSPITAL_ENDS_SINCE,
+    format_actor,
+    practitioners_in,
+    wallet_with_display_names,
+    with_overlapping_consents,
+)
+from cli.options import (
+    FILE,
+    SinglePatientOption,
+    normalise_case,
+    reading_command,
+    revoking_command,
+    scoped_to_member,
+    signing_command,
+    writing_command,
+)
+from cli.provisions import consent_options, usage_limit_options
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import END
-from cli.writing import write, write_call
+from cli.writing import submit_payload, submit_prepared
 
 if TYPE_CHECKING:
-    from node.formats.fhir.consent import StatedConsent
+    from node.formats.fhir.consent import ParsedConsent
     from node.formats.fhir.elements import FhirError
 
 # --- Grants and exclusions --------------------------------------------------------------------------------------------
@@ -87,7 +114,7 @@ _ONLY_IF_SET = ("with_names", "paused_for", "withheld", "delegate_excluded")
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     elsewhere={
         "follow": "cli.commands.consent.follow:follow",
         "research": "cli.commands.consent.research:research",
@@ -106,10 +133,10 @@ def consent() -> None:
 )
 @_patient
 @_signer
-@wanted
-@limits
+@consent_options
+@usage_limit_options
 @click.option("--with-names", is_flag=True, help="Agree that a study which asks for it gets records with your name.")
-@writing
+@writing_command
 def grant(
     session: Session,
     who: str | None,
@@ -118,12 +145,14 @@ def grant(
     records_max: int | None,
     stated: ConsentOptions,
     with_names: bool,
-) -> Answer:
+) -> CommandResult:
     """Permit somebody to read records, for a purpose and within limits."""
-    call = grant_call(
+    call = prepare_grant(
         session, stated, patient=who, signer=signer, uses=uses, records_max=records_max, with_names=with_names
     )
-    return write_call(session, call, lambda made: {"consent": made.id, "until": made.until and show_time(made.until)})
+    return submit_prepared(
+        session, call, lambda made: {"consent": made.id, "until": made.until and format_rfc3339(made.until)}
+    )
 
 
 @consent.command(
@@ -135,46 +164,50 @@ def grant(
 @_patient
 @_signer
 # If an exclusion covered reading only, members could still keep copies of the excluded records.
-@partial(wanted, actions_default=())
+@partial(consent_options, actions_default=())
 @click.option("--emergency", is_flag=True, help="Also exclude access in emergencies.")
-@restricting
-def exclude(session: Session, who: str | None, signer: str | None, emergency: bool, stated: ConsentOptions) -> Answer:
+@revoking_command
+def exclude(
+    session: Session, who: str | None, signer: str | None, emergency: bool, stated: ConsentOptions
+) -> CommandResult:
     """Forbid access to some records, whatever consents permit."""
-    call = exclusion_call(session, stated, patient=who, signer=signer, emergency=emergency)
-    return write_call(session, call, lambda made: {"exclusion": made.id, "until": made.until and show_time(made.until)})
+    call = prepare_exclusion(session, stated, patient=who, signer=signer, emergency=emergency)
+    return submit_prepared(
+        session, call, lambda made: {"exclusion": made.id, "until": made.until and format_rfc3339(made.until)}
+    )
 
 
 @consent.command("revoke", example="caretrace consent revoke c-mfrgg --as pia --node north")
-@click.argument("consent_id", metavar="CONSENT", type=any_case)
+@click.argument("consent_id", metavar="CONSENT", type=normalise_case)
 @_signer
 @_as_hospital
-@restricting
-def revoke(session: Session, consent_id: str, signer: str | None, as_hospital: bool) -> Answer:
+@revoking_command
+def revoke(session: Session, consent_id: str, signer: str | None, as_hospital: bool) -> CommandResult:
     """End a consent; unused permits from it end too.
 
     If other consents let the same people read, the command names them.
     """
     if as_hospital:
         return _end_as_hospital(session, IdKind.CONSENT, consent_id, signer)
-    return _end(session, revocation_call(session, consent_id, signer), "consent")
+    return _end(session, prepare_revocation(session, consent_id, signer), "consent")
 
 
 @consent.command("end-exclusion", example="caretrace consent end-exclusion x-mfrgg --as pia --node north")
-@click.argument("exclusion_id", metavar="EXCLUSION", type=any_case)
+@click.argument("exclusion_id", metavar="EXCLUSION", type=normalise_case)
 @_signer
 @_as_hospital
-@writing
-def end_exclusion(session: Session, exclusion_id: str, signer: str | None, as_hospital: bool) -> Answer:
+@writing_command
+def end_exclusion(session: Session, exclusion_id: str, signer: str | None, as_hospital: bool) -> CommandResult:
     """End an exclusion, so that the patient's consents apply again.
 
     If other exclusions are about the same people, the command names them.
     """
     if as_hospital:
         return _end_as_hospital(session, IdKind.EXCLUSION, exclusion_id, signer)
-    return _end(session, end_of_exclusion_call(session, exclusion_id, signer), "exclusion")
+    return _end(session, prepare_end_of_exclusion(session, exclusion_id, signer), "exclusion")
 
 
-def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | None) -> Answer:
+def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | None) -> CommandResult:
     if signer:
         raise usage_error("--as and --as-hospital exclude each other", "give one of them")
     if session.status.protocol.version < HOSPITAL_ENDS_SINCE:
@@ -182,85 +215,93 @@ def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | N
         raise usage_error(detail, "until the members vote for it, the patient or a guardian signs: --as WHO")
     found = find_id(session, kind, typed)
     call = Revoke(kind.parse(found)) if kind is IdKind.CONSENT else EndExclusion(kind.parse(found))
-    return write_call(session, Call(None, call, lambda _: {kind.field: found}, is_sponsored=True), dict)
+    return submit_prepared(
+        session, PreparedTransaction(None, call, lambda _: {kind.field: found}, is_sponsored=True), dict
+    )
 
 
-def _end(session: Session, call: Call[str], kind: Literal["consent", "exclusion"]) -> Answer:
+def _end(session: Session, call: PreparedTransaction[str], kind: Literal["consent", "exclusion"]) -> CommandResult:
     assert call.key is not None, "a person signs"
-    ended = write_call(session, call, lambda found: {kind: found})
-    return with_others_in_force(session, ended, kind, f"--as {shlex.quote(call.key.name)}")
+    ended = submit_prepared(session, call, lambda found: {kind: found})
+    return with_overlapping_consents(session, ended, kind, f"--as {shlex.quote(call.key.name)}")
 
 
 @consent.command("list", example="caretrace consent list --patient pia --node north")
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
-@reading
-@concerned
-def list_consents(session: Session, who: str) -> Answer:
+@reading_command
+@scoped_to_member
+def list_consents(session: Session, who: str) -> CommandResult:
     """List a patient's consents and exclusions, the newest first, and what is signed but not in force.
 
     Of the clauses under LIMITS that begin with "only", "not", "but" or "and", the last one that matches decides.
     """
     patient = find_did(session, who)
-    look_up_recent(session)
-    page, fields = ask(session, operations.CONSENTS, OfPatient(patient))
+    refresh_recent_entries(session)
+    page, fields = call_operation(session, operations.CONSENTS, OfPatient(patient))
     # Over the years, many people have read whose consents have ended.
     standing = [each for each in page.consents if each.status in ("active", "pending")]
-    wallet = with_names(session, (did for each in standing for did in people_in(each.provision)))
+    wallet = wallet_with_display_names(session, (did for each in standing for did in practitioners_in(each.provision)))
     ids = {each.consent for each in page.consents}
-    waiting = [kept for kept in open_calls(session.wallet) if is_about(kept, patient, ids)]
+    waiting = [kept for kept in unfinished_outbox_entries(session.wallet) if is_about_patient(kept, patient, ids)]
 
     def summary() -> Summary:
         active = Counter(each.kind for each in page.consents if status_of(each) == "active")
-        counts = f"{counted(active['consent'], 'consent')} and {counted(active['exclusion'], 'exclusion')}"
+        counts = f"{format_count(active['consent'], 'consent')} and {format_count(active['exclusion'], 'exclusion')}"
         rows = [[each.consent, status_of(each), consent_sentence(wallet, each)] for each in page.consents]
-        body = table(["ID", "STATUS", "WHAT IT SAYS"], rows, "")
+        body = format_table(["ID", "STATUS", "WHAT IT SAYS"], rows, "")
         return Summary(f"{wallet.shown(patient)} has {counts} in force.", body=body, mark=None)
 
-    text = table(CONSENT_COLUMNS, [consent_row(wallet, each) for each in page.consents], "no consents")
+    text = format_table(CONSENT_COLUMNS, [consent_row(wallet, each) for each in page.consents], "no consents")
     is_paused = any(each.paused_for for each in page.consents)
     note = "Paused: this person has changed hospital. To let them continue: caretrace consent follow NAME"
-    fields["outbox"] = [call_fields(wallet, kept) for kept in waiting]
-    listed = Answer(fields, text, note if is_paused else "").summarised(summary)
+    fields["outbox"] = [outbox_entry_fields(wallet, kept) for kept in waiting]
+    listed = CommandResult(fields, text, note if is_paused else "").with_summary(summary)
     if not waiting:
         return listed
-    return dataclasses.replace(listed, text=f"{text}\n\nSIGNED, BUT NOT IN FORCE:\n{calls_table(wallet, waiting)}")
+    return dataclasses.replace(
+        listed, text=f"{text}\n\nSIGNED, BUT NOT IN FORCE:\n{format_outbox_table(wallet, waiting)}"
+    )
 
 
 @consent.command(
     "show",
     example="caretrace consent show c-mfrgg --node north\ncaretrace consent show c-mfrgg --format fhir --node north",
 )
-@click.argument("consent_id", metavar="CONSENT|EXCLUSION", type=any_case)
+@click.argument("consent_id", metavar="CONSENT|EXCLUSION", type=normalise_case)
 @click.option(
     "--format", "form", type=click.Choice(["text", "fhir"]), default="text", help="fhir: as an HL7 FHIR R4 Consent."
 )
-@reading
-@concerned
-def show(session: Session, consent_id: str, form: str) -> Answer:
+@reading_command
+@scoped_to_member
+def show(session: Session, consent_id: str, form: str) -> CommandResult:
     """Show a consent or an exclusion with all its provisions."""
     found = find_id(session, consent_or_exclusion(consent_id), consent_id)
     if form == "fhir":
         resource = session.node.get(operations.CONSENT_AS_FHIR.path(consent=found), Json)
-        return Answer({"resource": resource}, json.dumps(resource, indent=2))
-    shown, fields = ask(session, operations.CONSENT, operations.OneConsent(found))
+        return CommandResult({"resource": resource}, json.dumps(resource, indent=2))
+    shown, fields = call_operation(session, operations.CONSENT, operations.OneConsent(found))
     left_out = ("provision", "paused", *(name for name in _ONLY_IF_SET if not fields.get(name)))
     pairs = session.wallet.named({name: value for name, value in fields.items() if name not in left_out})
-    wallet = with_names(session, people_in(shown.provision))
-    provisions = provision_tree(wallet, shown.provision, "all")
+    wallet = wallet_with_display_names(session, practitioners_in(shown.provision))
+    provisions = format_provision_tree(wallet, shown.provision, "all")
 
     def summary() -> Summary:
         status = status_of(shown)
         sentence = f"This {shown.kind} is {status}. It says: {consent_sentence(wallet, shown)}"
-        details = [short(found), f"made {when(shown.time)}", f"ended {when(shown.ended)}" if shown.ended else ""]
+        details = [
+            short_id(found),
+            f"made {format_local_time(shown.time)}",
+            f"ended {format_local_time(shown.ended)}" if shown.ended else "",
+        ]
         if shown.kind == "exclusion" and not shown.emergency:
             details.append("does not apply in emergencies")
         root = shown.provision
-        body = provision_outline(wallet, shown.kind, root) if root.provisions or root.records else ""
-        return Summary(sentence, details, body, Mark.GOOD if status == "active" else Mark.WARNING)
+        body = format_provision_outline(wallet, shown.kind, root) if root.provisions or root.records else ""
+        return Summary(sentence, details, body, StatusMark.GOOD if status == "active" else StatusMark.WARNING)
 
-    return Answer(fields, f"{facts((pairs | {'status': status_of(shown)}).items())}\n\n{provisions}").summarised(
-        summary
-    )
+    return CommandResult(
+        fields, f"{format_fields((pairs | {'status': status_of(shown)}).items())}\n\n{provisions}"
+    ).with_summary(summary)
 
 
 @consent.command(
@@ -273,12 +314,17 @@ def show(session: Session, consent_id: str, form: str) -> Answer:
 @click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.")
 @click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher.")
 @click.option(
-    "--as", "--patient", "who", cls=OnePerson, metavar="NAME", help="Who asks; only the patient sees the reason."
+    "--as",
+    "--patient",
+    "who",
+    cls=SinglePatientOption,
+    metavar="NAME",
+    help="Who asks; only the patient sees the reason.",
 )
-@signing
+@signing_command
 def check(
     session: Session, requester: str, record: str, code: str | None, study_id: str | None, who: str | None
-) -> Answer:
+) -> CommandResult:
     """Show whether somebody could read a record now, without a request.
 
     With --as, the patient also sees which provision decides, and why.
@@ -288,12 +334,12 @@ def check(
     question = operations.Check(
         requester=find_did(session, requester),
         record=find_id(session, IdKind.RECORD, record),
-        purpose=purpose(code) if code else "",
+        purpose=parse_purpose(code) if code else "",
         study="" if code else find_id(session, IdKind.STUDY, study_id or ""),
         asker=find_did(session, who) if who else "",
     )
-    fields, note = decide_check(session, question)
-    decided = as_answer(fields, answers.ReadCheck)
+    fields, note = run_consent_check(session, question)
+    decided = convert_response(fields, answers.ReadCheck)
     text = {name: value for name, value in fields.items() if name != "may_refuse"}
     if who and decided.code == "consent.denied":
         text["hint"] = _advice(decided)
@@ -304,12 +350,18 @@ def check(
             session.wallet.shown(question.requester),
             PURPOSES.get(question.purpose, "the study"),
         )
-        sentence = f"{reader} {'could' if is_permitted else 'could not'} read {short(question.record)} for {why} now."
-        about = check_reasons(session, decided) | {"ground": decided.ground, "try": text.get("hint")}
-        body = facts((name, value or None) for name, value in about.items())
-        return Summary(sentence, [] if is_permitted else [decided.code], body, Mark.GOOD if is_permitted else Mark.BAD)
+        sentence = (
+            f"{reader} {'could' if is_permitted else 'could not'} read {short_id(question.record)} for {why} now."
+        )
+        about = explain_access_decision(session, decided) | {"ground": decided.ground, "try": text.get("hint")}
+        body = format_fields((name, value or None) for name, value in about.items())
+        return Summary(
+            sentence, [] if is_permitted else [decided.code], body, StatusMark.GOOD if is_permitted else StatusMark.BAD
+        )
 
-    return Answer(fields, facts(text.items()), note or may_refuse(decided.may_refuse or [])).summarised(summary)
+    return CommandResult(
+        fields, format_fields(text.items()), note or format_holder_warning(decided.may_refuse or [])
+    ).with_summary(summary)
 
 
 def _advice(decided: answers.ReadCheck) -> str:
@@ -320,7 +372,7 @@ def _advice(decided: answers.ReadCheck) -> str:
     return "to permit it, grant a consent that covers it: caretrace consent grant"
 
 
-def may_refuse(members: object) -> str:
+def format_holder_warning(members: object) -> str:
     """Format a warning that record holders may refuse what this node would permit; empty if none are named."""
     names = [str(name) for name in members] if isinstance(members, list) else []
     if not names:
@@ -335,7 +387,7 @@ def may_refuse(members: object) -> str:
 _team_patient = click.option("--patient", "who", metavar="NAME", help="Whose care team.  [the only key]")
 
 
-@consent.group("team", cls=Noun)
+@consent.group("team", cls=CommandGroup)
 def team() -> None:
     """Care teams: groups of practitioners that consents can name. Their members may change."""
 
@@ -350,8 +402,8 @@ def team() -> None:
 @_team_patient
 @click.option("--with", "joining", metavar="WHO", multiple=True, required=True, help="A practitioner in the team.")
 @_signer
-@writing
-def form_team(session: Session, who: str | None, joining: tuple[str, ...], signer: str | None) -> Answer:
+@writing_command
+def form_team(session: Session, who: str | None, joining: tuple[str, ...], signer: str | None) -> CommandResult:
     """Form a care team. It can read nothing until a consent names it."""
     return _change_team(session, None, joining, (), who, signer)
 
@@ -364,7 +416,7 @@ def form_team(session: Session, who: str | None, joining: tuple[str, ...], signe
 @click.option("--leaving", metavar="WHO", multiple=True, help="A practitioner who leaves.")
 @_team_patient
 @_signer
-@restricting
+@revoking_command
 def change_team(
     session: Session,
     team_id: str,
@@ -372,7 +424,7 @@ def change_team(
     leaving: tuple[str, ...],
     who: str | None,
     signer: str | None,
-) -> Answer:
+) -> CommandResult:
     """Add practitioners to a care team, or remove them.
 
     Consents that name the team apply to its new members at once, and no longer to those who left. To let somebody else
@@ -390,8 +442,8 @@ def _change_team(
     leaving: Sequence[str],
     who: str | None,
     signer: str | None,
-) -> Answer:
-    key, did, _ = find_acting(session, who, signer)
+) -> CommandResult:
+    key, did, _ = find_signer_and_patient(session, who, signer)
     patient = parse_did(did)
 
     def dids(names: Sequence[str]) -> tuple[bytes, ...]:
@@ -406,37 +458,39 @@ def _change_team(
         }
 
     arguments = ChangeCareTeam(found, dids(joining), dids(leaving), None if patient == key.did else patient)
-    return write(session, key, "consent.change_care_team", arguments, made)
+    return submit_payload(session, key, "consent.change_care_team", arguments, made)
 
 
 @team.command("list", example="caretrace consent team list --patient pia --node north")
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
-@reading
-@concerned
-def list_teams(session: Session, who: str) -> Answer:
+@reading_command
+@scoped_to_member
+def list_teams(session: Session, who: str) -> CommandResult:
     """List a patient's care teams and their members."""
-    found, fields = ask(session, operations.CARE_TEAMS, OfPatient(find_did(session, who)))
-    return Answer(fields, _teams_table(session, found.care_teams)).listing(
-        found.care_teams, f"{who} has {counted(len(found.care_teams), 'care team')}."
+    found, fields = call_operation(session, operations.CARE_TEAMS, OfPatient(find_did(session, who)))
+    return CommandResult(fields, _teams_table(session, found.care_teams)).listing(
+        found.care_teams, f"{who} has {format_count(len(found.care_teams), 'care team')}."
     )
 
 
 @team.command("show", example="caretrace consent team show t-mfrgg --node north")
 @click.argument("team_id", metavar="TEAM")
-@reading
-@concerned
-def show_team(session: Session, team_id: str) -> Answer:
+@reading_command
+@scoped_to_member
+def show_team(session: Session, team_id: str) -> CommandResult:
     """Show the members of a care team."""
-    found, fields = ask(session, operations.CARE_TEAM, operations.OneTeam(find_id(session, IdKind.TEAM, team_id)))
-    return Answer(fields, _teams_table(session, [found])).headed(
-        f"The care team has {counted(len(found.practitioners), 'member')}."
+    found, fields = call_operation(
+        session, operations.CARE_TEAM, operations.OneTeam(find_id(session, IdKind.TEAM, team_id))
+    )
+    return CommandResult(fields, _teams_table(session, [found])).with_heading(
+        f"The care team has {format_count(len(found.practitioners), 'member')}."
     )
 
 
 def _teams_table(session: Session, teams: Sequence[answers.CareTeam]) -> str:
-    shown = with_names(session, (did for each in teams for did in each.practitioners)).shown
+    shown = wallet_with_display_names(session, (did for each in teams for did in each.practitioners)).shown
     rows = [[each.team, [*map(shown, each.practitioners)], each.changed] for each in teams]
-    return table(["TEAM", "WITH", "CHANGED"], rows, "no care team")
+    return format_table(["TEAM", "WITH", "CHANGED"], rows, "no care team")
 
 
 # --- Requests for a consent -------------------------------------------------------------------------------------------
@@ -465,11 +519,11 @@ _REQUEST_COLUMNS = [
 @click.option("--practitioner", "practitioner_name", metavar="WHO", help="Those that this practitioner has made.")
 @click.option("--open", "is_open", is_flag=True, help="Only those that can be answered.")
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the reasons.  [the node's member]")
-@signing
-@concerned
+@signing_command
+@scoped_to_member
 def requests(
     session: Session, patient_name: str | None, practitioner_name: str | None, is_open: bool, who: str | None
-) -> Answer:
+) -> CommandResult:
     """List consent requests with their purpose and status, the newest first."""
     if (patient_name is None) is (practitioner_name is None):
         raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
@@ -478,37 +532,40 @@ def requests(
         practitioner=find_did(session, practitioner_name) if practitioner_name else None,
         open=is_open,
     )
-    page, fields = ask(session, operations.REQUESTS, question)
+    page, fields = call_operation(session, operations.REQUESTS, question)
     for each, its_fields in zip(page.requests, fields["requests"], strict=True):
         if who and not each.words:
             each.words = its_fields["words"] = _request_reason(session, each, who)
-    text = table(_REQUEST_COLUMNS, [_request_row(session, each) for each in page.requests], "no requests")
+    text = format_table(_REQUEST_COLUMNS, [_request_row(session, each) for each in page.requests], "no requests")
 
     def summary() -> Summary:
-        rows = [[each.request, each.status, _request_words(session.wallet, each)] for each in page.requests]
+        rows = [[each.request, each.status, _format_request(session.wallet, each)] for each in page.requests]
         count = sum(each.status == "open" for each in page.requests)
-        body = table(["REQUEST", "STATUS", "WHAT IT ASKS"], rows, "")
-        return Summary(f"{counted(count, 'request')} can be answered.", body=body, mark=None)
+        body = format_table(["REQUEST", "STATUS", "WHAT IT ASKS"], rows, "")
+        return Summary(f"{format_count(count, 'request')} can be answered.", body=body, mark=None)
 
-    return Answer(fields, text).summarised(summary)
+    return CommandResult(fields, text).with_summary(summary)
 
 
 def _request_row(session: Session, each: answers.ConsentRequest) -> list[object]:
     return [
         *(each.request, each.status, session.wallet.shown(each.patient)),
-        actor(session.wallet, each.practitioner, each.actor_name, each.actor_role),
+        format_actor(session.wallet, each.practitioner, each.actor_name, each.actor_role),
         *(each.hospital or each.member, each.purpose, each.categories or "all"),
         *(each.until, each.ends, each.words or "(encrypted)"),
     ]
 
 
-def _request_words(wallet: Wallet, each: answers.ConsentRequest) -> str:
-    who = f"{actor(wallet, each.practitioner, each.actor_name, each.actor_role)} at {each.hospital or each.member}"
-    what = f"{wallet.shown(each.patient)}'s {category_words(each.categories)}"
+def _format_request(wallet: Wallet, each: answers.ConsentRequest) -> str:
+    who = (
+        f"{format_actor(wallet, each.practitioner, each.actor_name, each.actor_role)} at {each.hospital or each.member}"
+    )
+    what = f"{wallet.shown(each.patient)}'s {format_categories(each.categories)}"
     why = f'"{each.words}"' if each.words else "The reason is encrypted."
-    due = f" Answer by {when(each.ends)}." if each.status == "open" else ""
+    due = f" Answer by {format_local_time(each.ends)}." if each.status == "open" else ""
     return (
-        f"{who} asks to read {what} for {PURPOSES.get(each.purpose, each.purpose)} until {when(each.until)}.{due} {why}"
+        f"{who} asks to read {what} for {PURPOSES.get(each.purpose, each.purpose)} "
+        f"until {format_local_time(each.until)}.{due} {why}"
     )
 
 
@@ -517,7 +574,7 @@ def _request_reason(session: Session, request: answers.ConsentRequest, who: str)
     from caretrace.keys.encryption import Words, find_words
 
     committed = await_commit(
-        session, part_of({"transaction": request.transaction}, "transaction", Hex), time.monotonic()
+        session, response_field({"transaction": request.transaction}, "transaction", Hex), time.monotonic()
     )
     event = committed.event(ConsentRequested)
     about = Words(session.genesis.chain_id, event.patient, event.practitioner)
@@ -536,7 +593,7 @@ def _request_reason(session: Session, request: answers.ConsentRequest, who: str)
 @click.option("--category", "categories", metavar="CODE", multiple=True, help="Grant only these.  [as requested]")
 @click.option("--until", "until_s", type=END, help="Grant it until then.  [as requested]")
 @click.option("--as", "who", metavar="NAME", help="The patient, or a delegate who may grant.  [the patient]")
-@writing
+@writing_command
 def answer_request(
     session: Session,
     request_id: str,
@@ -544,25 +601,25 @@ def answer_request(
     categories: tuple[str, ...],
     until_s: int | None,
     who: str | None,
-) -> Answer:
+) -> CommandResult:
     """Answer a practitioner who asks for a consent.
 
     --grant grants what was requested, as consent grant does, and consent revoke ends it. To grant something else, use
     consent grant.
     """
     request = find_id(session, IdKind.REQUEST, request_id)
-    asked, _ = ask(session, operations.REQUEST, operations.OneRequest(request))
+    asked, _ = call_operation(session, operations.REQUEST, operations.OneRequest(request))
     key = session.key(who) if who else find_signer(session, asked.patient)
     grant, until = None, None
     if is_granted:
         named = None if encode_did(key.did) == asked.patient else parse_did(asked.patient)
-        wanted = tuple(map(category, categories)) or tuple(asked.categories)
+        wanted = tuple(map(parse_category, categories)) or tuple(asked.categories)
         end_s = END.convert(asked.until, None, None) if until_s is None else until_s
         grant, until = Grant(_requested_provision(asked, wanted, end_s), None, named), rfc3339(end_s * 1000)
     elif categories or until_s is not None:
         raise usage_error("--category and --until require --grant", "--grant")
     arguments = AnswerRequest(IdKind.REQUEST.parse(request), grant)
-    return write(
+    return submit_payload(
         session, key, "consent.answer", arguments, lambda committed: _answered(request, committed) | {"until": until}
     )
 
@@ -590,7 +647,7 @@ def _answered(request: str, committed: Receipt) -> dict[str, Any]:
 _FILE_BYTES_MAX = 1 << 20
 
 
-def _documented(function: Callable[..., Any]) -> Callable[..., Any]:
+def _fhir_document_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that reading a FHIR Consent needs to a command."""
     references = click.option(
         "--refer",
@@ -622,7 +679,7 @@ def _hint(error: "FhirError") -> str | None:
 
 def _read_document(
     session: Session, file: Path, references: Sequence[str], purposes: Sequence[str], *, rules_only: bool
-) -> "StatedConsent":
+) -> "ParsedConsent":
     """Read a FHIR Consent from a file; ``purposes`` apply to permissions without a purpose.
 
     Raises:
@@ -630,23 +687,25 @@ def _read_document(
         FhirError: it contains something that CareTrace cannot enforce.
     """
     # Imported late: only documents need FHIR.
-    from node.formats.fhir.consent import consent_in, read_consent, with_labels_meant
-    from node.formats.fhir.elements import FhirError, Names, once_each
+    from node.formats.fhir.consent import expand_implied_labels, extract_consent, read_consent
+    from node.formats.fhir.elements import FhirError, LedgerNameMapper, reject_duplicate_keys
 
     try:
         data = read_input(file, _FILE_BYTES_MAX)
-        resource = json.loads(data if len(data) <= _FILE_BYTES_MAX else b"", object_pairs_hook=once_each)
+        resource = json.loads(data if len(data) <= _FILE_BYTES_MAX else b"", object_pairs_hook=reject_duplicate_keys)
     except FhirError:
         raise
     except (ValueError, RecursionError):
         raise usage_error(f"{file} is not a JSON file of at most {_FILE_BYTES_MAX} bytes") from None
-    resource, passed_over = consent_in(resource)
-    names = Names(f"urn:caretrace:{session.genesis.chain_id.hex()}", dict(_meant(session, each) for each in references))
+    resource, passed_over = extract_consent(resource)
+    names = LedgerNameMapper(
+        f"urn:caretrace:{session.genesis.chain_id.hex()}", dict(_parse_reference(session, each) for each in references)
+    )
     left_out, reasons = passed_over, list[FhirError]()
     stated = None
     try:
         stated = read_consent(
-            resource, Names(names.system, names.references, placeholder), tuple(map(purpose, purposes))
+            resource, LedgerNameMapper(names.system, names.references, placeholder), tuple(map(parse_purpose, purposes))
         )
         left_out += stated.left_out
         if not stated.is_active:
@@ -662,8 +721,8 @@ def _read_document(
     patient, performer = encode_did(stated.patient), encode_did(stated.performer)
 
     def tagged(call: Grant | Exclude) -> Provision:
-        meant = with_labels_meant(call.provision, PLACEHOLDERS, placeholder)
-        return with_tags(
+        meant = expand_implied_labels(call.provision, PLACEHOLDERS, placeholder)
+        return resolve_label_tags(
             session, patient, meant, lambda: session.key(performer), is_exclusion=isinstance(call, Exclude)
         )
 
@@ -688,11 +747,11 @@ def _refusal(reasons: Sequence["FhirError"]) -> CareTraceError:
     )
 
 
-def _meant(session: Session, text: str) -> tuple[str, str]:
+def _parse_reference(session: Session, text: str) -> tuple[str, str]:
     reference, equals, name = text.rpartition("=")
     if not equals or not reference or not name:
         raise usage_error(f"{text!r} must have the form REFERENCE=PERSON", "--refer Patient/17=pia")
-    return reference, ledger_name(session, name)
+    return reference, resolve_actor_name(session, name)
 
 
 @consent.command(
@@ -703,15 +762,15 @@ def _meant(session: Session, text: str) -> tuple[str, str]:
     ),
 )
 @click.argument("file", metavar="FILE", type=FILE)
-@_documented
-@writing
+@_fhir_document_options
+@writing_command
 def import_consent(
     session: Session,
     file: Path,
     references: tuple[str, ...],
     stated_purposes: tuple[str, ...],
     rules_only: bool,
-) -> Answer:
+) -> CommandResult:
     """Grant or exclude what an HL7 FHIR R4 Consent says (IHE Privacy Consent on FHIR).
 
     Its performer signs: the patient, or a delegate. A document that denies becomes an exclusion. If it also permits
@@ -722,19 +781,19 @@ def import_consent(
     key = session.key(encode_did(stated.performer))
     left_out: dict[str, object] = {"left_out": list(stated.left_out)}
     if stated.exclusion is None:
-        sent = _send_call(session, key, stated.call, left_out)
+        sent = _submit_rule(session, key, stated.call, left_out)
         return dataclasses.replace(sent, note=_ONLY_EXCLUDED) if stated.lacks_purpose else sent
     # First the exclusion: if the grant fails, nobody can read too much.
-    excluded = _send_call(session, key, stated.exclusion, {})
+    excluded = _submit_rule(session, key, stated.exclusion, {})
     said = {name: excluded.fields[name] for name in ("exclusion",) if name in excluded.fields}
     said["exclusion_transaction"] = excluded.fields["transaction"]
     try:
-        granted = _send_call(session, key, stated.call, left_out)
+        granted = _submit_rule(session, key, stated.call, left_out)
     except CareTraceError as error:
         error.facts |= said
         error.message += f"\nThe exclusion in this document was sent: {' '.join(map(str, said.values()))}"
         raise
-    return Answer(granted.fields | said, f"{facts(said.items())}\n{granted.text}")
+    return CommandResult(granted.fields | said, f"{format_fields(said.items())}\n{granted.text}")
 
 
 _ONLY_EXCLUDED = (
@@ -743,13 +802,13 @@ _ONLY_EXCLUDED = (
 )
 
 
-def _send_call(session: Session, key: Key, call: Grant | Exclude, more: dict[str, object]) -> Answer:
+def _submit_rule(session: Session, key: Key, call: Grant | Exclude, more: dict[str, object]) -> CommandResult:
     def made(committed: Receipt) -> dict[str, object]:
         if isinstance(call, Grant):
             return {"consent": IdKind.CONSENT.id(committed.event(ConsentGranted).consent)} | more
         return {"exclusion": IdKind.EXCLUSION.id(committed.event(ExclusionSet).exclusion)} | more
 
-    return write(session, key, "consent.grant" if isinstance(call, Grant) else "consent.exclude", call, made)
+    return submit_payload(session, key, "consent.grant" if isinstance(call, Grant) else "consent.exclude", call, made)
 
 
 # --- Trying a draft on past reads -------------------------------------------------------------------------------------
@@ -768,12 +827,12 @@ _DECISIONS = {"permit": "would permit", "deny": "would refuse", "none": "says no
 )
 @click.option("--patient", "who", metavar="PATIENT", help="The patient: name or DID.")
 @click.option("--exclude", "is_exclusion", is_flag=True, help="Try an exclusion, not a grant.")
-@wanted
-@limits
+@consent_options
+@usage_limit_options
 @click.option("--fhir", "file", metavar="FILE", type=FILE, help="Try this FHIR R4 Consent instead.")
-@_documented
-@reading
-@concerned
+@_fhir_document_options
+@reading_command
+@scoped_to_member
 def try_draft(
     session: Session,
     who: str | None,
@@ -785,7 +844,7 @@ def try_draft(
     references: tuple[str, ...],
     stated_purposes: tuple[str, ...],
     rules_only: bool,
-) -> Answer:
+) -> CommandResult:
     """Try a consent on earlier requests, without granting anything.
 
     For each request, the command shows its actual result, the result with this draft alone, and the provision that
@@ -801,50 +860,52 @@ def try_draft(
     else:
         assert who is not None, "one of the two is given"
         patient = find_did(session, who)
-        provision = provision_of(session, patient, "deny" if is_exclusion else "permit", stated)
+        provision = build_provision(session, patient, "deny" if is_exclusion else "permit", stated)
         drafts = [Exclude(provision, False) if is_exclusion else Grant(provision, uses, None, records_max)]
-    *before, answer = [_tried(session, patient, each) for each in drafts]
+    *before, answer = [_evaluate_draft(session, patient, each) for each in drafts]
     for exclusion in before:
         fields = answer.fields | {"exclusion": exclusion.fields}
         text = f"The exclusion in this document:\n{exclusion.text}\n\nThe grant in it:\n{answer.text}"
-        answer = Answer(fields, text, answer.note)
+        answer = CommandResult(fields, text, answer.note)
     return answer
 
 
-def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
+def _evaluate_draft(session: Session, patient: str, draft: Grant | Exclude) -> CommandResult:
     kind = "exclude" if isinstance(draft, Exclude) else "grant"
     fields = session.node.post_msgpack(operations.TRY_DRAFT.path(), draft, Json, patient=patient, kind=kind)
-    readings = as_answer(fields, answers.DraftTrial).readings
+    readings = convert_response(fields, answers.DraftTrial).readings
     counts = Counter(each.decision for each in readings)
     summary = {word: counts[word] for word in _DECISIONS}
     said = ", ".join(f"{_DECISIONS[word]} {count}" for word, count in summary.items())
     columns = ["TIME (UTC)", "WHO", "RECORD", "CATEGORY", "PURPOSE", "THEN", "THE DRAFT", "BECAUSE"]
-    wallet = with_names(session, (each.actor for each in readings))
-    text = table(columns, [_tried_row(wallet, each) for each in readings], "there are no earlier requests")
+    wallet = wallet_with_display_names(session, (each.actor for each in readings))
+    text = format_table(columns, [_tried_row(wallet, each) for each in readings], "there are no earlier requests")
     elsewhere = sorted({member for each in readings for member in each.may_refuse})
     text += f"\n\nof {len(readings)}: {said}" if readings else ""
     rows = [
         [
             each.time,
             wallet.shown(each.actor),
-            f"{each.category} for {purpose_words(each.purpose or '')}",
+            f"{each.category} for {format_purpose(each.purpose or '')}",
             _DECISIONS[each.decision],
         ]
         for each in readings
     ]
     permitted, refused, _ = summary.values()
     sentence = (
-        f"The draft would permit {permitted} of {counted(len(readings), 'earlier request')}, and refuse {refused}."
+        f"The draft would permit {permitted} of {format_count(len(readings), 'earlier request')}, and refuse {refused}."
     )
-    return Answer(fields | summary, text, may_refuse(elsewhere)).said(
-        sentence, body=table(["TIME", "WHO", "ASKED FOR", "THE DRAFT"], rows, ""), mark=None
+    return CommandResult(fields | summary, text, format_holder_warning(elsewhere)).with_sentence(
+        sentence, body=format_table(["TIME", "WHO", "ASKED FOR", "THE DRAFT"], rows, ""), mark=None
     )
 
 
 def _tried_row(wallet: Wallet, each: answers.TriedRead) -> list[object]:
-    excluded = f"; but {short(each.excluded_by)}, an exclusion in force, still forbids it" if each.excluded_by else ""
+    excluded = (
+        f"; but {short_id(each.excluded_by)}, an exclusion in force, still forbids it" if each.excluded_by else ""
+    )
     return [
-        *(to_the_second(each.time), wallet.shown(each.actor), short(each.record), each.category, each.purpose),
+        *(format_timestamp(each.time), wallet.shown(each.actor), short_id(each.record), each.category, each.purpose),
         "permitted" if each.outcome == "ok" else each.code,
         _DECISIONS.get(each.decision),
         each.because + excluded,

@@ -3,41 +3,41 @@
 import click
 import msgspec
 
-from caretrace.client.lookup import find_acting, find_did, person_of
+from caretrace.client.lookup import fetch_person, find_did, find_signer_and_patient
 from caretrace.client.session import Session
 from caretrace.keys.did import parse_did
 from caretrace.protocol.people import (
     Follow,
 )
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 from cli.commands.patient.patient import patient_option, signer_option
-from cli.layout import table
-from cli.options import writing
-from cli.writing import write
+from cli.layout import format_table
+from cli.options import writing_command
+from cli.writing import submit_payload
 
 
 @click.command(
     "follow",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace consent follow --as pia --node north\ncaretrace consent follow ben --as pia --node north",
 )
 @click.argument("practitioner", required=False)
 @patient_option
 @signer_option
-@writing
-def follow(session: Session, practitioner: str | None, who: str | None, signer: str | None) -> Answer:
+@writing_command
+def follow(session: Session, practitioner: str | None, who: str | None, signer: str | None) -> CommandResult:
     """Resume consents for a practitioner who changed hospital. Without a name, list such practitioners.
 
     When a practitioner changes hospital, the consents, care teams and delegations that name them are suspended until
     the patient agrees. Exclusions stay in force.
     """
-    key, patient, named = find_acting(session, who, signer)
+    key, patient, named = find_signer_and_patient(session, who, signer)
     if practitioner is None:
-        waiting = person_of(session, patient).moved_practitioners or []
+        waiting = fetch_person(session, patient).moved_practitioners or []
         rows = [[session.wallet.shown(each.practitioner), each.before, each.member, each.time] for each in waiting]
-        text = table(["PRACTITIONER", "WAS AT", "IS AT", "SINCE"], rows, "nobody waits for an answer")
-        return Answer({"patient": patient, "moved_practitioners": msgspec.to_builtins(waiting)}, text)
+        text = format_table(["PRACTITIONER", "WAS AT", "IS AT", "SINCE"], rows, "nobody waits for an answer")
+        return CommandResult({"patient": patient, "moved_practitioners": msgspec.to_builtins(waiting)}, text)
     did = find_did(session, practitioner)
-    member = person_of(session, did).member
+    member = fetch_person(session, did).member
     call = Follow(parse_did(did), member, named)
-    return write(session, key, "consent.follow", call, lambda _: {"practitioner": did, "member": member})
+    return submit_payload(session, key, "consent.follow", call, lambda _: {"practitioner": did, "member": member})

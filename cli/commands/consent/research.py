@@ -9,9 +9,9 @@ import click
 from caretrace.answers import study as answers
 from caretrace.answers.study import PatientResearch, SealedChoices, Study
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, as_answer
+from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import current_members, find_did, find_id
-from caretrace.client.provisions import category
+from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -25,30 +25,37 @@ from caretrace.protocol.study import (
     SetSealedRule,
     find_fault,
 )
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.commands.study.study import (
     all_studies,
     exclude_research,
+    find_represented_patient,
     patient_option,
     signer_option,
-    ward_of,
 )
-from cli.commands.study.terms import duo_cell, duo_options, duo_term, duo_words, mondo_term
+from cli.commands.study.terms import describe_duo_term, duo_options, format_duo_cell, parse_duo_term, parse_mondo_term
 from cli.encrypted_research import (
-    closed_note,
-    fetch_with_study,
-    is_sealing,
-    research_of,
-    seal_rule,
+    encrypt_research_rule,
+    fetch_choices_and_study,
+    fetch_research_status,
+    supports_encrypted_rules,
+    undecryptable_rule_message,
 )
-from cli.layout import facts, printable, table
-from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
-from cli.summary import listed
+from cli.layout import format_fields, format_table, printable
+from cli.options import (
+    SinglePatientOption,
+    normalise_case,
+    revoking_command,
+    scoped_to_member,
+    signing_command,
+    writing_command,
+)
+from cli.summary import format_list
 from cli.times import END
-from cli.writing import reworded, write
+from cli.writing import submit_payload, with_summary_sentence
 
 
-@click.group("research", cls=Noun)
+@click.group("research", cls=CommandGroup)
 def research() -> None:
     """Research: a rule that permits matching studies in advance."""
 
@@ -64,12 +71,12 @@ def research() -> None:
 @signer_option
 @duo_options
 @click.option(
-    "--member", "members", metavar="NAME", type=any_case, multiple=True, help="Only studies led by this member."
+    "--member", "members", metavar="NAME", type=normalise_case, multiple=True, help="Only studies led by this member."
 )
 @click.option("--researcher", "researchers", metavar="WHO", multiple=True, help="Only studies of this researcher.")
 @click.option("--study", "studies", metavar="STUDY", multiple=True, help="Only this study.")
 @click.option("--until", "until_s", type=END, help="Only studies that end by this time.")
-@writing
+@writing_command
 def set_rule(
     session: Session,
     patient: str | None,
@@ -82,7 +89,7 @@ def set_rule(
     researchers: tuple[str, ...],
     studies: tuple[str, ...],
     until_s: int | None,
-) -> Answer:
+) -> CommandResult:
     """Permit a kind of research in advance, replacing the previous rule.
 
     It permits studies of this kind, or of a narrower one, that meet every modifier. Options that you leave out do not
@@ -93,38 +100,38 @@ def set_rule(
     records.
     """
     rule = ResearchRule(
-        permission=duo_term(permission),
-        diseases=tuple(map(mondo_term, diseases)),
-        modifiers=tuple(map(duo_term, modifiers)),
-        categories=tuple(map(category, categories)),
+        permission=parse_duo_term(permission),
+        diseases=tuple(map(parse_mondo_term, diseases)),
+        modifiers=tuple(map(parse_duo_term, modifiers)),
+        categories=tuple(map(parse_category, categories)),
         members=members,
         researchers=tuple(session.wallet.did(each, session.status.member) for each in researchers),
         studies=tuple(IdKind.STUDY.parse(find_id(session, IdKind.STUDY, each)) for each in studies),
         until_s=until_s,
     )
     key = session.only_key(who or patient)
-    if ward := ward_of(session, key, patient, who):
+    if ward := find_represented_patient(session, key, patient, who):
         grant = f"--patient {encode_did(ward)} --as {shlex.quote(key.name)} --to STUDY --purpose HRESCH"
         detail = "only the patient can permit a kind of research in advance; a guardian decides about each study"
         raise usage_error(detail, f"caretrace consent grant {grant}")
-    if is_sealing(session):
-        done = _set_sealed(session, key, rule)
+    if supports_encrypted_rules(session):
+        done = _set_encrypted_rule(session, key, rule)
     else:
-        done = write(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
+        done = submit_payload(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
     kind, records = (
-        "; ".join((duo_words(rule.permission), *rule.diseases, *map(duo_words, rule.modifiers))),
-        f"{listed(rule.categories)} records".strip(),
+        "; ".join((describe_duo_term(rule.permission), *rule.diseases, *map(describe_duo_term, rule.modifiers))),
+        f"{format_list(rule.categories)} records".strip(),
     )
     limits = ", within limits" if members or researchers or studies or until_s else ""
     sentence = f"{key.name} permits research with their {records}{limits}: {kind}."
-    return reworded(done, lambda: sentence, keeps_fields=True)
+    return with_summary_sentence(done, lambda: sentence, keeps_fields=True)
 
 
-def _set_sealed(session: Session, key: Key, rule: ResearchRule) -> Answer:
+def _set_encrypted_rule(session: Session, key: Key, rule: ResearchRule) -> CommandResult:
     _check_rule(session, rule)
     for study in rule.studies:
-        fetch_with_study(session, key.did, IdKind.STUDY.id(study))
-    choice = seal_rule(session, key, rule)
+        fetch_choices_and_study(session, key.did, IdKind.STUDY.id(study))
+    choice = encrypt_research_rule(session, key, rule)
     before = _studies_joined(session, key)
 
     def followed(_: Receipt) -> dict[str, object]:
@@ -134,7 +141,7 @@ def _set_sealed(session: Session, key: Key, rule: ResearchRule) -> Answer:
             "left": [each for each in before if each not in after],
         }
 
-    return write(session, key, "consent.set_research_rule/2", SetSealedRule(choice), followed)
+    return submit_payload(session, key, "consent.set_research_rule/2", SetSealedRule(choice), followed)
 
 
 def _check_rule(session: Session, rule: ResearchRule) -> None:
@@ -157,7 +164,7 @@ def _check_rule(session: Session, rule: ResearchRule) -> None:
 def _studies_joined(session: Session, key: Key) -> list[str]:
     """Return the open studies that a patient takes part in."""
     session.open(key)
-    return [each.study for each in as_answer(research_of(session, key.did), PatientResearch).studies]
+    return [each.study for each in convert_response(fetch_research_status(session, key.did), PatientResearch).studies]
 
 
 def _followed(committed: Receipt) -> dict[str, object]:
@@ -171,75 +178,82 @@ def _followed(committed: Receipt) -> dict[str, object]:
 @research.command("end", example="caretrace consent research end --patient pia --node north")
 @patient_option
 @signer_option
-@restricting
-def end_rule(session: Session, patient: str | None, who: str | None) -> Answer:
+@revoking_command
+def end_rule(session: Session, patient: str | None, who: str | None) -> CommandResult:
     """End your research rule, and leave all open studies.
 
     A guardian or delegate gives --patient and --as. That excludes all research.
     """
     key, before = session.only_key(who or patient), list[str]()
-    if ward := ward_of(session, key, patient, who):
+    if ward := find_represented_patient(session, key, patient, who):
         return exclude_research(session, key, ward)
     try:
-        if is_sealing(session):
+        if supports_encrypted_rules(session):
             session.require_node()
             before = _studies_joined(session, key)
     except CareTraceError as error:
         if error.exit_code in (Exit.USAGE, Exit.INTERRUPTED):
             raise
         # The list only completes the answer, so the end is signed without it.
-        if not session.note_unreachable(error):
+        if not session.mark_if_unreachable(error):
             click.echo(printable(f"note: cannot list the studies that you leave: {error.message}"), err=True)
 
     def left(committed: Receipt) -> dict[str, object]:
         named = [IdKind.STUDY.id(study) for study in committed.event(ResearchRuleEnded).left]
         return {"left": list(dict.fromkeys([*named, *before]))}
 
-    return write(session, key, "consent.set_research_rule", SetResearchRule(None), left)
+    return submit_payload(session, key, "consent.set_research_rule", SetResearchRule(None), left)
 
 
 @research.command("show", example="caretrace consent research show --patient pia --node north")
-@click.option("--patient", "--as", "who", cls=OnePerson, metavar="PATIENT", required=True, help="Name or DID.")
-@signing
-@concerned
-def show_rule(session: Session, who: str) -> Answer:
+@click.option(
+    "--patient", "--as", "who", cls=SinglePatientOption, metavar="PATIENT", required=True, help="Name or DID."
+)
+@signing_command
+@scoped_to_member
+def show_rule(session: Session, who: str) -> CommandResult:
     """Show a patient's research rule, and the open studies that it has led to: what they are about, and whom to ask."""
-    fields = research_of(session, parse_did(find_did(session, who)))
-    found = as_answer(fields, PatientResearch)
+    fields = fetch_research_status(session, parse_did(find_did(session, who)))
+    found = convert_response(fields, PatientResearch)
     rule, studies, sealed = found.rule, found.studies, found.sealed
     # Fetch all studies. Asking for the patient's own would tell the node what an encrypted rule hides from it.
     known = {each.study: each for each, _ in all_studies(session)} if rule or studies else {}
     described = [_about_study(known[each.study]) if each.study in known else {} for each in studies]
     fields |= {"studies": [each | {"about": its} for each, its in zip(fields["studies"], described, strict=True)]}
     about = "".join(
-        f"\n\n{facts({'study': each.study, **its}.items())}" for each, its in zip(studies, described, strict=True)
+        f"\n\n{format_fields({'study': each.study, **its}.items())}"
+        for each, its in zip(studies, described, strict=True)
     )
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
     rows: list[list[object]] = [
-        [each.study, each.version, each.reason and duo_cell(each.reason.permission)] for each in studies
+        [each.study, each.version, each.reason and format_duo_cell(each.reason.permission)] for each in studies
     ]
-    text = facts(fields["rule"].items()) if rule else "no research rule"
+    text = format_fields(fields["rule"].items()) if rule else "no research rule"
     terms = _terms(session, rule) if rule else ""
     sentence = (
         f"{session.wallet.shown(found.patient)} has {'a' if rule and rule.status == 'set' else 'no'} research rule."
     )
-    shown = Answer(fields, text).said(sentence, body=terms, mark=None)
+    shown = CommandResult(fields, text).with_sentence(sentence, body=terms, mark=None)
     if not sealed:
-        return shown.followed_by(f"\n\n{table(columns, rows, 'takes part in no open study')}{about}")
+        return shown.followed_by(f"\n\n{format_table(columns, rows, 'takes part in no open study')}{about}")
     # With an encrypted rule, the trail has no entries for these times, and does not name the study of a withdrawal.
     rows = [[*row, each.time, each.pulled] for row, each in zip(rows, studies, strict=True)]
     empty = "takes part in no open study" if sealed.opened else "cannot tell the studies"
     left = [[each.study, each.time] for each in sealed.withdrawals]
-    parts = [text, table([*columns, "SINCE", "LAST PULLED"], rows, empty), table(["WITHDRAWN FROM", "TIME"], left, "")]
+    parts = [
+        text,
+        format_table([*columns, "SINCE", "LAST PULLED"], rows, empty),
+        format_table(["WITHDRAWN FROM", "TIME"], left, ""),
+    ]
     note = _rule_note(sealed, found.wrongly_matched or [], is_checked=bool(fields["sealed"].get("checked")))
     return replace(shown, text="\n\n".join(filter(None, parts)) + about, note=note)
 
 
 def _terms(session: Session, rule: answers.ResearchRule) -> str:
     terms = {
-        "permits": duo_words(rule.permission or ""),
+        "permits": describe_duo_term(rule.permission or ""),
         "diseases": rule.diseases,
-        "conditions": "; ".join(map(duo_words, rule.modifiers or ())),
+        "conditions": "; ".join(map(describe_duo_term, rule.modifiers or ())),
         "categories": rule.categories,
         "members": rule.members,
         "researchers": [*map(session.wallet.shown, rule.researchers or ())],
@@ -248,7 +262,7 @@ def _terms(session: Session, rule: answers.ResearchRule) -> str:
         "until": rule.until,
         "ended": rule.ended,
     }
-    return facts((name, value or None) for name, value in terms.items())
+    return format_fields((name, value or None) for name, value in terms.items())
 
 
 def _about_study(study: Study) -> Json:
@@ -273,5 +287,5 @@ def _rule_note(sealed: SealedChoices, wrong: list[str], *, is_checked: bool) -> 
             "Stop this with: caretrace study withdraw. Then tell an ethics board."
         )
     if not sealed.opened:
-        return closed_note(member)
+        return undecryptable_rule_message(member)
     return "" if is_checked else f"This is what {member} says. Checking it requires the key of the patient."

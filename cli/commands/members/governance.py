@@ -15,7 +15,7 @@ from caretrace.answers.members import Proposal, ProposedChange
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import ask, entries_of, find_id, member_named, status_of
+from caretrace.client.lookup import call_operation, fetch_current_status, fetch_member, find_id, iter_list_entries
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did
@@ -43,54 +43,55 @@ from caretrace.protocol.members import (
     proposed_upgrade,
 )
 from caretrace.protocol.refusals import refusal_of
-from cli.command import Answer, Noun, Verb
+from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.members import describe_pending_changes
 from cli.commands.members.options import despite_silent_option, officer_key_options, parse_officers
 from cli.commands.members.transactions import (
-    Signer,
-    decided,
-    deciding_for_member,
-    joining_words,
-    write_for_organisation,
+    MemberSigner,
+    format_new_member_role,
+    member_signer_options,
+    proposal_result_fields,
+    submit_member_transaction,
 )
 from cli.commands.members.upgrades import fetch_upgrade_planner
-from cli.founding.spoken_words import card_words
+from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import load_card
-from cli.layout import briefly, is_brief, short, table
+from cli.layout import format_table, is_brief, short_id, shorten_ids_and_times
 from cli.lookup import find_evidence
-from cli.options import FILE, allow_fewer, any_case, reading
-from cli.questions import say
-from cli.summary import counted
+from cli.options import FILE, allow_fewer, normalise_case, reading_command
+from cli.prompts import print_status
+from cli.summary import format_count
 from cli.times import MOMENT
-from cli.writing import reworded
+from cli.writing import with_summary_sentence
 
 _PROPOSAL_COLUMNS = ("PROPOSAL", "CHANGE", "BY", "STATUS", "FOR", "AGAINST", "NEEDED", "UNTIL", "EVIDENCE")
 
 
-@click.command("proposals", cls=Verb, example="caretrace members proposals --open --node north")
+@click.command("proposals", cls=CliCommand, example="caretrace members proposals --open --node north")
 @click.option("--open", "only_open", is_flag=True, help="Only proposals that are still open.")
 @click.option(
     "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
-@reading
-def proposals(session: Session, only_open: bool, limit: int) -> Answer:
+@reading_command
+def proposals(session: Session, only_open: bool, limit: int) -> CommandResult:
     """List proposals and their votes, the newest first."""
-    listed = entries_of(session, PROPOSALS, NoQuestion(), Proposal)
+    listed = iter_list_entries(session, PROPOSALS, NoQuestion(), Proposal)
     found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
     cards = filter(None, (_card_in(each) for each, _ in found))
     note = "\n".join(filter(None, (*map(_card_note, cards), _add_left_behind(session, found))))
-    text = table(
+    text = format_table(
         _PROPOSAL_COLUMNS,
         [_proposal_row(session, each) for each, _ in found],
         "nothing is proposed",
         minor=("BY",),
     )
-    return Answer({"proposals": [fields for _, fields in found]}, text, note).listing(
-        found, f"Found {counted(len(found), 'proposal')}. Open: {sum(_is_open(each) for each, _ in found) or 'none'}."
+    return CommandResult({"proposals": [fields for _, fields in found]}, text, note).listing(
+        found,
+        f"Found {format_count(len(found), 'proposal')}. Open: {sum(_is_open(each) for each, _ in found) or 'none'}.",
     )
 
 
-def _change_words(session: Session, change: ProposedChange) -> str:
+def _format_change(session: Session, change: ProposedChange) -> str:
     if change.kind == "upgrade":
         what = "upgrade to" if change.holds else "cancel the upgrade to"
         words: list[object] = [what, "version", change.version, "at", change.at]
@@ -106,17 +107,17 @@ def _change_words(session: Session, change: ProposedChange) -> str:
             return f"replace the {why} keys of {change.name} with {officers}"
         words = ["officers of", change.name, f"({why}):", change.needed, "of", keys]
     elif change.kind == "join":
-        words = ["admit", change.name, "as", joining_words(change.role or "", treats=bool(change.treats))]
+        words = ["admit", change.name, "as", format_new_member_role(change.role or "", treats=bool(change.treats))]
     elif change.kind == "treating":
         words = [change.name, "treats patients" if change.treats else "treats no patients"]
     elif is_brief():
-        return _plain_words(session, change)
+        return _format_right_change(session, change)
     else:
         words = [change.kind, change.name, change.role, change.office, change.prefix]
     return " ".join(str(word) for word in words if word)
 
 
-def _plain_words(session: Session, change: ProposedChange) -> str:
+def _format_right_change(session: Session, change: ProposedChange) -> str:
     """Say whether a change gives a right or ends it. Pipes get only its kind and its subjects."""
     match change.kind:
         case "prefix":
@@ -131,20 +132,22 @@ def _plain_words(session: Session, change: ProposedChange) -> str:
     return f"{change.kind} {change.name}"
 
 
-def with_vote_tally(session: Session, done: Answer, call: Value) -> Answer:
+def with_vote_tally(session: Session, done: CommandResult, call: Value) -> CommandResult:
     """Add a terminal summary: what the member has proposed or voted on, and the current tally."""
     act = f"votes {'for' if call.approve else 'against'}" if isinstance(call, VoteOn) else "proposes"
 
     def sentence() -> str:
-        found, _ = ask(session, PROPOSAL, OneProposal(done.fields["proposal"]))
+        found, _ = call_operation(session, PROPOSAL, OneProposal(done.fields["proposal"]))
         tally = (
             f"has {found.approvals} of the {found.quorum} votes that it needs"
             if _is_open(found)
             else f"is {found.status}"
         )
-        return briefly(f"{done.fields['member']} {act}: {_change_words(session, found.change)}. The proposal {tally}.")
+        return shorten_ids_and_times(
+            f"{done.fields['member']} {act}: {_format_change(session, found.change)}. The proposal {tally}."
+        )
 
-    return reworded(done, sentence)
+    return with_summary_sentence(done, sentence)
 
 
 def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
@@ -157,25 +160,28 @@ def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
         approved = [vote.approve for vote in proposal.votes]
         counts = [approved.count(True), approved.count(False), None]
     return [
-        short(proposal.proposal),
-        _change_words(session, change),
+        short_id(proposal.proposal),
+        _format_change(session, change),
         proposal.member,
         proposal.status,
         *counts,
         until,
-        short(proposal.evidence),
+        short_id(proposal.evidence),
     ]
 
 
 def _proposing(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the signer, and evidence for a proposal about a member, to the options."""
     option = click.option(
-        "--evidence", metavar="EVIDENCE", type=any_case, help="Evidence against the member that supports the proposal."
+        "--evidence",
+        metavar="EVIDENCE",
+        type=normalise_case,
+        help="Evidence against the member that supports the proposal.",
     )
-    return option(deciding_for_member(function))
+    return option(member_signer_options(function))
 
 
-@click.group("propose", cls=Noun)
+@click.group("propose", cls=CommandGroup)
 def propose() -> None:
     """Propose a change; this also counts as your approval."""
 
@@ -184,8 +190,10 @@ def propose() -> None:
 @click.argument("card_file", metavar="CARD", type=FILE)
 @click.option("--role", type=click.Choice(["observer", "validator"]), help="Role to offer to the new member.")
 @click.option("--treats", metavar="yes|no", type=bool, help="Whether it treats patients.  [yes for a validator]")
-@deciding_for_member
-def admit(session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: Signer) -> Answer:
+@member_signer_options
+def admit(
+    session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: MemberSigner
+) -> CommandResult:
     """Propose to admit a hospital with its card, from `members invite` or from its `init`.
 
     It joins as an observer. From protocol version 5 on, --role and --treats decide more with the same vote. Before
@@ -200,12 +208,12 @@ def admit(session: Session, card_file: Path, role: Role | None, treats: bool | N
         treats = role == "validator" if treats is None else treats
         change = Join(card.name, *keys, card.addresses, role=role or "observer", treats=treats)
     if sys.stderr.isatty():
-        say(_card_note(change))
+        print_status(_card_note(change))
     return _propose(session, signer, change)
 
 
 def _card_note(card: Admit) -> str:
-    return f"Before you sign, have {card.name} read you the words of its card:\n  {card_words(card)}"
+    return f"Before you sign, have {card.name} read you the words of its card:\n  {card_fingerprint_words(card)}"
 
 
 def _card_in(proposal: Proposal) -> Admit | None:
@@ -223,7 +231,7 @@ def _card_in(proposal: Proposal) -> Admit | None:
     example="caretrace members propose role harbour validator --key north-organisation.key\n"
     "caretrace members propose role harbour observer --evidence e-5f3a --key north-organisation.key",
 )
-@click.argument("name", metavar="NAME", type=any_case)
+@click.argument("name", metavar="NAME", type=normalise_case)
 @click.argument("role", metavar="ROLE", type=click.Choice(["observer", "validator"]))
 @allow_fewer
 @despite_silent_option
@@ -232,11 +240,11 @@ def change_role(
     session: Session,
     name: str,
     role: Any,
-    signer: Signer,
+    signer: MemberSigner,
     evidence: str | None,
     allow_fewer: bool,
     despite_silent: bool,
-) -> Answer:
+) -> CommandResult:
     """Propose that a member votes on blocks (validator), or only follows (observer).
 
     To suspend a validator, propose the observer role. The command refuses a change after which too few validators
@@ -249,13 +257,13 @@ def change_role(
 
 
 @propose.command("remove", example="caretrace members propose remove harbour --key north-organisation.key")
-@click.argument("name", metavar="NAME", type=any_case)
+@click.argument("name", metavar="NAME", type=normalise_case)
 @allow_fewer
 @despite_silent_option
 @_proposing
 def remove(
-    session: Session, name: str, signer: Signer, evidence: str | None, allow_fewer: bool, despite_silent: bool
-) -> Answer:
+    session: Session, name: str, signer: MemberSigner, evidence: str | None, allow_fewer: bool, despite_silent: bool
+) -> CommandResult:
     """Propose to remove a member permanently.
 
     Its keys become invalid, its practitioners cannot read, and its records cannot be served. Its patients can still
@@ -266,14 +274,14 @@ def remove(
 
 
 @propose.command("succeed", example="caretrace members propose succeed north east --key east-organisation.key")
-@click.argument("name", metavar="NAME", type=any_case)
-@click.argument("successor", metavar="SUCCESSOR", type=any_case)
+@click.argument("name", metavar="NAME", type=normalise_case)
+@click.argument("successor", metavar="SUCCESSOR", type=normalise_case)
 @allow_fewer
 @despite_silent_option
-@deciding_for_member
+@member_signer_options
 def succeed(
-    session: Session, name: str, successor: str, signer: Signer, allow_fewer: bool, despite_silent: bool
-) -> Answer:
+    session: Session, name: str, successor: str, signer: MemberSigner, allow_fewer: bool, despite_silent: bool
+) -> CommandResult:
     """Propose that SUCCESSOR takes over the patients, staff, records and goods of NAME, which leaves permanently.
 
     Only the successor may propose this. NAME may have been removed before. The change lets nobody new read anything.
@@ -287,14 +295,20 @@ def succeed(
     "officers",
     example="caretrace members propose officers north ANN-KEY BOB-KEY --needed 2 --lost --key south-organisation.key",
 )
-@click.argument("name", metavar="MEMBER", type=any_case)
+@click.argument("name", metavar="MEMBER", type=normalise_case)
 @officer_key_options
 @click.option("--lost", is_flag=True, help="Its keys are lost. The new ones sign after seven days, unless it objects.")
 @click.option("--stolen", is_flag=True, help="Its keys are stolen. The new ones sign at once.")
-@deciding_for_member
+@member_signer_options
 def reappoint(
-    session: Session, name: str, keys: tuple[str, ...], needed: int | None, lost: bool, stolen: bool, signer: Signer
-) -> Answer:
+    session: Session,
+    name: str,
+    keys: tuple[str, ...],
+    needed: int | None,
+    lost: bool,
+    stolen: bool,
+    signer: MemberSigner,
+) -> CommandResult:
     """Propose new officers for a member that cannot sign any more.
 
     Each KEY is a public key from `caretrace key officer`. Every voter should first compare the keys by telephone with
@@ -308,14 +322,14 @@ def reappoint(
 @propose.command(
     "appoint", example="caretrace members propose appoint east board --office ethics --key north-organisation.key"
 )
-@click.argument("member", metavar="MEMBER", type=any_case)
+@click.argument("member", metavar="MEMBER", type=normalise_case)
 @click.argument("who", metavar="PRACTITIONER")
 @click.option("--office", type=click.Choice(["ethics"]), help="The office: ethics board.")
 @click.option("--end", "ends", is_flag=True, help="End the practitioner's appointment.")
 @_proposing
 def propose_appointment(
-    session: Session, member: str, who: str, office: Any, ends: bool, signer: Signer, evidence: str | None
-) -> Answer:
+    session: Session, member: str, who: str, office: Any, ends: bool, signer: MemberSigner, evidence: str | None
+) -> CommandResult:
     """Propose to appoint a practitioner enrolled by MEMBER to an office, or to end the appointment.
 
     An ethics board approves and stops studies for the whole network.
@@ -326,11 +340,13 @@ def propose_appointment(
 
 
 @propose.command("prefix", example="caretrace members propose prefix maker 0614141 --key north-organisation.key")
-@click.argument("name", metavar="MEMBER", type=any_case)
+@click.argument("name", metavar="MEMBER", type=normalise_case)
 @click.argument("prefix", metavar="DIGITS")
 @click.option("--end", "ends", is_flag=True, help="End the member's right to this prefix.")
 @_proposing
-def assign_prefix(session: Session, name: str, prefix: str, ends: bool, signer: Signer, evidence: str | None) -> Answer:
+def assign_prefix(
+    session: Session, name: str, prefix: str, ends: bool, signer: MemberSigner, evidence: str | None
+) -> CommandResult:
     """Propose that MEMBER manufactures the products with a GS1 company prefix.
 
     Only then may it commission them. A prefix that overlaps with another member's is refused.
@@ -341,10 +357,10 @@ def assign_prefix(session: Session, name: str, prefix: str, ends: bool, signer: 
 
 
 @propose.command("regulator", example="caretrace members propose regulator ministry --key north-organisation.key")
-@click.argument("name", metavar="MEMBER", type=any_case)
+@click.argument("name", metavar="MEMBER", type=normalise_case)
 @click.option("--end", "ends", is_flag=True, help="End the member's oversight.")
 @_proposing
-def set_regulator(session: Session, name: str, ends: bool, signer: Signer, evidence: str | None) -> Answer:
+def set_regulator(session: Session, name: str, ends: bool, signer: MemberSigner, evidence: str | None) -> CommandResult:
     """Propose that MEMBER oversees products: it may recall any lot, and sees who has it."""
     return _propose(session, signer, SetRegulator(name, not ends), evidence)
 
@@ -354,10 +370,10 @@ def set_regulator(session: Session, name: str, ends: bool, signer: Signer, evide
     example="caretrace members propose treating harbour --key north-organisation.key\n"
     "caretrace members propose treating maker --end --key north-organisation.key",
 )
-@click.argument("name", metavar="MEMBER", type=any_case)
+@click.argument("name", metavar="MEMBER", type=normalise_case)
 @click.option("--end", "ends", is_flag=True, help="Propose that it treats no patients, like a manufacturer.")
 @_proposing
-def set_treating(session: Session, name: str, ends: bool, signer: Signer, evidence: str | None) -> Answer:
+def set_treating(session: Session, name: str, ends: bool, signer: MemberSigner, evidence: str | None) -> CommandResult:
     """Propose that MEMBER treats patients: its clinicians may open emergencies, and agree to those of others.
 
     With --end, nobody there can do either. Emergencies that are open go on.
@@ -367,8 +383,8 @@ def set_treating(session: Session, name: str, ends: bool, signer: Signer, eviden
 
 @propose.command("treatment-ground", example="caretrace members propose treatment-ground --key north-organisation.key")
 @click.option("--end", "ends", is_flag=True, help="Propose to switch the rule off. That ends all treatments.")
-@deciding_for_member
-def set_treatment_ground(session: Session, ends: bool, signer: Signer) -> Answer:
+@member_signer_options
+def set_treatment_ground(session: Session, ends: bool, signer: MemberSigner) -> CommandResult:
     """Propose that clinicians may read without a consent while their hospital has declared a treatment.
 
     The patients' exclusions always win. Tell patients before you vote for it.
@@ -390,8 +406,8 @@ def set_treatment_ground(session: Session, ends: bool, signer: Signer) -> Answer
     help="When the version starts, rounded up to a full minute.  [default: in 14 days]",
 )
 @click.option("--cancel", "cancels", is_flag=True, help="Propose to cancel the upgrade that was accepted.")
-@deciding_for_member
-def upgrade(session: Session, version: int, at_s: int | None, cancels: bool, signer: Signer) -> Answer:
+@member_signer_options
+def upgrade(session: Session, version: int, at_s: int | None, cancels: bool, signer: MemberSigner) -> CommandResult:
     """Propose that the network moves to the next protocol version.
 
     Every member needs a release that supports it before that time. The command names those that do not have one.
@@ -431,7 +447,7 @@ def _upgrade_to(change: ProposedChange) -> int | None:
 
 
 def _open_proposals(session: Session) -> Iterator[Proposal]:
-    return (each for each, _ in entries_of(session, PROPOSALS, NoQuestion(), Proposal) if _is_open(each))
+    return (each for each, _ in iter_list_entries(session, PROPOSALS, NoQuestion(), Proposal) if _is_open(each))
 
 
 def _is_open(proposal: Proposal) -> bool:
@@ -446,10 +462,12 @@ def _pointing_to(error: CareTraceError, proposal: str) -> CareTraceError:
 
 
 def _propose(
-    session: Session, signer: Signer, change: Change, evidence: str | None = None, *, despite_silent: bool = False
-) -> Answer:
+    session: Session, signer: MemberSigner, change: Change, evidence: str | None = None, *, despite_silent: bool = False
+) -> CommandResult:
     against = (
-        None if evidence is None or isinstance(change, SetTreatmentGround) else _against(session, change.name, evidence)
+        None
+        if evidence is None or isinstance(change, SetTreatmentGround)
+        else _resolve_evidence(session, change.name, evidence)
     )
     arguments = proposal_call(change, against)
     if not despite_silent:
@@ -464,9 +482,9 @@ def _propose(
         raise
 
 
-def _decide(session: Session, signer: Signer, call: Value) -> Answer:
+def _decide(session: Session, signer: MemberSigner, call: Value) -> CommandResult:
     return with_vote_tally(
-        session, write_for_organisation(session, signer, signer.member(session), call, decided), call
+        session, submit_member_transaction(session, signer, signer.member(session), call, proposal_result_fields), call
     )
 
 
@@ -483,7 +501,7 @@ def _proposes(proposal: Proposal, change: Change) -> bool:
     )
 
 
-def _against(session: Session, name: str, which: str) -> bytes:
+def _resolve_evidence(session: Session, name: str, which: str) -> bytes:
     # The ledger accepts any 32 bytes as evidence, and the other members rely on it when they vote.
     found, _ = find_evidence(session, which)
     member = found.member
@@ -494,15 +512,15 @@ def _against(session: Session, name: str, which: str) -> bytes:
 
 @click.command(
     "vote",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace members vote p-5qk3 --key south-organisation.key\n"
     "caretrace members vote p-5qk3 --reject --key south-organisation.key",
 )
 @click.argument("proposal", metavar="PROPOSAL")
 @click.option("--reject", is_flag=True, help="Vote against it.")
 @despite_silent_option
-@deciding_for_member
-def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_silent: bool) -> Answer:
+@member_signer_options
+def vote(session: Session, proposal: str, reject: bool, signer: MemberSigner, despite_silent: bool) -> CommandResult:
     """Vote on a proposal. You cannot change your vote.
 
     The change takes effect with the vote that completes the quorum. The command refuses to approve a change after which
@@ -510,21 +528,23 @@ def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_
     """
     raw = IdKind.PROPOSAL.parse(find_id(session, IdKind.PROPOSAL, proposal))
     arguments = VoteOn(raw, not reject)
-    if sys.stderr.isatty() and (card := _card_in(ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])):
-        say(_card_note(card))
+    if sys.stderr.isatty() and (
+        card := _card_in(call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])
+    ):
+        print_status(_card_note(card))
     if not despite_silent:
         require_quorum_after_vote(session, arguments)
     answer = _decide(session, signer, arguments)
     if "decision" not in answer.fields:
         return answer
-    found = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
+    found = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
     change = found.change
     if found.status == "too late":
         return replace(answer, note="The time of this upgrade has passed, so it has no effect. Propose another time.")
     if (version := _upgrade_to(change)) and not reject:
         return replace(answer, note=fetch_upgrade_planner(session).warning(version))
     if answer.fields["decision"] == "accepted" and (name := change.name):
-        return replace(answer, note="\n".join(describe_pending_changes(member_named(session, name))))
+        return replace(answer, note="\n".join(describe_pending_changes(fetch_member(session, name))))
     return answer
 
 
@@ -532,7 +552,7 @@ def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_
 # A quorum must stay reachable after the validator set changes. Otherwise nobody could vote to undo the change.
 
 
-def check_turnout(status: Status, kind: str, name: str, role: str | None) -> None:
+def check_quorum_after_change(status: Status, kind: str, name: str, role: str | None) -> None:
     """Refuse a change after which too few validators would be reachable.
 
     Raises:
@@ -575,13 +595,13 @@ def require_quorum_after_vote(session: Session, call: Value) -> None:
         CareTraceError: too few validators would be reachable.
     """
     if isinstance(call, VoteOn) and call.approve:
-        change = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
+        change = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
         kind, name, role = change.kind, change.name, change.role or None
     elif isinstance(call, ProposalCall):
         kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
     else:
         return
-    check_turnout(status_of(session), kind, name or "", role)
+    check_quorum_after_change(fetch_current_status(session), kind, name or "", role)
 
 
 def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -> str:

@@ -9,7 +9,7 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import ask, current_members
+from caretrace.client.lookup import call_operation, current_members
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFile, load_key_file
@@ -30,32 +30,32 @@ from caretrace.protocol.invite import (
 )
 from caretrace.protocol.invite import Invitation as VerifiedInvite
 from caretrace.protocol.members import ProposeJoining
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 from cli.founding.admission import deliver_invite
 from cli.founding.invitation import Invitation, is_invitation, read_invitation
 from cli.founding.new_member import passphrase_file_of
 from cli.home import (
     require_member_name,
 )
-from cli.layout import facts
-from cli.options import FILE, any_case, signing
-from cli.passphrases import Passphrases
+from cli.layout import format_fields
+from cli.options import FILE, normalise_case, signing_command
+from cli.passphrases import CliPassphraseSource
 from cli.service import home_and_service
 from cli.session import home_of_node
 from cli.summary import Summary
 from node.home import load_config
-from node.proxy import proxy_of
+from node.proxy import configured_proxy
 
 
 @click.command(
     "invite",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace members invite ct2-mfrgg…\ncaretrace members invite harbour --home /var/lib/caretrace",
 )
-@click.argument("name", metavar="INVITATION|NAME", type=any_case)
+@click.argument("name", metavar="INVITATION|NAME", type=normalise_case)
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.card.json, or NAME.invite]")
-@signing
-def invite(session: Session, name: str, out: Path | None) -> Answer:
+@signing_command
+def invite(session: Session, name: str, out: Path | None) -> CommandResult:
     """Give a hospital an invite, with the network's identity and the members' addresses.
 
     With the INVITATION that its join --wait has printed, the command connects to the hospital and fetches its card. You
@@ -65,7 +65,7 @@ def invite(session: Session, name: str, out: Path | None) -> Answer:
     the node's passphrase.
     """
     if is_invitation(name):
-        return _call(session, read_invitation(name, "admission"), out)
+        return _invite_online(session, read_invitation(name, "admission"), out)
     require_member_name(name)
     keys = load_key_file(home_of_node(session).key_file)
     made = _invite_for(session, keys, name)
@@ -73,26 +73,28 @@ def invite(session: Session, name: str, out: Path | None) -> Answer:
     place = out or Path(f"{name}.invite")
     fields = invite_fields(load_invite(data)) | {"file": str(place)}
     write_private(place, data, replace=True)
-    done = Answer(fields, facts(fields.items())).said(
-        f"Wrote the invite for {name} to {place}.", body=to_compare(load_invite(data))
+    done = CommandResult(fields, format_fields(fields.items())).with_sentence(
+        f"Wrote the invite for {name} to {place}.", body=format_invite_fingerprint(load_invite(data))
     )
     return done.followed_by("\n\nSend it to the hospital, and tell them chain_id and service_key by telephone.")
 
 
-def to_compare(found: VerifiedInvite) -> str:
+def format_invite_fingerprint(found: VerifiedInvite) -> str:
     """Format the chain id and service key, which the two hospitals compare by telephone."""
-    return facts([("chain_id", found.genesis.chain_id.hex()), ("service_key", found.invite.service_key.hex())])
+    return format_fields([("chain_id", found.genesis.chain_id.hex()), ("service_key", found.invite.service_key.hex())])
 
 
-def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
+def _invite_online(session: Session, invitation: Invitation, out: Path | None) -> CommandResult:
     home, service = home_and_service(home_of_node(session).path)
     keys, stored = load_key_file(home.key_file), passphrase_file_of(home, service)
-    source = Passphrases(stored) if stored.exists() and not session.passphrases.is_given else session.passphrases
+    source = (
+        CliPassphraseSource(stored) if stored.exists() and not session.passphrases.is_given else session.passphrases
+    )
     seeds = source.open(keys, f"the node {session.status.member}")
     card, data = deliver_invite(
         invitation,
         seeds["node"],
-        proxy_of(home, load_config(home, os.environ)),
+        configured_proxy(home, load_config(home, os.environ)),
         lambda name: sign_invite(_invite_for(session, keys, name), seeds["service"]),
     )
     place = out or Path(f"{card.name}.card.json")
@@ -101,13 +103,13 @@ def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
     if session.status.protocol.version >= DECLARED[ProposeJoining].since:
         propose += " --role validator --treats yes" if "validator" in card.roles else " --role observer --treats no"
     text = Summary(f"{card.name} has its invite, and you have its card.", [f"Next: {propose}"]).text()
-    return Answer(invite_fields(load_invite(data)) | {"card": str(place)}, text)
+    return CommandResult(invite_fields(load_invite(data)) | {"card": str(place)}, text)
 
 
 def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
     contacts = [Contact(each.name, from_hex(each.node_key), tuple(each.addresses)) for each in current_members(session)]
     # The proof of any key contains the newest certified block, so any key will do.
-    head, _ = ask(session, STATE, OneKey("00", proof=True))
+    head, _ = call_operation(session, STATE, OneKey("00", proof=True))
     if not (head.header and head.result and head.certificate):
         raise CareTraceError("invite.too_early", "the network has not committed a block yet", hint="try again later")
     made = Invite(

@@ -12,10 +12,10 @@ import msgspec
 from caretrace.answers.members import Member
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Hex, Json
-from caretrace.client.lookup import member_named, status_of
+from caretrace.client.lookup import fetch_current_status, fetch_member
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.wallet import organisation_key
+from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_secrets
 from caretrace.operations.study import STUDIES
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
@@ -25,18 +25,18 @@ from caretrace.protocol.members import (
     ValidatorsChanged,
 )
 from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
-from cli.command import Answer, Verb, read_input
+from cli.command import CliCommand, CommandResult, read_input
 from cli.commands.members.transactions import (
-    Signer,
+    MemberSigner,
     key_option,
     officers_of,
     out_option,
-    write_for_organisation,
+    submit_member_transaction,
 )
-from cli.home import appoint, as_owner, home_option, load_genesis, running_pid
-from cli.layout import facts
-from cli.options import FILE, FOLDER, INPUT, signing
-from cli.passphrases import Passphrases
+from cli.home import as_owner, home_option, install_appointed_keys, load_genesis, running_pid
+from cli.layout import format_fields
+from cli.options import FILE, FOLDER, INPUT, signing_command
+from cli.passphrases import CliPassphraseSource
 from cli.session import home_of_node
 from node.home import Home, load_config
 
@@ -67,7 +67,7 @@ class _Member(msgspec.Struct, array_like=True):
 
 @click.command(
     "rekey",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace members rekey --home /var/lib/caretrace --key north-organisation.key\n"
     "caretrace members rekey --only service --home /var/lib/caretrace --key north-organisation.key",
 )
@@ -80,7 +80,7 @@ class _Member(msgspec.Struct, array_like=True):
     "--appointed", metavar="FILE", type=INPUT, help="Proof that the ledger has accepted the new keys in the home."
 )
 @click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, for that proof.")
-@signing
+@signing_command
 def rekey(
     session: Session,
     kinds: tuple[str, ...],
@@ -90,7 +90,7 @@ def rekey(
     organisation_passphrase_file: Path | None,
     appointed: Path | None,
     epochs: Path | None,
-) -> Answer:
+) -> CommandResult:
     """Rotate a node's keys, without a vote, at most once in 24 hours.
 
     The organisation's key appoints the new keys, and the old ones become invalid. The old encryption key is kept to
@@ -106,21 +106,21 @@ def rekey(
     """
     home = Home(folder_of) if folder_of else home_of_node(session)
     name = load_config(home, os.environ).name
-    cold = Passphrases(organisation_passphrase_file) if organisation_passphrase_file else None
-    signer = Signer(organisation_key(key_file) if key_file else None, out, cold)
+    cold = CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else None
+    signer = MemberSigner(load_organisation_key(key_file) if key_file else None, out, cold)
     proven = _proven(home, name, appointed, epochs) if appointed else None
     is_interrupted = home.next_key_file.exists()
     if not is_interrupted and not proven:
         signer.require_enough(name, 1)
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
-    assert isinstance(session.passphrases, Passphrases), "a command can ask for a new passphrase"
+    assert isinstance(session.passphrases, CliPassphraseSource), "a command can ask for a new passphrase"
     fresh = (
         load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, session.passphrases)
     )
     changed = None
     try:
         changed = _await_ready(session, name, fresh, signer, proven)
-        told = _have_appointed(session, name, fresh, signer, changed) if changed else Answer({})
+        told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
     except BaseException as error:
         is_unsent = changed is None or getattr(error, "code", "").startswith(("passphrase.", "officers."))
         if is_unsent and not is_interrupted:
@@ -129,16 +129,20 @@ def rekey(
         raise
     if changed and out:
         return told
-    appoint(home, fresh)
+    install_appointed_keys(home, fresh)
     keys = {f"{kind}_key": key.hex() for kind, key in fresh.public.items()}
     runs = running_pid(home) is not None
     fields = {"name": name, "home": str(home.path), **told.fields, **keys, "restart": runs}
     place = home_option(home.path)
     after = f"Restart the node: caretrace stop {place}; caretrace start {place}" if runs else f"caretrace start {place}"
-    return Answer(fields, facts(fields.items())).said(f"The node of {name} has new keys.").followed_by(f"\n\n{after}")
+    return (
+        CommandResult(fields, format_fields(fields.items()))
+        .with_sentence(f"The node of {name} has new keys.")
+        .followed_by(f"\n\n{after}")
+    )
 
 
-def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: Passphrases) -> KeyFile:
+def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: CliPassphraseSource) -> KeyFile:
     """Return the keys to appoint: those of an interrupted command, or new ones."""
     if home.next_key_file.exists():
         return load_key_file(home.next_key_file)
@@ -183,15 +187,15 @@ def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _Prove
 
 
 def _await_ready(
-    session: Session, name: str, fresh: KeyFile, signer: Signer, proven: _ProvenKeys | None
+    session: Session, name: str, fresh: KeyFile, signer: MemberSigner, proven: _ProvenKeys | None
 ) -> dict[str, bytes]:
     """Wait until the node can send the replacement; returns the keys that the ledger does not have yet.
 
     Raises:
         CareTraceError: the key does not sign for this member, a proof shows other keys, or the node is not ready.
     """
-    stated = proven or member_named(session, name)
-    if signer.key and not proven and signer.key.did not in officers_of(member_named(session, name)).keys:
+    stated = proven or fetch_member(session, name)
+    if signer.key and not proven and signer.key.did not in officers_of(fetch_member(session, name)).keys:
         detail = f"{signer.key.name} does not sign for {name} now"
         raise CareTraceError("organisation_key.other_member", detail, hint="see who signs: caretrace members list")
     changed = _differing(stated, fresh)
@@ -204,7 +208,9 @@ def _await_ready(
     return changed
 
 
-def _have_appointed(session: Session, name: str, fresh: KeyFile, signer: Signer, changed: dict[str, bytes]) -> Answer:
+def _have_appointed(
+    session: Session, name: str, fresh: KeyFile, signer: MemberSigner, changed: dict[str, bytes]
+) -> CommandResult:
     """Have the ledger appoint these keys, or write the transaction for the officers.
 
     Raises:
@@ -212,15 +218,15 @@ def _have_appointed(session: Session, name: str, fresh: KeyFile, signer: Signer,
     """
     arguments = ReplaceKeys(changed.get("node"), changed.get("service"), changed.get("encryption"))
     try:
-        return write_for_organisation(session, signer, member_named(session, name), arguments, key_rotation_fields)
+        return submit_member_transaction(session, signer, fetch_member(session, name), arguments, key_rotation_fields)
     except CareTraceError as error:
         # An interrupted command may already have done this.
-        if _differing(member_named(session, name), fresh):
+        if _differing(fetch_member(session, name), fresh):
             if error.exit_code is Exit.REFUSED:
                 # Attack: unused new keys stay on this disk, are stolen with it, and are appointed later.
                 fresh.path.unlink()
             raise
-        return Answer({})
+        return CommandResult({})
 
 
 def _require_restarted(session: Session, fresh: KeyFile) -> None:
@@ -248,7 +254,7 @@ def await_quorum_and_sync(session: Session) -> None:
     """
     deadline = time.monotonic() + session.timeout_s
     while True:
-        standing = status_of(session)
+        standing = fetch_current_status(session)
         have, need = standing.quorum.have, standing.quorum.need
         # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
         heights = sorted(peer.height for peer in standing.peers if peer.height is not None)

@@ -10,24 +10,24 @@ import click
 
 from caretrace.answers.members import Member
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import as_answer, from_hex
-from caretrace.client.lookup import ask, member_named
+from caretrace.client.http import convert_response, from_hex
+from caretrace.client.lookup import call_operation, fetch_member
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.private_file import write_private
 from caretrace.operations.members import MEMBER, OneMember
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.commands.members.transactions import (
     officers_of,
     pending_officers,
 )
-from cli.home import as_owner, home_option, listening_at, move_card, running_pid
-from cli.layout import facts, table
-from cli.options import any_case, reading
+from cli.home import as_owner, home_option, listen_addresses_for, running_pid, update_card_addresses
+from cli.layout import format_fields, format_table
+from cli.options import normalise_case, reading_command
 from cli.session import home_of_node
 from cli.settings_file import with_settings
-from cli.summary import Summary, counted
-from node.config import Config, multiaddr, parse_config, parse_multiaddr
+from cli.summary import Summary, format_count
+from node.config import Config, format_multiaddr, parse_config, parse_multiaddr
 from node.home import load_config
 
 _POLL_INTERVAL_S = 0.1
@@ -35,7 +35,7 @@ _REMOVED = "removed: its keys are no longer valid, and the records that it holds
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     elsewhere={
         "invite": "cli.commands.members.invite:invite",
         "officers": "cli.commands.members.officers:officers",
@@ -53,11 +53,11 @@ def members() -> None:
 
 
 @members.command("list", example="caretrace members list --node north")
-@reading
-def list_members(session: Session) -> Answer:
+@reading_command
+def list_members(session: Session) -> CommandResult:
     """List the current members, which of them vote on blocks, which treat patients, and who signs for each."""
     fields = session.members()
-    found = as_answer(fields, list[Member])
+    found = convert_response(fields, list[Member])
     columns: dict[str, Callable[[Member], object]] = {
         "MEMBER": lambda each: each.name,
         "ROLE": lambda each: each.roles,
@@ -68,12 +68,12 @@ def list_members(session: Session) -> Answer:
     rows = [[cell(each) for cell in columns.values()] for each in found]
     agreement = {"engine": session.status.engine, "epoch": session.status.epoch}
     pending = [line for member in found for line in describe_pending_changes(member)]
-    listed = table(list(columns), rows, "no members")
+    listed = format_table(list(columns), rows, "no members")
     voting = sum(each.validates for each in found)
-    sentence = f"The network has {counted(len(found), 'member')}, and {voting} of them validate."
+    sentence = f"The network has {format_count(len(found), 'member')}, and {voting} of them validate."
     summary = Summary(sentence, body="\n\n".join([listed, *pending]), mark=None)
-    text = "\n\n".join([listed, *pending, facts(agreement.items())])
-    return Answer({**agreement, "members": fields}, text).summarised(lambda: summary)
+    text = "\n\n".join([listed, *pending, format_fields(agreement.items())])
+    return CommandResult({**agreement, "members": fields}, text).with_summary(lambda: summary)
 
 
 def _signed_by(member: Member) -> str:
@@ -103,15 +103,15 @@ def _treats(member: Member) -> object:
 
 
 @members.command("show", example="caretrace members show north")
-@click.argument("name", metavar="NAME", type=any_case)
-@reading
-def show(session: Session, name: str) -> Answer:
+@click.argument("name", metavar="NAME", type=normalise_case)
+@reading_command
+def show(session: Session, name: str) -> CommandResult:
     """Show a current or removed member: roles, keys, addresses.
 
     Without a successor, the records of a removed member cannot be served, and its practitioners cannot read. Its
     patients can still decide.
     """
-    found, fields = ask(session, MEMBER, OneMember(name))
+    found, fields = call_operation(session, MEMBER, OneMember(name))
     words = f"\n\n{_REMOVED}" if found.removed else ""
     if found.successor:
         words = f"\n\nremoved: {found.successor} has taken over its patients, staff, records and goods"
@@ -126,9 +126,11 @@ def show(session: Session, name: str) -> Answer:
         "took over from": found.predecessors or None,
         "keys replaced": found.keys_replaced,
     }
-    body = "\n\n".join([facts(about.items()), *describe_pending_changes(found)])
+    body = "\n\n".join([format_fields(about.items()), *describe_pending_changes(found)])
     return (
-        Answer(fields, facts(fields.items())).said(f"{found.name} {standing}.", body=body, mark=None).followed_by(words)
+        CommandResult(fields, format_fields(fields.items()))
+        .with_sentence(f"{found.name} {standing}.", body=body, mark=None)
+        .followed_by(words)
     )
 
 
@@ -142,8 +144,8 @@ def show(session: Session, name: str) -> Answer:
 )
 @click.option("--host", help="Address or name by which others find the node now.  [as before]")
 @click.option("--port", type=click.IntRange(1, 65535), help="TCP port by which others find it.  [as before]")
-@reading
-def move(session: Session, host: str | None, port: int | None) -> Answer:
+@reading_command
+def move(session: Session, host: str | None, port: int | None) -> CommandResult:
     """Announce your node's new address to all members.
 
     It is written into the node's settings. The node signs it and sends it to the other members, and they pass it on
@@ -155,7 +157,7 @@ def move(session: Session, host: str | None, port: int | None) -> Answer:
     config = load_config(home, os.environ)
     old = parse_multiaddr(config.addresses[0])
     new = (host or old[0], port or old[1])
-    advertise, listen = (multiaddr(*new),), _listen_after(config, old, new)
+    advertise, listen = (format_multiaddr(*new),), _listen_after(config, old, new)
     text = home.config_file.read_text()
     settings = with_settings(
         text, {("advertise",): advertise} | ({("listen",): listen} if listen != config.listen else {})
@@ -165,14 +167,14 @@ def move(session: Session, host: str | None, port: int | None) -> Answer:
         raise usage_error("an environment variable overrides the settings: change CARETRACE_ADVERTISE or _LISTEN there")
     with as_owner(home.path):
         write_private(home.config_file, settings.encode(), replace=True)
-        move_card(home, advertise)
+        update_card_addresses(home, advertise)
     pid = running_pid(home)
     needs_restart = pid is not None and listen != config.listen
     if pid is not None and not needs_restart:
         os.kill(pid, signal.SIGHUP)
         _await_announcement(session, config.name, advertise)
     fields = {"name": config.name, "addresses": advertise, "listen": listen, "restart": needs_restart}
-    done = Answer(fields, facts(fields.items())).said(
+    done = CommandResult(fields, format_fields(fields.items())).with_sentence(
         f"The settings of {config.name} have its new address.", *advertise
     )
     return done.followed_by(f"\n\n{_next_step(home.path, pid, needs_restart=needs_restart)}")
@@ -194,14 +196,14 @@ def _listen_after(config: Config, old: tuple[str, int], new: tuple[str, int]) ->
     for address in config.listen:
         host, port = parse_multiaddr(address)
         port = new[1] if port == old[1] else port
-        moved = listening_at(new[0], port) if host == old[0] != new[0] else (multiaddr(host, port),)
+        moved = listen_addresses_for(new[0], port) if host == old[0] != new[0] else (format_multiaddr(host, port),)
         listen += [each for each in moved if each not in listen]
     return tuple(listen)
 
 
 def _await_announcement(session: Session, name: str, addresses: tuple[str, ...]) -> None:
     deadline = time.monotonic() + session.timeout_s
-    while tuple(member_named(session, name).addresses) != addresses:
+    while tuple(fetch_member(session, name).addresses) != addresses:
         if time.monotonic() > deadline:
             detail = f"the node has not announced its new address within {session.timeout_s:g} s"
             hint = "the address is in its settings, and it keeps trying: caretrace members list"

@@ -10,10 +10,10 @@ from typing import Any
 import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.wallet import organisation_key
+from caretrace.client.wallet import load_organisation_key
 from caretrace.operations.ledger import TRANSACTION, OneTransaction
 from caretrace.protocol.members import (
     OfficersSet,
@@ -21,31 +21,31 @@ from caretrace.protocol.members import (
     SetOfficers,
 )
 from caretrace.protocol.transaction import transaction_id
-from cli.command import Answer, Noun, Verb
+from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.governance import require_quorum_after_vote, with_vote_tally
 from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
 from cli.commands.members.options import despite_silent_option, officer_key_options, parse_officers
 from cli.commands.members.transactions import (
-    OfficerFile,
-    Signer,
-    decided,
-    deciding_for_member,
-    file_answer,
-    load_officer_file,
+    MemberSigner,
+    MultisigFile,
+    describe_multisig_file,
+    load_multisig_file,
+    member_signer_options,
     officers_of,
     pending_officers,
-    send_signed,
-    write_for_organisation,
+    proposal_result_fields,
+    submit_member_transaction,
+    submit_signed_transaction,
 )
-from cli.layout import for_standard_error
-from cli.options import FILE, passphrase, writing
-from cli.passphrases import Passphrases
-from cli.writing import answer, reworded
+from cli.layout import format_for_stderr
+from cli.options import FILE, passphrase_option, writing_command
+from cli.passphrases import CliPassphraseSource
+from cli.writing import await_commit_result, with_summary_sentence
 
 _FINISH_REKEY = "Now run caretrace members rekey again on the node's machine. It puts the new keys in place."
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def officers() -> None:
     """The people who sign for your member, in place of its organisation key."""
 
@@ -54,8 +54,8 @@ def officers() -> None:
     "set", example="caretrace members officers set ANN-KEY BOB-KEY CEM-KEY --needed 2 --out officers.json"
 )
 @officer_key_options
-@deciding_for_member
-def set_officers(session: Session, keys: tuple[str, ...], needed: int | None, signer: Signer) -> Answer:
+@member_signer_options
+def set_officers(session: Session, keys: tuple[str, ...], needed: int | None, signer: MemberSigner) -> CommandResult:
     """Choose one to three officers who sign for your member instead of the current ones, at most once in 24 hours.
 
     Each KEY is a public key from `caretrace key officer`, or a key file. The current officers sign, and so does each
@@ -64,12 +64,12 @@ def set_officers(session: Session, keys: tuple[str, ...], needed: int | None, si
     The first KEY alone signs reopenings (`members recover`), so keep a copy of its file in a safe.
     """
     call = SetOfficers(parse_officers(keys, needed))
-    return write_for_organisation(session, signer, signer.member(session), call, _officers_fields)
+    return submit_member_transaction(session, signer, signer.member(session), call, _officers_fields)
 
 
 @officers.command("object", example="caretrace members officers object --key north-organisation.key")
-@deciding_for_member
-def object_to(session: Session, signer: Signer) -> Answer:
+@member_signer_options
+def object_to(session: Session, signer: MemberSigner) -> CommandResult:
     """Keep your current officers, after the other members have appointed new ones for lost keys.
 
     This works for seven days after their vote.
@@ -80,8 +80,10 @@ def object_to(session: Session, signer: Signer) -> Answer:
         raise CareTraceError(
             "officers.not_found", detail, hint="to reject an open proposal: caretrace members vote --reject"
         )
-    done = write_for_organisation(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
-    return reworded(done, lambda: f"The appointment of new officers is stopped. {member.name} keeps its keys.")
+    done = submit_member_transaction(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
+    return with_summary_sentence(
+        done, lambda: f"The appointment of new officers is stopped. {member.name} keeps its keys."
+    )
 
 
 def _officers_fields(committed: Receipt) -> dict[str, Any]:
@@ -89,17 +91,17 @@ def _officers_fields(committed: Receipt) -> dict[str, Any]:
     return {"member": event.member, "officers": [key.hex() for key in event.officers], "needed": event.needed}
 
 
-@click.command("sign", cls=Verb, example="caretrace members sign vote.json --key ann.key")
+@click.command("sign", cls=CliCommand, example="caretrace members sign vote.json --key ann.key")
 @click.argument("path", metavar="FILE", type=FILE)
 @click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your key. Without it, nothing is signed.")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
-@passphrase
-def sign(path: Path, key_file: Path | None, yes: bool, passphrases: Passphrases) -> Answer:
+@passphrase_option
+def sign(path: Path, key_file: Path | None, yes: bool, passphrases: CliPassphraseSource) -> CommandResult:
     """Show the transaction in a file written by --out, and add your signature. This works offline."""
-    file = load_officer_file([path])
+    file = load_multisig_file([path])
     if key_file is None:
-        return file_answer(file, path)
-    key = organisation_key(key_file)
+        return describe_multisig_file(file, path)
+    key = load_organisation_key(key_file)
     if key.did in file.may_sign:
         file.require_valid()
         if not yes:
@@ -109,24 +111,26 @@ def sign(path: Path, key_file: Path | None, yes: bool, passphrases: Passphrases)
     elif key.did not in file.signed:
         detail = f"{key.name} is not one of the keys that sign {path}"
         raise CareTraceError("officers.not_named", detail, hint=f"see them: caretrace members sign {path}")
-    return file_answer(file, path)
+    return describe_multisig_file(file, path)
 
 
-def _confirm_signing(file: OfficerFile) -> None:
-    click.echo(f"{for_standard_error(file.text())}\n", err=True)
+def _confirm_signing(file: MultisigFile) -> None:
+    click.echo(f"{format_for_stderr(file.text())}\n", err=True)
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
     if not click.confirm("Sign this?", err=True):
         raise CareTraceError("officers.not_confirmed", "nothing was signed")
 
 
-@click.command("send", cls=Verb, example="caretrace members send vote.json\ncaretrace members send ann.json bob.json")
+@click.command(
+    "send", cls=CliCommand, example="caretrace members send vote.json\ncaretrace members send ann.json bob.json"
+)
 @click.argument("paths", metavar="FILE...", nargs=-1, required=True, type=FILE)
 @despite_silent_option
-@writing
-def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> Answer:
+@writing_command
+def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> CommandResult:
     """Submit a transaction that enough officers have signed, in one file or in copies, to any member's node."""
-    file = load_officer_file(paths)
+    file = load_multisig_file(paths)
     call, complete = file.call.arguments, file.complete()
     if file.call.body.chain_id != session.genesis.chain_id:
         raise CareTraceError("network.other", f"{paths[0]} is for another network", exit_code=Exit.UNVERIFIED)
@@ -135,10 +139,10 @@ def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> Ans
         if isinstance(call, SetOfficers)
         else key_rotation_fields
         if isinstance(call, ReplaceKeys)
-        else decided
+        else proposal_result_fields
     )
     if known := _sent_before(session, list(complete)):
-        done = answer(session, known, time.monotonic(), made)
+        done = await_commit_result(session, known, time.monotonic(), made)
     else:
         file.require_valid()
         if not complete:
@@ -149,8 +153,8 @@ def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> Ans
             require_quorum_after_vote(session, call)
         if isinstance(call, ReplaceKeys):
             await_quorum_and_sync(session)
-        done = send_signed(session, *next(iter(complete.items())), made)
-    if made is decided:
+        done = submit_signed_transaction(session, *next(iter(complete.items())), made)
+    if made is proposal_result_fields:
         return with_vote_tally(session, done, call)
     return replace(done, note=_FINISH_REKEY) if isinstance(call, ReplaceKeys) else done
 
@@ -159,7 +163,7 @@ def _sent_before(session: Session, bodies: Sequence[bytes]) -> str | None:
     """Return the transaction id of a body that the node already has. Another body would repeat the action."""
     for transaction in (transaction_id(body).hex() for body in bodies):
         try:
-            ask(session, TRANSACTION, OneTransaction(transaction))
+            call_operation(session, TRANSACTION, OneTransaction(transaction))
         except CareTraceError as error:
             if error.exit_code not in (Exit.NOT_FOUND, Exit.NOT_COMMITTED):
                 raise

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from caretrace.client.errors import usage_error
-from caretrace.client.wallet import organisation_key
+from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.did import is_did, parse_did
 from caretrace.protocol.members import (
     OFFICERS_MAX,
@@ -53,6 +53,6 @@ def _public_key(text: str) -> bytes:
         if len(key := bytes.fromhex(text)) == 32 and is_sound_signing_key(key):
             return key
     if Path(text).is_file():
-        return organisation_key(Path(text)).did
+        return load_organisation_key(Path(text)).did
     detail = f"{text} is neither a valid public key nor a key file"
     raise usage_error(detail, "compare it with the 64 digits that caretrace key officer has shown")

@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Node, from_hex
+from caretrace.client.http import NodeClient, from_hex
 from caretrace.client.locator import Locator
-from caretrace.client.lookup import ask, member_named, status_of
+from caretrace.client.lookup import call_operation, fetch_current_status, fetch_member
 from caretrace.client.session import Session
-from caretrace.client.wallet import organisation_key
+from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import STATE, OneKey
@@ -39,23 +39,32 @@ from caretrace.protocol.epochs import (
 )
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
 from caretrace.protocol.signatures import sign as sign_bytes
-from cli.command import Answer, Noun, read_input
+from cli.command import CommandGroup, CommandResult, read_input
 from cli.commands.members.transactions import officers_of
-from cli.founding.draft import tolerance
-from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
-from cli.layout import for_standard_error, is_brief, table
-from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
-from cli.passphrases import Passphrases
+from cli.founding.draft import describe_fault_tolerance
+from cli.home import (
+    MemberCard,
+    as_owner,
+    home_option,
+    load_appointed_keys,
+    load_card,
+    load_genesis,
+    record_appointed_keys,
+    running_pid,
+)
+from cli.layout import format_for_stderr, format_table, is_brief
+from cli.options import FILE, FOLDER, allow_fewer, normalise_case, passphrase_option, reading_command
+from cli.passphrases import CliPassphraseSource
 from cli.session import home_of
-from cli.summary import counted
+from cli.summary import format_count
 from node.home import Home
 
 # --- The file ---------------------------------------------------------------------------------------------------------
 
 
 _USUAL_FILE = Path("network.recovery")
-_HEED_S = 60.0
-_LOOK_S = 0.2
+_APPLY_TIMEOUT_S = 60.0
+_POLL_INTERVAL_S = 0.2
 
 
 def _lacks_vote(node: Status, named: Reopening) -> bool:
@@ -122,7 +131,7 @@ class ReopeningFile:
             "validators": [validator.name for validator in named.validators.validators],
             "new_keys": [keys.name for keys in named.keys],
             "dropped": self.dropped,
-            "tolerance": tolerance(len(named.validators.validators), named.validators.engine),
+            "tolerance": describe_fault_tolerance(len(named.validators.validators), named.validators.engine),
             "signed": self.signed,
             "missing": self.missing,
             "may_sign": [each.name for each in self.ended if each.name not in self.signed],
@@ -134,7 +143,7 @@ class ReopeningFile:
         after = {validator.name for validator in self.reopening.validators.validators}
         return [each.name for each in self.ended if each.name not in after]
 
-    def words(self) -> str:
+    def describe(self) -> str:
         """Describe the effect to a person who is to sign."""
         named, new = self.reopening, {keys.name: keys for keys in self.reopening.keys}
         rows = [
@@ -152,9 +161,9 @@ class ReopeningFile:
             f"It ends epoch {named.epoch} with block {named.height} ({named.digest.hex()[:16]}..).",
             f"It opens epoch {named.validators.epoch} with these validators:",
             "",
-            table(["VALIDATOR", "KEYS", "NODE KEY", "ADDRESSES"], rows, ""),
+            format_table(["VALIDATOR", "KEYS", "NODE KEY", "ADDRESSES"], rows, ""),
             "",
-            f"{tolerance(len(named.validators.validators), named.validators.engine)}.",
+            f"{describe_fault_tolerance(len(named.validators.validators), named.validators.engine)}.",
             f"These validators become observers: {', '.join(self.dropped) or 'none'}.",
             f"All blocks up to {named.height} stay, and nothing in them is lost.",
             "Later blocks that only lost nodes had are dropped, with their receipts: send those transactions again.",
@@ -191,10 +200,10 @@ def _join_copies(files: Sequence[ReopeningFile]) -> ReopeningFile:
     return first
 
 
-def _standing_of(home: Home) -> Status | None:
+def _fetch_status(home: Home) -> Status | None:
     """Ask a home's node for its state; None if it does not answer."""
     try:
-        node: Node = Locator(None, home.path, None, None).connect(5.0, None)
+        node: NodeClient = Locator(None, home.path, None, None).connect(5.0, None)
         return node.get(STATUS.path(), Status)
     except CareTraceError:
         return None
@@ -221,21 +230,21 @@ def _await_node(home: Home, is_heeded: Callable[[Status], bool]) -> Status | Non
     if pid is None:
         return None
     os.kill(pid, signal.SIGHUP)
-    deadline = time.monotonic() + _HEED_S
+    deadline = time.monotonic() + _APPLY_TIMEOUT_S
     while time.monotonic() < deadline:
-        standing = _standing_of(home)
+        standing = _fetch_status(home)
         if standing is not None and is_heeded(standing):
             return standing
-        time.sleep(_LOOK_S)
-    detail = f"the node in {home.path} has not applied the recovery in {_HEED_S:g} s"
+        time.sleep(_POLL_INTERVAL_S)
+    detail = f"the node in {home.path} has not applied the recovery in {_APPLY_TIMEOUT_S:g} s"
     raise CareTraceError(
         "recovery.not_heeded", detail, exit_code=Exit.NOT_COMMITTED, hint="read its log, then run the command again"
     )
 
 
-def warnings_of(standing: Status, named: Reopening) -> str:
+def format_reopening_warnings(standing: Status, named: Reopening) -> str:
     """Return warnings if the network still has a quorum, or this node could not vote; else empty."""
-    found = [warning_without_vote(standing, named)]
+    found = [format_non_voting_warning(standing, named)]
     if standing.quorum.have >= standing.quorum.need:
         found.append(
             f"THE NETWORK STILL HAS A QUORUM: {standing.quorum.have} validators vote, and {standing.quorum.need} are "
@@ -244,7 +253,7 @@ def warnings_of(standing: Status, named: Reopening) -> str:
     return "\n".join(filter(None, found))
 
 
-def warning_without_vote(standing: Status, named: Reopening) -> str:
+def format_non_voting_warning(standing: Status, named: Reopening) -> str:
     """Warn if a node would count as a validator without being able to vote; empty otherwise."""
     if not _lacks_vote(standing, named):
         return ""
@@ -255,11 +264,11 @@ def warning_without_vote(standing: Status, named: Reopening) -> str:
     )
 
 
-def _answer_of(file: ReopeningFile, place: Path, after: str) -> Answer:
+def _answer_of(file: ReopeningFile, place: Path, after: str) -> CommandResult:
     """Describe the reopening, its file, and the next step."""
-    state = f"needs {counted(file.missing, 'more signature')}" if file.missing else "has enough signatures"
-    text = f"{file.words()}\n\nThe file is {place}; {after}"
-    return Answer(file.fields() | {"file": str(place)}, text).headed(f"The recovery {state}.")
+    state = f"needs {format_count(file.missing, 'more signature')}" if file.missing else "has enough signatures"
+    text = f"{file.describe()}\n\nThe file is {place}; {after}"
+    return CommandResult(file.fields() | {"file": str(place)}, text).with_heading(f"The recovery {state}.")
 
 
 # --- caretrace members recover ----------------------------------------------------------------------------------------
@@ -273,13 +282,13 @@ _IN_FLIGHT = (
 _home = click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of your node.")
 
 
-class _Notes(msgspec.Struct):
+class _SignedReopenings(msgspec.Struct):
     """The reopening that an organisation's key has signed last, for each "chain_id/epoch"."""
 
     signed: dict[str, str] = {}
 
 
-@click.group("recover", cls=Noun)
+@click.group("recover", cls=CommandGroup)
 def recover() -> None:
     """Restart a network that has lost its quorum, in a new epoch."""
 
@@ -299,7 +308,7 @@ def recover() -> None:
     help="Sign although this key has signed another recovery, if all copies of that one are destroyed.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
-@passphrase
+@passphrase_option
 def sign(
     reopening_file: Path,
     key_file: Path,
@@ -308,8 +317,8 @@ def sign(
     node_is_gone: bool,
     instead: bool,
     yes: bool,
-    passphrases: Passphrases,
-) -> Answer:
+    passphrases: CliPassphraseSource,
+) -> CommandResult:
     """Sign a reopening with your organisation's key, and stop your node from voting in the current epoch.
 
     The command shows what the reopening changes, and asks for the network's name. Your node continues to follow, and
@@ -317,7 +326,7 @@ def sign(
     """
     place = home_of(home)
     file = _load_reopening(reopening_file, _load_genesis(genesis_file, place))
-    key = organisation_key(key_file)
+    key = load_organisation_key(key_file)
     position = next((n for n, each in enumerate(file.ended) if each.organisation_key == key.did), None)
     if position is None:
         names = ", ".join(each.name for each in file.ended)
@@ -327,22 +336,24 @@ def sign(
         )
     name = file.ended[position].name
     notes_file = key_file.with_name(f"{key_file.name}.recoveries")
-    notes, slot = _load_notes(notes_file), f"{file.reopening.chain_id.hex()}/{file.reopening.epoch}"
+    notes, slot = _load_signed_reopenings(notes_file), f"{file.reopening.chain_id.hex()}/{file.reopening.epoch}"
     if notes.signed.get(slot, file.statement) != file.statement and not instead:
         detail = (
             f"{name} has signed another recovery that ends epoch {file.reopening.epoch}: {notes.signed[slot][:16]}.."
         )
         hint = "two completed recoveries fork the ledger; if every copy of the first is destroyed, use --instead"
         raise CareTraceError("recovery.signed_another", detail, exit_code=Exit.REFUSED, hint=hint)
-    standing = _standing_of(place)
-    if standing is not None and (warning := warnings_of(standing, file.reopening)):
-        click.echo(for_standard_error(warning), err=True)
+    standing = _fetch_status(place)
+    if standing is not None and (warning := format_reopening_warnings(standing, file.reopening)):
+        click.echo(format_for_stderr(warning), err=True)
     if not yes:
         _confirm(file)
     seed = passphrases.open(key.file, key.name)["organisation"]
     is_lost = node_is_gone or any(keys.name == name for keys in file.reopening.keys)
-    in_flight = [] if is_lost else _seal(place, file, position)
-    write_private(notes_file, msgspec.json.encode(_Notes({**notes.signed, slot: file.statement})) + b"\n", replace=True)
+    in_flight = [] if is_lost else _stop_voting(place, file, position)
+    write_private(
+        notes_file, msgspec.json.encode(_SignedReopenings({**notes.signed, slot: file.statement})) + b"\n", replace=True
+    )
     signed = file.with_signature(position, sign_bytes(seed, file.reopening.preimage()))
     write_private(reopening_file, signed.render(), replace=True)
     applying = "each operator now runs: caretrace" if is_brief() else "each operator:"
@@ -355,13 +366,13 @@ def sign(
 def _confirm(file: ReopeningFile) -> None:
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
-    click.echo(f"{for_standard_error(file.words())}\n", err=True)
+    click.echo(f"{format_for_stderr(file.describe())}\n", err=True)
     wanted = file.genesis.body.name
     if click.prompt(f"Type the network's name ({wanted}) to sign", err=True) != wanted:
         raise CareTraceError("recovery.not_confirmed", "the name is different; nothing was signed")
 
 
-def _seal(home: Home, file: ReopeningFile, position: int) -> list[str]:
+def _stop_voting(home: Home, file: ReopeningFile, position: int) -> list[str]:
     """Stop the organisation's node from voting in the epoch that ends, before the organisation signs.
 
     Returns the ids of the transactions that the node had voted to commit, because a lost node may have committed them.
@@ -379,11 +390,11 @@ def _seal(home: Home, file: ReopeningFile, position: int) -> list[str]:
         raise CareTraceError(
             "recovery.node_needed", detail, hint="--home DIR; if the node is lost for good: --node-is-gone"
         )
-    before = _standing_of(home)
+    before = _fetch_status(home)
     if before is None:
         hint = f"caretrace start {home_option(home.path)}; it needs no connection"
         raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node is not running", hint=hint)
-    _check_standing(before, file)
+    _check_node_status(before, file)
     sealed = _bring_to_node(home, file, lambda standing: _holds(standing, file))
     if sealed is None or sealed.height > file.reopening.height:
         # The node has committed another block in the meantime. Nothing is signed yet, so it may vote again.
@@ -391,7 +402,7 @@ def _seal(home: Home, file: ReopeningFile, position: int) -> list[str]:
         _await_node(home, lambda standing: not standing.recovery)
     if sealed is None:
         raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node has stopped in the meantime")
-    _check_standing(sealed, file)
+    _check_node_status(sealed, file)
     return sealed.recovery.in_flight if sealed.recovery is not msgspec.UNSET else []
 
 
@@ -399,7 +410,7 @@ def _holds(standing: Status, file: ReopeningFile) -> bool:
     return standing.recovery is not msgspec.UNSET and standing.recovery.statement == file.statement
 
 
-def _check_standing(standing: Status, file: ReopeningFile) -> None:
+def _check_node_status(standing: Status, file: ReopeningFile) -> None:
     named = file.reopening
     if standing.chain_id != named.chain_id.hex():
         raise CareTraceError(
@@ -422,7 +433,7 @@ def _check_standing(standing: Status, file: ReopeningFile) -> None:
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=FILE)
 @_home
 @_genesis
-def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None) -> Answer:
+def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None) -> CommandResult:
     """Combine the signed copies of a reopening, and start the next epoch on your node.
 
     Nodes with their old keys also receive it from each other. A new home (init --rejoin) needs this command and the
@@ -435,16 +446,16 @@ def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None)
         names = ", ".join(each for each in file.fields()["may_sign"])
         detail = f"{file.missing} more organisations must sign; signed: {', '.join(file.signed) or 'none'}"
         raise CareTraceError("recovery.too_few", detail, exit_code=Exit.REFUSED, hint=f"ask {names}")
-    standing = _standing_of(place)
+    standing = _fetch_status(place)
     if standing is not None and not (_holds(standing, file) and standing.epoch > file.reopening.epoch):
-        _check_standing(standing, file)
+        _check_node_status(standing, file)
     _make_ready(place, file, genesis_file)
     now = _bring_to_node(place, file, lambda each: _holds(each, file) and not _is_waiting(each))
     if now is not None and now.recovery is not msgspec.UNSET and now.recovery.is_.startswith("refused"):
         raise CareTraceError("recovery.refused", now.recovery.is_, exit_code=Exit.REFUSED)
     after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {home_option(place.path)}"
     answer = _answer_of(file, place.reopening_file, after)
-    return answer.with_fields(home=str(place.path), epoch=now.epoch if now else None).said(
+    return answer.with_fields(home=str(place.path), epoch=now.epoch if now else None).with_sentence(
         f"The recovery is applied in {place.path}.",
         f"validators: {', '.join(each.name for each in file.reopening.validators.validators)}",
         after,
@@ -467,8 +478,8 @@ def _make_ready(home: Home, file: ReopeningFile, genesis_file: Path | None) -> N
                 raise CareTraceError(
                     "member.keys_differ", detail, hint="use the home whose card is in the draft: --home"
                 )
-            if load_appointed(home) != stated:
-                note_appointed(home, stated)
+            if load_appointed_keys(home) != stated:
+                record_appointed_keys(home, stated)
     if genesis_file is not None and not home.genesis_file.exists():
         with as_owner(home.path):
             write_private(home.genesis_file, genesis_file.read_bytes(), replace=False)
@@ -480,11 +491,11 @@ def _load_genesis(path: Path | None, home: Home) -> Genesis:
     return load_file(read_input(path, GENESIS_BYTES_MAX))
 
 
-def _load_notes(path: Path) -> _Notes:
+def _load_signed_reopenings(path: Path) -> _SignedReopenings:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=_Notes)
+        return msgspec.json.decode(path.read_bytes(), type=_SignedReopenings)
     except FileNotFoundError:
-        return _Notes()
+        return _SignedReopenings()
     except msgspec.DecodeError as error:
         raise CareTraceError("recovery.notes_damaged", f"{path} is damaged: {error}") from None
 
@@ -497,7 +508,12 @@ def _load_notes(path: Path) -> _Notes:
     example="caretrace members recover draft --without west --new-keys east/card.json --home /var/lib/caretrace",
 )
 @click.option(
-    "--without", "gone", metavar="NAME", type=any_case, multiple=True, help="A lost validator; it becomes an observer."
+    "--without",
+    "gone",
+    metavar="NAME",
+    type=normalise_case,
+    multiple=True,
+    help="A lost validator; it becomes an observer.",
 )
 @click.option(
     "--new-keys",
@@ -508,11 +524,16 @@ def _load_notes(path: Path) -> _Notes:
     help="Card of a validator with new keys.",
 )
 @click.option(
-    "--keep", "kept", metavar="NAME", type=any_case, multiple=True, help="A validator that is offline but will return."
+    "--keep",
+    "kept",
+    metavar="NAME",
+    type=normalise_case,
+    multiple=True,
+    help="A validator that is offline but will return.",
 )
 @allow_fewer
 @click.option("--out", metavar="FILE", type=FILE, default=_USUAL_FILE, show_default=True, help="Where to write it.")
-@reading
+@reading_command
 def draft(
     session: Session,
     gone: tuple[str, ...],
@@ -520,7 +541,7 @@ def draft(
     kept: tuple[str, ...],
     allow_fewer: bool,
     out: Path,
-) -> Answer:
+) -> CommandResult:
     """Draft a reopening from the last certified block of a running node.
 
     Use the node with the greatest height. Every validator stays unless you exclude it with --without, and keeps its
@@ -528,7 +549,7 @@ def draft(
     first.
     """
     genesis, epochs = session.genesis, session.epochs
-    head, _ = ask(session, STATE, OneKey("00", proof=True))
+    head, _ = call_operation(session, STATE, OneKey("00", proof=True))
     if not (head.header and head.result and head.certificate):
         detail = "the network has no certified block yet, so there is nothing to recover"
         raise CareTraceError("recovery.too_early", detail, hint="found the network again: caretrace found CARD...")
@@ -548,13 +569,13 @@ def draft(
         keys=tuple(_new_keys(new[name]) for name in sorted(new)),
         allow_fewer=allow_fewer,
     )
-    standing = status_of(session)
+    standing = fetch_current_status(session)
     _check_reached(standing, named, kept)
     least = genesis.parameters.validators_min
     if len(after.validators) < least and not allow_fewer:
         count = len(after.validators)
         detail = f"{count} validators would be left, but this network requires {least}"
-        hint = f"--allow-fewer-than-four; of {tolerance(count, after.engine)}"
+        hint = f"--allow-fewer-than-four; of {describe_fault_tolerance(count, after.engine)}"
         raise CareTraceError("network.too_few_validators", detail, hint=hint)
     link = ReopenedLink(header, result, CERTIFICATE.decode(from_hex(head.certificate)), named, (), ())
     epochs.check_draft(link)
@@ -567,12 +588,12 @@ def draft(
         f"{file.missing} of {', '.join(each.name for each in file.ended)} sign: caretrace members recover sign"
     )
     answer = _answer_of(file, out, after_words)
-    if warning := warnings_of(standing, named):
+    if warning := format_reopening_warnings(standing, named):
         return answer.with_fields(warning=warning).followed_by(f"\n\n{warning}")
     return answer
 
 
-def _next_set(ended: ValidatorSet, gone: Sequence[str], new: dict[str, Card]) -> ValidatorSet:
+def _next_set(ended: ValidatorSet, gone: Sequence[str], new: dict[str, MemberCard]) -> ValidatorSet:
     names = [each.name for each in ended.validators]
     for name in [*gone, *new]:
         if name not in names:
@@ -590,9 +611,9 @@ def _next_set(ended: ValidatorSet, gone: Sequence[str], new: dict[str, Card]) ->
     return ValidatorSet(ended.epoch + 1, ended.engine, tuple(after))
 
 
-def _check_card(session: Session, card: Card, validator: Validator) -> None:
+def _check_card(session: Session, card: MemberCard, validator: Validator) -> None:
     key = bytes.fromhex(card.organisation_key)
-    if key != validator.organisation_key and key not in officers_of(member_named(session, card.name)).keys:
+    if key != validator.organisation_key and key not in officers_of(fetch_member(session, card.name)).keys:
         detail = f"the card of {card.name} has another organisation key than the ledger"
         hint = f"make the home with its own key, or an officer's: caretrace init --name {card.name} --rejoin FILE"
         raise CareTraceError("recovery.other_organisation", detail, hint=hint)
@@ -610,10 +631,10 @@ def _check_reached(standing: Status, named: Reopening, kept: Sequence[str]) -> N
     needed = named.validators.quorum
     if there < needed:
         detail = f"{needed} of {len(names)} validators must agree, but only {there} would be available"
-        hint = warning_without_vote(standing, named) or "leave out lost validators: --without NAME"
+        hint = format_non_voting_warning(standing, named) or "leave out lost validators: --without NAME"
         raise CareTraceError("recovery.no_quorum", detail, hint=hint)
 
 
-def _new_keys(card: Card) -> NewKeys:
+def _new_keys(card: MemberCard) -> NewKeys:
     member = card.member()
     return NewKeys(card.name, member.node_key, member.service_key, member.encryption_key, member.addresses)

@@ -15,12 +15,12 @@ import msgspec
 from caretrace.answers.members import Member, NextOfficers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
-from caretrace.client.lookup import ask, current_members, member_named
+from caretrace.client.lookup import call_operation, current_members, fetch_member
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import LIFETIME_S, make_body, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
-from caretrace.client.wallet import Key, organisation_key
+from caretrace.client.wallet import Key, load_organisation_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import BLOCK, RECEIPT_FILE, OneBlock
@@ -65,13 +65,13 @@ from caretrace.protocol.transaction import (
     signing_preimage,
     transaction_id,
 )
-from cli.command import Answer, read_text
-from cli.founding.spoken_words import card_words
-from cli.layout import facts
-from cli.options import FILE, writing
-from cli.passphrases import Passphrases
-from cli.summary import counted
-from cli.writing import AnswerFields, answer
+from cli.command import CommandResult, read_text
+from cli.founding.spoken_words import card_fingerprint_words
+from cli.layout import format_fields
+from cli.options import FILE, writing_command
+from cli.passphrases import CliPassphraseSource
+from cli.summary import format_count
+from cli.writing import ResultFields, await_commit_result
 
 # --- The file that officers sign --------------------------------------------------------------------------------------
 # Officers sign one after the other, and need no node for it. A body names its signers. So the file has one body for
@@ -95,7 +95,7 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @dataclass(frozen=True)
-class OfficerFile:
+class MultisigFile:
     """A multi-signature transaction in progress: its alternative bodies, each with its signatures by key.
 
     For a vote, ``proposal`` is the transaction that made the proposal. Its hash is the proposal's id, so an officer
@@ -133,7 +133,7 @@ class OfficerFile:
         ready = (body for body in self.bodies if not self._lacking(body))
         return {body: [self.bodies[body][key] for key in BODY.decode(body).signers] for body in ready}
 
-    def signed_with(self, seed: bytes) -> "OfficerFile":
+    def signed_with(self, seed: bytes) -> "MultisigFile":
         """Return the file with this key's signature on every body that names it."""
         key = public_key_of(seed)
         named = (body for body in self.bodies if key in self._lacking(body))
@@ -172,21 +172,21 @@ class OfficerFile:
         shown = self.fields()
         keys = [(name.replace("_", " "), key) for name in ("signed", "may_sign") for key in shown[name]]
         rest = [("chain_id", shown["chain_id"]), ("valid until", shown["until"]), *keys, ("missing", self.missing)]
-        return f"{shown['words']}\n\n{facts(rest)}"
+        return f"{shown['words']}\n\n{format_fields(rest)}"
 
     def _words(self) -> str:
         match call := self.call.arguments:
             case SetOfficers():
                 ends = "This ends any appointment for lost keys that has not begun yet."
-                return f"sets its officers: {_officers_words(call.officers)}\n{ends}"
+                return f"sets its officers: {_format_officers(call.officers)}\n{ends}"
             case ReplaceKeys():
                 return f"replaces keys of its node with these:{_key_lines(call)}"
             case VoteOn():
                 act = f"votes {'FOR' if call.approve else 'AGAINST'} proposal {IdKind.PROPOSAL.id(call.proposal)}"
                 if self.proposal is None:
                     return f"{act}.\nThis file does not say what is proposed. Look it up: caretrace members proposals"
-                return f"{act}.\n{self.proposal.body.payer} {_proposal_words(self.proposal.arguments)}"
-        return _proposal_words(call)
+                return f"{act}.\n{self.proposal.body.payer} {_format_proposal(self.proposal.arguments)}"
+        return _format_proposal(call)
 
     def write(self, path: Path, *, is_new: bool) -> None:
         """Write the file.
@@ -205,7 +205,7 @@ class OfficerFile:
             raise CareTraceError("officers.file_exists", f"{path} exists", hint="choose another --out FILE") from None
 
 
-def load_officer_file(paths: Sequence[Path]) -> OfficerFile:
+def load_multisig_file(paths: Sequence[Path]) -> MultisigFile:
     """Read and check copies of one file, and combine their signatures.
 
     Raises:
@@ -219,7 +219,7 @@ def load_officer_file(paths: Sequence[Path]) -> OfficerFile:
     return first
 
 
-def _load(path: Path) -> OfficerFile:
+def _load(path: Path) -> MultisigFile:
     try:
         found = msgspec.json.decode(read_text(path, _FILE_BYTES_MAX), type=_File)
         bodies = {
@@ -242,7 +242,7 @@ def _load(path: Path) -> OfficerFile:
         raise _invalid(path, "it has the signature of a key that it does not name")
     if proposal is not None and not _is_about(calls[0].arguments, proposal):
         raise _invalid(path, "it describes another proposal than it votes on")
-    return OfficerFile(bodies, proposal)
+    return MultisigFile(bodies, proposal)
 
 
 def _unsigned(body: bytes) -> Transaction:
@@ -266,7 +266,7 @@ def _invalid(path: Path, why: str) -> CareTraceError:
     )
 
 
-def _officers_words(officers: Officers) -> str:
+def _format_officers(officers: Officers) -> str:
     """Say who signs, with each key on a line of its own."""
     keys = "".join(f"\n  {key.hex()}" for key in officers.keys)
     return f"{officers.needed} of these keys must sign, and the first one signs reopenings:{keys}"
@@ -277,22 +277,24 @@ def _key_lines(named: Value) -> str:
     return "".join(f"\n  {name.replace('_', ' ')} {key.hex()}" for name, key in fields if isinstance(key, bytes))
 
 
-def _proposal_words(call: ProposalCall) -> str:
+def _format_proposal(call: ProposalCall) -> str:
     fewer = ", even if too few validators remain to tolerate a faulty one"
-    words = _change_words(call.change) + (fewer if getattr(call.change, "allow_fewer", False) else "")
+    words = _format_change(call.change) + (fewer if getattr(call.change, "allow_fewer", False) else "")
     return f"proposes: {words}" + (f"\nEvidence: {IdKind.EVIDENCE.id(call.evidence)}" if call.evidence else "")
 
 
-def joining_words(role: str, *, treats: bool) -> str:
+def format_new_member_role(role: str, *, treats: bool) -> str:
     """Describe a new member's role, and whether it treats patients."""
     return f"{'a' if role == 'validator' else 'an'} {role} that treats {'patients' if treats else 'no patients'}"
 
 
-def _change_words(change: Change) -> str:
+def _format_change(change: Change) -> str:
     match change:
         case Admit():
-            role = joining_words(change.role, treats=change.treats) if isinstance(change, Join) else "an observer"
-            card = f"{', '.join(change.addresses)}{_key_lines(change)}\n  in words: {card_words(change)}"
+            role = (
+                format_new_member_role(change.role, treats=change.treats) if isinstance(change, Join) else "an observer"
+            )
+            card = f"{', '.join(change.addresses)}{_key_lines(change)}\n  in words: {card_fingerprint_words(change)}"
             return f"admit {change.name} as {role}, at {card}"
         case SetRole():
             return f"{change.name} gets the role {change.role}"
@@ -304,11 +306,11 @@ def _change_words(change: Change) -> str:
             when = (
                 "at once, because its keys are stolen" if change.at_once else "in seven days, because its keys are lost"
             )
-            return f"{change.name} gets new officers {when}. {_officers_words(change.officers)}"
-    return _right_words(change)
+            return f"{change.name} gets new officers {when}. {_format_officers(change.officers)}"
+    return _format_right_change(change)
 
 
-def _right_words(
+def _format_right_change(
     change: Appoint | AssignPrefix | SetRegulator | SetTreating | SetTreatmentGround,
 ) -> str:
     if (upgrade := proposed_upgrade(change)) and isinstance(change, AssignPrefix):
@@ -348,12 +350,12 @@ def officers_of(member: Member) -> Officers:
 
 
 @dataclass(frozen=True)
-class Signer:
+class MemberSigner:
     """The user's choice of ``--key`` and ``--out``. ``passphrases`` open the key, if the session's are for others."""
 
     key: Key | None
     out: Path | None
-    passphrases: Passphrases | None = None
+    passphrases: CliPassphraseSource | None = None
 
     def member(self, session: Session) -> Member:
         """Return the member for which the key signs; without a key, the node's member.
@@ -362,7 +364,7 @@ class Signer:
             CareTraceError: the key signs for no current member.
         """
         if self.key is None:
-            return member_named(session, session.status.member)
+            return fetch_member(session, session.status.member)
         key, members = self.key.did, current_members(session)
         if found := next((each for each in members if key in officers_of(each).keys), None):
             return found
@@ -387,19 +389,21 @@ class Signer:
             raise CareTraceError("officers.more_needed", detail, exit_code=Exit.USAGE, hint=hint)
 
 
-def deciding_for_member(function: Callable[..., Any]) -> Callable[..., Any]:
+def member_signer_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a command with ``--key`` and ``--out``, and pass it a writing session and a ``signer``."""
 
     @wraps(function)
     def with_signer(session: Session, key_file: Path | None, out: Path | None, **values: Any) -> Any:
-        signer = Signer(organisation_key(key_file) if key_file else None, out)
+        signer = MemberSigner(load_organisation_key(key_file) if key_file else None, out)
         signer.require_enough("", 1)
         return function(session, signer=signer, **values)
 
-    return key_option(out_option(writing(with_signer)))
+    return key_option(out_option(writing_command(with_signer)))
 
 
-def write_for_organisation(session: Session, signer: Signer, member: Member, call: Value, made: AnswerFields) -> Answer:
+def submit_member_transaction(
+    session: Session, signer: MemberSigner, member: Member, call: Value, made: ResultFields
+) -> CommandResult:
     """Sign a member's transaction with the key, if there is one. Then submit it, or write it to ``--out``.
 
     Raises:
@@ -411,15 +415,15 @@ def write_for_organisation(session: Session, signer: Signer, member: Member, cal
     lifetime_s = LASTING_S if signer.out else LIFETIME_S
     first = BODY.decode(make_body(session, member.name, groups[0], DECLARED[type(call)].name, call, lifetime_s))
     bodies = [encode(msgspec.structs.replace(first, signers=group)) for group in groups]
-    proposal = _proposing_call(session, call.proposal) if signer.out and isinstance(call, VoteOn) else None
-    file = OfficerFile({body: {} for body in bodies}, proposal)
+    proposal = _proposal_transaction(session, call.proposal) if signer.out and isinstance(call, VoteOn) else None
+    file = MultisigFile({body: {} for body in bodies}, proposal)
     if signer.key:
         opened = (signer.passphrases or session.passphrases).open(signer.key.file, signer.key.name)
         file = file.signed_with(opened["organisation"])
     if signer.out:
         file.write(signer.out, is_new=True)
-        return file_answer(file, signer.out)
-    return send_signed(session, *next(iter(file.complete().items())), made)
+        return describe_multisig_file(file, signer.out)
+    return submit_signed_transaction(session, *next(iter(file.complete().items())), made)
 
 
 def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
@@ -433,34 +437,40 @@ def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
     return [group + new for group in combinations(current.keys, current.needed)]
 
 
-def _proposing_call(session: Session, proposal: bytes) -> Transaction | None:
+def _proposal_transaction(session: Session, proposal: bytes) -> Transaction | None:
     """Return the transaction that made a proposal; None if this node does not have its block."""
-    height = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(proposal)))[0].height
+    height = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(proposal)))[0].height
     # The file then says that it does not describe the proposal.
     with suppress(CareTraceError):
-        for each in ask(session, BLOCK, OneBlock(str(height)))[0].transactions or ():
+        for each in call_operation(session, BLOCK, OneBlock(str(height)))[0].transactions or ():
             name = each.transaction
             if derived_id(from_hex(name)) == proposal:
                 return session.verify(session.node.get_bytes(RECEIPT_FILE.path(tx_id=name))).transaction
     return None
 
 
-def file_answer(file: OfficerFile, path: Path) -> Answer:
+def describe_multisig_file(file: MultisigFile, path: Path) -> CommandResult:
     """Show a file for officers, and what to do with it next."""
     step = f"caretrace members sign {path} --key KEY" if file.missing else f"caretrace members send {path}"
-    return Answer({"file": str(path), **file.fields()}, f"{file.text()}\n\nNothing is sent yet. Next: {step}").headed(
-        f"{path} needs {counted(file.missing, 'more signature')}." if file.missing else f"{path} has all signatures."
+    return CommandResult(
+        {"file": str(path), **file.fields()}, f"{file.text()}\n\nNothing is sent yet. Next: {step}"
+    ).with_heading(
+        f"{path} needs {format_count(file.missing, 'more signature')}."
+        if file.missing
+        else f"{path} has all signatures."
     )
 
 
-def send_signed(session: Session, body: bytes, signatures: Sequence[bytes], made: AnswerFields) -> Answer:
+def submit_signed_transaction(
+    session: Session, body: bytes, signatures: Sequence[bytes], made: ResultFields
+) -> CommandResult:
     """Send a transaction with all its signatures, and return the answer."""
     started = time.monotonic()
     send(session, body, signatures)
-    return answer(session, transaction_id(body).hex(), started, made)
+    return await_commit_result(session, transaction_id(body).hex(), started, made)
 
 
-def decided(committed: Receipt) -> dict[str, Any]:
+def proposal_result_fields(committed: Receipt) -> dict[str, Any]:
     """Return the output fields for a committed proposal or vote."""
     is_vote = isinstance(committed.proven.transaction.arguments, VoteOn)
     act = committed.event(ProposalVoted) if is_vote else committed.event(ProposalMade)

@@ -3,8 +3,8 @@
 import time
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.lookup import status_of
-from caretrace.client.sending import Programs
+from caretrace.client.lookup import fetch_current_status
+from caretrace.client.sending import ProtocolSupport
 from caretrace.client.session import Session
 from caretrace.protocol.members import (
     AssignPrefix,
@@ -15,7 +15,7 @@ from caretrace.protocol.versions import how_to_support, supported_version
 _MINUTE_MS = 60_000
 
 
-class Upgrades(Programs):
+class UpgradePlanner(ProtocolSupport):
     """Builds proposals about the protocol version, and says whom an upgrade would leave behind."""
 
     def upgrade(self, version: int, at_s: int) -> AssignPrefix:
@@ -90,6 +90,6 @@ class Upgrades(Programs):
         )
 
 
-def fetch_upgrade_planner(session: Session) -> Upgrades:
+def fetch_upgrade_planner(session: Session) -> UpgradePlanner:
     """Return an upgrade planner for the node's current status."""
-    return Upgrades(status_of(session))
+    return UpgradePlanner(fetch_current_status(session))

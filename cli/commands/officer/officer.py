@@ -13,23 +13,29 @@ from caretrace.answers import officer as answers
 from caretrace.answers.officer import AffectedPatient
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import ask, find_did
+from caretrace.client.lookup import call_operation, find_did
 from caretrace.client.session import Session
-from caretrace.client.trail import between
+from caretrace.client.trail import period_query
 from caretrace.operations import officer as operations
 from caretrace.operations.access_log import OFFICERS_LOOKS
 from caretrace.operations.officer import LISTED_MAX, Verdict
 from caretrace.operations.operation import A, Operation
-from cli.access_log import answer_list, delivered_days, fetch_list, id_of, look_in
-from cli.command import Answer, Noun
-from cli.layout import facts, number_words, table
+from cli.access_log import (
+    access_event_id,
+    access_report_result,
+    fetch_access_report,
+    format_delivered_days,
+    parse_access_event,
+)
+from cli.command import CommandGroup, CommandResult
+from cli.layout import format_fields, format_mrn, format_table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
-from cli.options import concerned, reading, user_name, with_options
-from cli.summary import Mark, counted
+from cli.options import reading_command, scoped_to_member, user_name, with_options
+from cli.summary import StatusMark, format_count
 from cli.times import SINCE, UP_TO
-from cli.trail_forms import as_csv, as_spreadsheet, settle
-from node.formats.fhir.patient_matching import number_to_show, plain_words
-from node.hospital.access_log.entries import with_marks
+from cli.trail_formats import as_csv, as_spreadsheet, select_output_format
+from node.formats.fhir.patient_matching import name_tokens, preferred_mrn
+from node.hospital.access_log.entries import attach_error_marks
 
 _GAPS = {
     "no-staff": "address, colleague, oneself: no table of staff was imported",
@@ -106,7 +112,7 @@ _SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     context_settings={"default_map": _SLOW},
     elsewhere={"import": "cli.commands.officer.table_import:import_table"},
 )
@@ -130,14 +136,14 @@ def _ask(
     click.get_current_context().meta[_ZONE] = hospital_zone(session)
     period = {"from_ms": from_s and from_s * 1000, "until_ms": until_s and until_s * 1000 + 1000}
     given = {key: value for key, value in period.items() if value is not None}
-    return ask(session, operation, operation.question(**given, **more, by=by or user_name()))
+    return call_operation(session, operation, operation.question(**given, **more, by=by or user_name()))
 
 
 @officer.command(example="caretrace officer find Weiss --node north\ncaretrace officer find B-2026-17 --node north")
 @click.argument("words", metavar="MRN|NAME|COMPLAINT", nargs=-1, required=True)
 @click.option("--born", default="", metavar="DATE", help="Only patients of this name who were born on this day.")
-@_options(_by, reading)
-def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
+@_options(_by, reading_command)
+def find(session: Session, words: Sequence[str], born: str, by: str) -> CommandResult:
     """Find patients by MRN, name or complaint number. They need no key.
 
     The number that a patient's page shows for an access through CareTrace finds them too.
@@ -147,15 +153,15 @@ def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
         [
             each.name,
             each.birth_date,
-            [*map(number_words, each.numbers)],
+            [*map(format_mrn, each.numbers)],
             each.did,
             [one.number for one in each.complaints or ()],
         ]
         for each in found.patients
     ]
-    text = table(("NAME", "BORN", "MRNS", "DID", "COMPLAINTS"), rows, "nobody found")
-    return Answer(fields, text, "there are more: add the given name, or --born" * found.more).listing(
-        rows, f"Found {counted(len(rows), 'patient')}."
+    text = format_table(("NAME", "BORN", "MRNS", "DID", "COMPLAINTS"), rows, "nobody found")
+    return CommandResult(fields, text, "there are more: add the given name, or --born" * found.more).listing(
+        rows, f"Found {format_count(len(rows), 'patient')}."
     )
 
 
@@ -177,8 +183,8 @@ def _about(patient: answers.KnownPatient) -> str:
         ("complaint", f"{each.number}, recorded {_day(each.time)} by {each.by}. {each.note}".strip())
         for each in patient.complaints or ()
     ]
-    numbers = [*map(number_words, patient.numbers)]
-    return facts([("patient", patient.name), ("born", patient.birth_date), ("MRNs", numbers), *complaints])
+    numbers = [*map(format_mrn, patient.numbers)]
+    return format_fields([("patient", patient.name), ("born", patient.birth_date), ("MRNs", numbers), *complaints])
 
 
 @officer.command(example="caretrace officer complaint B-2026-17 4712 --note 'suspects a neighbour' --node north")
@@ -187,10 +193,10 @@ def _about(patient: answers.KnownPatient) -> str:
 @click.option("--note", default="", help="What the complaint is about.")
 @click.option("--replace", "replaces", is_flag=True, help="The number was recorded for the wrong patient: move it.")
 @click.option("--answered/--open", default=None, help="Take it out of the inbox, or put it back.")
-@_options(_by, reading)
+@_options(_by, reading_command)
 def complaint(
     session: Session, number: str, patient: str, note: str, by: str, replaces: bool, answered: bool | None
-) -> Answer:
+) -> CommandResult:
     """Record a complaint NUMBER for a PATIENT, given by MRN or name. That number then finds the patient."""
     whose = _one_patient(session, patient, by)[0].id
     noted, fields = _ask(
@@ -204,18 +210,18 @@ def complaint(
         answered=answered,
     )
     state = {None: "saved", True: "marked as answered", False: "open"}[answered]
-    return Answer(fields, _about(noted)).headed(f"The complaint {number} is {state}.", Mark.GOOD)
+    return CommandResult(fields, _about(noted)).with_heading(f"The complaint {number} is {state}.", StatusMark.GOOD)
 
 
 @officer.command(example="caretrace officer complaints --node north")
-@_options(_limit, _by, reading)
-def complaints(session: Session, **asked: Any) -> Answer:
+@_options(_limit, _by, reading_command)
+def complaints(session: Session, **asked: Any) -> CommandResult:
     """List the complaints that are not answered yet, the oldest first. An answer is due after four weeks."""
     found, fields = _ask(session, operations.COMPLAINTS, **asked)
     rows = [[each.number, _patient(each.patient), _day(each.due), each.note] for each in found.complaints]
-    text = table(("COMPLAINT", "PATIENT", "DUE", "NOTE"), rows, "no complaint is open")
-    return Answer(fields, text, _cut(len(rows), found.total)).listing(
-        rows, f"{counted(found.total, 'complaint is', 'complaints are')} open."
+    text = format_table(("COMPLAINT", "PATIENT", "DUE", "NOTE"), rows, "no complaint is open")
+    return CommandResult(fields, text, _cut(len(rows), found.total)).listing(
+        rows, f"{format_count(found.total, 'complaint is', 'complaints are')} open."
     )
 
 
@@ -226,7 +232,7 @@ def complaints(session: Session, **asked: Any) -> Answer:
 @click.option(
     "--for-patient", is_flag=True, help="To hand out: no complaints, and names of staff only as log_names says."
 )
-@_options(_from("the beginning"), _until, _form, _by, reading, concerned)
+@_options(_from("the beginning"), _until, _form, _by, reading_command, scoped_to_member)
 def patient(
     session: Session,
     words: Sequence[str],
@@ -236,7 +242,7 @@ def patient(
     unfold: bool,
     for_patient: bool,
     **bounds: int | None,
-) -> Answer:
+) -> CommandResult:
     """Show who has accessed a patient's data, in this hospital's systems and through CareTrace; newest first."""
     found, fields = _one_patient(session, " ".join(words), by)
     if for_patient:
@@ -246,15 +252,17 @@ def patient(
         "for_patient": for_patient,
         "by": by or user_name(),
     }
-    query = between(**bounds)
-    whole, line = fetch_list(session, OFFICERS_LOOKS.path(), query | whose), "".join(line.lower().split())
-    whole.entries = [each for each in with_marks(whole.entries) if id_of(look_in(each)).startswith(line)]
-    listed = answer_list(session, whole, form, is_unfolded=unfold or bool(line))
+    query = period_query(**bounds)
+    whole, line = fetch_access_report(session, OFFICERS_LOOKS.path(), query | whose), "".join(line.lower().split())
+    whole.entries = [
+        each for each in attach_error_marks(whole.entries) if access_event_id(parse_access_event(each)).startswith(line)
+    ]
+    listed = access_report_result(session, whole, form, is_unfolded=unfold or bool(line))
     if line:
         listed = replace(listed, note=f"{listed.note}\nThis lists only accesses with the number {line}.".strip())
     text = f"{_about(found)}\n\n{listed.text}" if form == "table" else listed.text
     shown = replace(listed, fields=listed.fields | {"patient": fields}, text=text, summary=None)
-    return shown.headed(whole.sentence) if form == "table" else shown
+    return shown.with_heading(whole.sentence) if form == "table" else shown
 
 
 def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
@@ -262,7 +270,7 @@ def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
     keys = []
     for text in people:
         found = _ask(session, operations.ACCOUNTS, by, text=text)[0].accounts or _in_wallet(session, text, by)
-        names = {frozenset(plain_words(each.name)) for each in found}
+        names = {frozenset(name_tokens(each.name)) for each in found}
         if len(names) > 1 or len({each.source for each in found}) < len(found):
             choices = "; ".join(f"{each.key} ({each.name or 'no name'})" for each in found[:10])
             raise usage_error(f"{text!r} matches several people", f"give one or more of these: {choices}")
@@ -290,7 +298,7 @@ def _name(account: answers.StaffAccount) -> str:
 
 
 def _patient(patient: answers.KnownPatient) -> str:
-    number = number_to_show(patient.numbers).rpartition("|")[2] if patient.numbers else patient.did
+    number = preferred_mrn(patient.numbers).rpartition("|")[2] if patient.numbers else patient.did
     return ", ".join(filter(None, (patient.name, number))) or "a forgotten patient"
 
 
@@ -335,15 +343,15 @@ def _in_form(
     parts: Iterable[str],
     note: str,
     first: Sequence[str] = (),
-) -> Answer:
+) -> CommandResult:
     """Answer with ``parts`` for people, or with the rows as a table for programs or spreadsheets."""
-    settle(form)
+    select_output_format(form)
     flat = with_local_times(map(_flat, rows), _zone())
     if form == "csv":
-        return Answer(fields, as_csv(flat, first), note)
+        return CommandResult(fields, as_csv(flat, first), note)
     if form == "excel":
-        return Answer(fields, note=note, data=as_spreadsheet(flat, first))
-    return Answer(fields, "\n\n".join(filter(None, (*parts, note)))).headed(sentence)
+        return CommandResult(fields, note=note, data=as_spreadsheet(flat, first))
+    return CommandResult(fields, "\n\n".join(filter(None, (*parts, note)))).with_heading(sentence)
 
 
 def _cut(shown: int, total: int) -> str:
@@ -352,8 +360,8 @@ def _cut(shown: int, total: int) -> str:
 
 @officer.command(example="caretrace officer person 'Nora Berg' --from 7d --node north")
 @click.argument("people", metavar="WHO...", nargs=-1, required=True)
-@_options(_from("30 days ago"), _until, _limit, _form, _by, reading)
-def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> Answer:
+@_options(_from("30 days ago"), _until, _limit, _form, _by, reading_command)
+def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> CommandResult:
     """Show what somebody has accessed in the hospital's systems and read through CareTrace, and their searches.
 
     WHO is a name, an id in the log, or a DID. Accounts with the same name in other systems are included; ID@SOURCE
@@ -365,14 +373,14 @@ def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> 
         for each in found.searches
     ]
     parts = [
-        facts([*(("account", _who(each)) for each in found.accounts), ("period", _scope(found.scope))]),
-        table((*_VISIT, "ACTS"), ([*_visit(each), each.acts] for each in found.visits), "No access is listed."),
-        table(("SEARCHED", "TYPED", "EMERGENCY", "FOUND"), searches, "No search for a patient is logged."),
+        format_fields([*(("account", _who(each)) for each in found.accounts), ("period", _scope(found.scope))]),
+        format_table((*_VISIT, "ACTS"), ([*_visit(each), each.acts] for each in found.visits), "No access is listed."),
+        format_table(("SEARCHED", "TYPED", "EMERGENCY", "FOUND"), searches, "No search for a patient is logged."),
         _cut(len(searches), found.searches_total),
         f"{found.searches_damaged} search log entries are damaged." * bool(found.searches_damaged),
     ]
     return _in_form(
-        f"Found {counted(found.accesses, 'access', 'accesses')}.",
+        f"Found {format_count(found.accesses, 'access', 'accesses')}.",
         fields,
         form,
         fields["visits"],
@@ -382,8 +390,8 @@ def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> 
 
 
 @officer.command(example="caretrace officer unusual --node north\ncaretrace officer unusual --from 1d --node north")
-@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _form, _by, reading)
-def unusual(session: Session, form: str, **asked: Any) -> Answer:
+@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _form, _by, reading_command)
+def unusual(session: Session, form: str, **asked: Any) -> CommandResult:
     """List chart accesses in the hospital's own systems that no treatment explains, the most unusual first.
 
     A chart access (LOOK) is all that one person did with one patient's data on one day. It is listed for the same
@@ -394,7 +402,7 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
     counts = {"chart accesses": found.visits, "explained by a treatment": found.explained, "unusual": found.unusual}
     rows = [[each.look, each.reasons, *_visit(each), each.verdict] for each in found.looks]
     parts = [
-        facts(
+        format_fields(
             [
                 ("list", found.list_id),
                 ("entries", _scope(found.scope)),
@@ -402,7 +410,7 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
                 ("why", found.reasons or None),
             ]
         ),
-        table(
+        format_table(
             ("LOOK", "WHY", *_VISIT, "VERDICT"),
             rows,
             "The checks that ran have found nothing.",
@@ -411,7 +419,7 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
     ]
     note = "\n".join([*_gaps(found.gaps), _cut(len(rows), found.unusual)]).strip()
     return _in_form(
-        f"Unusual: {found.unusual:,} of {counted(found.visits, 'chart access', 'chart accesses')}.",
+        f"Unusual: {found.unusual:,} of {format_count(found.visits, 'chart access', 'chart accesses')}.",
         fields,
         form,
         fields["looks"],
@@ -425,8 +433,8 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
 @click.option(
     "--looks", type=click.IntRange(1, LISTED_MAX), help="Maximum chart accesses per case.  [20; of one CASE, all]"
 )
-@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, reading)
-def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answer:
+@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, reading_command)
+def cases(session: Session, case: str, looks: int | None, **asked: Any) -> CommandResult:
     """List suspicious accesses in the hospital's own systems as privacy cases, the most serious first.
 
     A case is one person's accesses to relatives, neighbours or far more patients than their peers, or the accesses to a
@@ -445,19 +453,19 @@ def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answe
         for each in (found.cases[0].looks if case else ())
     ]
     parts = [
-        facts([("list", found.list_id), ("entries", _scope(found.scope)), *counts.items()]),
-        table(("CASE", "ABOUT", "WHY", "OPEN", "DUE"), rows, "The checks that ran have found nothing."),
-        table(("LOOK", "TIME", *_VISIT[1:4], "STAYS", "WHY", "VERDICT"), of_case, ""),
+        format_fields([("list", found.list_id), ("entries", _scope(found.scope)), *counts.items()]),
+        format_table(("CASE", "ABOUT", "WHY", "OPEN", "DUE"), rows, "The checks that ran have found nothing."),
+        format_table(("LOOK", "TIME", *_VISIT[1:4], "STAYS", "WHY", "VERDICT"), of_case, ""),
         "\n".join(
             [
-                *map(delivered_days, found.coverage),
+                *map(format_delivered_days, found.coverage),
                 *_gaps(found.gaps),
                 "" if case else _cut(len(rows), found.total),
             ]
         ).strip(),
     ]
-    return Answer(fields, "\n\n".join(filter(None, parts))).headed(
-        f"Open: {found.open:,} of {counted(found.total, 'case')}."
+    return CommandResult(fields, "\n\n".join(filter(None, parts))).with_heading(
+        f"Open: {found.open:,} of {format_count(found.total, 'case')}."
     )
 
 
@@ -497,10 +505,10 @@ def _verdict(name: str, text: str) -> Callable[[Any], Any]:
 @click.option("--note", default="", help="A note on the whole review. Name no patient: it cannot be removed.")
 @click.option("--list", "list_id", default="", metavar="ID", help="The list that you have reviewed.  [your newest]")
 @click.option("--keep-open", is_flag=True, help="Sign only these verdicts. The next list still has the others.")
-@_options(_by, reading)
+@_options(_by, reading_command)
 def review(
     session: Session, note: str, list_id: str, keep_open: bool, by: str, **verdicts: Sequence[tuple[str, str]]
-) -> Answer:
+) -> CommandResult:
     """Sign that you have reviewed a list of cases or unusual accesses, with a verdict for each that you have examined.
 
     LOOK is the id of a chart access, or of a case to cover all its accesses. A review cannot be changed, but a later
@@ -510,15 +518,15 @@ def review(
     signed, fields = _ask(
         session, operations.REVIEW, by, list_id=list_id, note=note, keep_open=keep_open, findings=findings
     )
-    return Answer(fields, _review(signed), "Keep the digest outside this node, for example on the printout.").headed(
-        "The review is signed.", Mark.GOOD
-    )
+    return CommandResult(
+        fields, _review(signed), "Keep the digest outside this node, for example on the printout."
+    ).with_heading("The review is signed.", StatusMark.GOOD)
 
 
 def _review(review: answers.SignedReview) -> str:
     checked = [("CHANGED", [_PROBLEMS[each] for each in review.problems] or None), ("digest", review.digest)]
     if review.number is None or not (review.officer and review.scope):
-        return facts([("review", f"of {_time(review.time)}: it cannot be read"), *checked])
+        return format_fields([("review", f"of {_time(review.time)}: it cannot be read"), *checked])
     who = review.officer
     about = [
         ("review", f"{review.number}, signed {_time(review.time)}"),
@@ -540,13 +548,13 @@ def _review(review: answers.SignedReview) -> str:
         ]
         for each in review.findings
     ]
-    verdicts = table(("LOOK", *_VISIT[:3], "VERDICT", "REASON"), rows, "")
-    return "\n".join([facts([*about, *checked]), *_gaps(review.gaps or {}), verdicts]).strip()
+    verdicts = format_table(("LOOK", *_VISIT[:3], "VERDICT", "REASON"), rows, "")
+    return "\n".join([format_fields([*about, *checked]), *_gaps(review.gaps or {}), verdicts]).strip()
 
 
 @officer.command(example="caretrace officer reviews --node north")
-@_options(_limit, _by, reading)
-def reviews(session: Session, **asked: Any) -> Answer:
+@_options(_limit, _by, reading_command)
+def reviews(session: Session, **asked: Any) -> CommandResult:
     """Check all signed reviews, and show them, the newest first. Exit code 6 if one was changed, added or removed.
 
     From protocol version 3 on, the next checkpoint puts each review on the ledger. Before that, only its digest on your
@@ -559,8 +567,8 @@ def reviews(session: Session, **asked: Any) -> Answer:
         result = f"The reviews are NOT as they were signed. {found.mismatch or 'See CHANGED above.'}"
     lost = "The log has lost checkpoints, as after a restore. Reviews in them are missing." * found.lost_seals
     text = "\n\n".join(filter(None, [*map(_review, found.reviews), result, lost]))
-    mark = Mark.BAD if not found.is_intact else Mark.WARNING if lost else Mark.GOOD
-    return Answer(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED).headed(
+    mark = StatusMark.BAD if not found.is_intact else StatusMark.WARNING if lost else StatusMark.GOOD
+    return CommandResult(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED).with_heading(
         f"The reviews are {'as' if found.is_intact else 'NOT as'} they were signed.", mark
     )
 
@@ -573,8 +581,8 @@ def reviews(session: Session, **asked: Any) -> Answer:
 @click.option(
     "--noticed", "noticed_s", type=SINCE, required=True, help="When the hospital learned of it; 2h is two hours ago."
 )
-@_options(_from(""), _until, _form, _by, reading)
-def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, **asked: Any) -> Answer:
+@_options(_from(""), _until, _form, _by, reading_command)
+def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, **asked: Any) -> CommandResult:
     """List the patients whom some users or service clients accessed, for a breach notification within 72 hours.
 
     WHO is as for caretrace officer person. The formats csv and excel have one row for each patient, with the address.
@@ -603,7 +611,7 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         [
             each.name,
             each.birth_date,
-            [*map(number_words, each.numbers)] or each.did or "forgotten",
+            [*map(format_mrn, each.numbers)] or each.did or "forgotten",
             _day(each.first),
             _day(each.last),
             *(each.accesses, each.kinds, each.explained),
@@ -611,9 +619,9 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         for each in patients
     ]
     parts = [
-        facts(about),
-        table(("KIND OF DATA", "PATIENTS"), ([each.kind, each.patients] for each in found.kinds), ""),
-        table(
+        format_fields(about),
+        format_table(("KIND OF DATA", "PATIENTS"), ([each.kind, each.patients] for each in found.kinds), ""),
+        format_table(
             ("NAME", "BORN", "MRNS", "FIRST", "LAST", "ACCESSES", "DATA", "TREATED"),
             rows,
             "No patient is listed.",
@@ -624,9 +632,9 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         f"{each.name} (from {_time(each.since)}, last delivery {_time(each.delivered)})" for each in found.sources
     )
     note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
-    note = "\n".join([note, *map(delivered_days, found.coverage)])
+    note = "\n".join([note, *map(format_delivered_days, found.coverage)])
     return _in_form(
-        f"The breach affects {counted(len(found.patients), 'patient')}.",
+        f"The breach affects {format_count(len(found.patients), 'patient')}.",
         fields,
         form,
         [{name: cell(each) for name, cell in _AFFECTED.items()} for each in patients],
@@ -637,8 +645,8 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
 
 
 @officer.command(example="caretrace officer deliveries --from 90d --node north")
-@_options(_from("30 days ago"), _until, _limit, _by, reading)
-def deliveries(session: Session, **asked: Any) -> Answer:
+@_options(_from("30 days ago"), _until, _limit, _by, reading_command)
+def deliveries(session: Session, **asked: Any) -> CommandResult:
     """List the files that were imported into the access log, and name the days that a source has not delivered."""
     found, fields = _ask(session, operations.DELIVERIES, **asked)
     rows = [
@@ -651,15 +659,15 @@ def deliveries(session: Session, **asked: Any) -> Answer:
         ]
         for each in found.deliveries
     ]
-    text = table(
+    text = format_table(
         ("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW ENTRIES", "MISTAKEN"),
         rows,
         "no file is listed",
         minor=("DAYS",),
     )
-    return Answer(
-        fields, "\n".join([text, "", *map(delivered_days, found.coverage)]), _cut(len(rows), found.total)
-    ).headed(f"The log has entries from {counted(found.total, 'file')}.")
+    return CommandResult(
+        fields, "\n".join([text, "", *map(format_delivered_days, found.coverage)]), _cut(len(rows), found.total)
+    ).with_heading(f"The log has entries from {format_count(found.total, 'file')}.")
 
 
 @officer.command(
@@ -670,8 +678,8 @@ def deliveries(session: Session, **asked: Any) -> Answer:
 @click.option("--patient", "whose", default="", metavar="MRN|NAME", help="The patient of --line.")
 @click.option("--line", default="", metavar="NUMBER", help="One entry, as caretrace officer patient --unfold lists it.")
 @click.option("--reason", required=True, help="Why it is mistaken. Each patient concerned reads this, so name nobody.")
-@_options(_by, reading)
-def mistake(session: Session, delivery: str, whose: str, line: str, reason: str, by: str) -> Answer:
+@_options(_by, reading_command)
+def mistake(session: Session, delivery: str, whose: str, line: str, reason: str, by: str) -> CommandResult:
     """Mark an access log entry, or all entries of a delivery, as mistaken. A mark cannot be removed.
 
     Patients still see the entry, with the mark and its reason. The officer's lists of cases, people and breaches leave
@@ -684,14 +692,16 @@ def mistake(session: Session, delivery: str, whose: str, line: str, reason: str,
         session, operations.MISTAKE, by, delivery=delivery, patient=patient, line="".join(line.split()), reason=reason
     )
     own = f"{done.own} entries are your own accesses, and were not marked: ask a deputy" * bool(done.own)
-    return Answer(
+    return CommandResult(
         fields, f"Entries marked as mistaken: {done.marked}. The next checkpoint covers the marks.", own
-    ).said(f"Marked {counted(done.marked, 'entry', 'entries')} as mistaken. The next checkpoint covers the marks.")
+    ).with_sentence(
+        f"Marked {format_count(done.marked, 'entry', 'entries')} as mistaken. The next checkpoint covers the marks."
+    )
 
 
 @officer.command(example="caretrace officer notes --from 7d --node north")
-@_options(_from("30 days ago"), _until, _limit, _by, reading)
-def notes(session: Session, **asked: Any) -> Answer:
+@_options(_from("30 days ago"), _until, _limit, _by, reading_command)
+def notes(session: Session, **asked: Any) -> CommandResult:
     """List the privacy officers' own queries, the newest first."""
     found, fields = _ask(session, operations.NOTES, **asked)
     rows = [
@@ -704,23 +714,25 @@ def notes(session: Session, **asked: Any) -> Answer:
         ]
         for each in found.notes
     ]
-    text = table(("TIME", "WHO", "LOGGED IN", "LIST", "ABOUT"), rows, "nothing is logged")
-    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).listing(
-        rows, f"Found {counted(len(rows), 'query', 'queries')} by officers."
-    )
+    text = format_table(("TIME", "WHO", "LOGGED IN", "LIST", "ABOUT"), rows, "nothing is logged")
+    return CommandResult(
+        fields, text, "there are more: raise --limit, or choose a shorter period" * found.more
+    ).listing(rows, f"Found {format_count(len(rows), 'query', 'queries')} by officers.")
 
 
 @officer.command(example="caretrace officer signatures --from 7d --node north")
-@_options(_from("30 days ago"), _until, _limit, _by, reading)
-def signatures(session: Session, **asked: Any) -> Answer:
+@_options(_from("30 days ago"), _until, _limit, _by, reading_command)
+def signatures(session: Session, **asked: Any) -> CommandResult:
     """List the transactions that staff signed with the hospital's key on the staff pages, the newest first."""
     found, fields = _ask(session, operations.SIGNATURES, **asked)
     rows = [
         [_time(each.time), each.name, each.sub, each.office, each.method, each.transaction] for each in found.signatures
     ]
-    text = table(("TIME", "WHO", "ACCOUNT", "STAFF ROLE", "METHOD", "TRANSACTION"), rows, "nothing was signed")
-    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).said(
-        f"Found {counted(len(rows), 'signature')} made at the pages for staff in this period.",
+    text = format_table(("TIME", "WHO", "ACCOUNT", "STAFF ROLE", "METHOD", "TRANSACTION"), rows, "nothing was signed")
+    return CommandResult(
+        fields, text, "there are more: raise --limit, or choose a shorter period" * found.more
+    ).with_sentence(
+        f"Found {format_count(len(rows), 'signature')} made at the pages for staff in this period.",
         body=text if rows else "",
         mark=None,
     )

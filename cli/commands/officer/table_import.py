@@ -17,22 +17,29 @@ from caretrace.answers.officer import StoredTables
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
 from caretrace.operations.access_log import STORE_TABLES
-from cli.command import Answer, Verb
-from cli.import_files import Part, files_in, forms_note, named_columns, read_parts, unreadable
-from cli.layout import facts, table
-from cli.options import reading
+from cli.command import CliCommand, CommandResult
+from cli.import_files import (
+    TableInput,
+    files_in,
+    mrn_variants_warning,
+    parse_column_options,
+    read_file_or_sheets,
+    unreadable_file_error,
+)
+from cli.layout import format_fields, format_table
+from cli.options import reading_command
 from cli.progress import Progress
 from cli.session import home_of_node
-from cli.summary import Mark, counted
-from node.config import Config, LogSource
+from cli.summary import StatusMark, format_count
+from node.config import Config, LogSourceSettings
 from node.home import load_config
-from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, plain_id
-from node.hospital.access_log.days import zone_name
-from node.hospital.access_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
+from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
+from node.hospital.access_log.days import hospital_zone_name
+from node.hospital.access_log.formats import KINDS, AuditFileReader, TableFormat, TableRow, read_table_fields
 from node.hospital.access_log.ingest import (
     EventError,
-    FormError,
-    HeaderError,
+    TableHeaderError,
+    UnreadableInputError,
 )
 
 _ROWS_MAX = 2_000_000
@@ -46,7 +53,7 @@ _Refusals = dict[tuple[str, str], list[Any]]
 
 @click.command(
     "import",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace officer import staff staff.csv --replace --node north\n"
     "caretrace officer import encounters stays.csv --column department=OE --dry-run --node north",
 )
@@ -58,10 +65,10 @@ _Refusals = dict[tuple[str, str], list[Any]]
 @click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="How to read 01/02/2026.  [the source's]")
 @click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
 @click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
-@reading
+@reading_command
 def import_table(
     session: Session, kind: str, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool, **chosen: Any
-) -> Answer:
+) -> CommandResult:
     """Store a table of the hospital's staff, patients or encounters, for the list of unusual accesses.
 
     It may be xlsx, or CSV with any separator and encoding, also packed with gzip. FILE may be a folder of such files.
@@ -74,7 +81,7 @@ def import_table(
     found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
     if replaces and not rows:
         raise CareTraceError(
-            FormError.code, f"{file.name} has no usable row, so nothing was replaced", exit_code=Exit.USAGE
+            UnreadableInputError.code, f"{file.name} has no usable row, so nothing was replaced", exit_code=Exit.USAGE
         )
     stored = _send_rows(session, kind, [] if dry_run else _join_departments([*rows.values()]), replaces=replaces)
     places = defaultdict[str, list[str]](list)
@@ -90,42 +97,49 @@ def import_table(
     fields = {"kind": kind, "dry_run": dry_run, "columns": found, "rows": len(rows), "refused": refused}
     shown = {"readable" if dry_run else "stored": f"{len(rows)} rows", "refused": refused}
     shown |= {"columns": [f"{field}={title}" for field, title in found.items()], "no column for": unused or None}
-    text = f"{facts(shown.items())}\n\n{table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
+    text = (
+        f"{format_fields(shown.items())}\n\n{format_table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
+    )
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
-    fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{forms_note({*stored.shortened})}".strip()
-    sentence = f"{'Would store' if dry_run else 'Stored'} {len(rows):,} of {counted(len(rows) + refused, 'row')}."
-    return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK).headed(sentence, Mark.GOOD)
+    fields["shortened"], note = (
+        len({*stored.shortened}),
+        f"{guess}\n{mrn_variants_warning({*stored.shortened})}".strip(),
+    )
+    sentence = f"{'Would store' if dry_run else 'Stored'} {len(rows):,} of {format_count(len(rows) + refused, 'row')}."
+    return CommandResult(fields, text, note, Exit.ERROR if refused else Exit.OK).with_heading(sentence, StatusMark.GOOD)
 
 
 def _source_of_table(
     config: Config, source: str | None, system: str | None, date_order: Literal["dmy", "mdy"] | None
-) -> LogSource:
+) -> LogSourceSettings:
     """Return how MRNs and times are read. Encounters count by the day, so a missing zone does not matter."""
     sources = config.log_sources
     if source is not None and source not in sources:
         raise usage_error(f"config.toml has no source {source!r}", f"its sources: {', '.join(sources) or 'none'}")
-    usual = sources[source] if source else next(iter(sources.values())) if len(sources) == 1 else LogSource()
+    usual = sources[source] if source else next(iter(sources.values())) if len(sources) == 1 else LogSourceSettings()
     system = system or usual.system or config.patient_number_system
-    zone = usual.zone or zone_name(sources) or "UTC"
+    zone = usual.zone or hospital_zone_name(sources) or "UTC"
     return replace(usual, system=system, zone=zone, date_order=date_order or usual.date_order)
 
 
 def _read_table(
-    files: Sequence[Path], kind: Kind, columns: Sequence[str], source: LogSource, refusals: _Refusals
+    files: Sequence[Path], kind: TableFormat, columns: Sequence[str], source: LogSourceSettings, refusals: _Refusals
 ) -> tuple[dict[str, str], dict[str, TableRow], str]:
     """Return the columns, the rows by their place, and notes on encodings, sheets and missing columns."""
-    named = named_columns(columns, kind.titles)
+    named = parse_column_options(columns, kind.titles)
     titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
     rows, today = dict[str, TableRow](), datetime.fromtimestamp(time.time(), UTC).date()
     used, notes = dict[str, str](), list[str]()
 
-    def take(name: str, part: Part) -> None:
-        delivery = Delivery(part.read, source)
-        found, read = read_fields(delivery.lines(), titles, kind.required)
+    def take(name: str, part: TableInput) -> None:
+        delivery = AuditFileReader(part.read, source)
+        found, read = read_table_fields(delivery.lines(), titles, kind.required)
         if missing := [field for field in named if field not in found]:
-            raise HeaderError(f"the header has no column {named[missing[0]]}")
+            raise TableHeaderError(f"the header has no column {named[missing[0]]}")
         if not found.keys() & {*kind.one_of}:
-            raise HeaderError(f"no column was recognised for {' or '.join(kind.one_of)}", "use --column FIELD=TITLE")
+            raise TableHeaderError(
+                f"no column was recognised for {' or '.join(kind.one_of)}", "use --column FIELD=TITLE"
+            )
         used.update(found)
         notes.extend(
             f"no column was recognised for {field}, so {result}. If there is one, give --column {field}=TITLE"
@@ -141,14 +155,14 @@ def _read_table(
             except EventError as error:
                 _refuse(refusals, where, error)
             if len(rows) > _ROWS_MAX:
-                raise FormError(f"it has more than {_ROWS_MAX} rows", "split the file")
+                raise UnreadableInputError(f"it has more than {_ROWS_MAX} rows", "split the file")
         notes.append(delivery.guess)
 
     for file in files:
         try:
-            notes.extend(read_parts(file, partial(take, str(file) if len(files) > 1 else "")))
-        except FormError as error:
-            raise unreadable(file, error) from None
+            notes.extend(read_file_or_sheets(file, partial(take, str(file) if len(files) > 1 else "")))
+        except UnreadableInputError as error:
+            raise unreadable_file_error(file, error) from None
     return used, rows, "\n".join(filter(None, dict.fromkeys(notes)))
 
 
@@ -163,9 +177,9 @@ def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
         if not isinstance(row, Employee):
             joined[at] = row
             continue
-        before = joined.get(plain_id(row.id))
+        before = joined.get(normalise_user_id(row.id))
         earlier = before.departments if isinstance(before, Employee) else ()
-        joined[plain_id(row.id)] = replace(row, departments=tuple(dict.fromkeys((*earlier, *row.departments))))
+        joined[normalise_user_id(row.id)] = replace(row, departments=tuple(dict.fromkeys((*earlier, *row.departments))))
     return list(joined.values())
 
 

@@ -8,7 +8,7 @@ import msgspec
 
 from caretrace.answers.patient_names import Freezes
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import ask, find_did
+from caretrace.client.lookup import call_operation, find_did
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.patient_names import (
@@ -23,44 +23,52 @@ from caretrace.operations.patient_names import (
     Separation,
     WrongClaim,
 )
-from cli.command import Answer, Verb
-from cli.commands.patient.names import move
-from cli.commands.patient.unclaimed import find_file
-from cli.layout import facts, printable, table
-from cli.options import reading, user_name
-from cli.summary import Mark, counted
+from cli.command import CliCommand, CommandResult
+from cli.commands.patient.names import move_mrns
+from cli.commands.patient.unclaimed import find_chart
+from cli.layout import format_fields, format_table, printable
+from cli.options import reading_command, user_name
+from cli.summary import StatusMark, format_count
 
 _patient = click.argument("patient", metavar="MRN|DID")
 _reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
 
 
-@click.command("undo-claim", cls=Verb, example="caretrace patient undo-claim 4712 --reason 'false card' --node north")
+@click.command(
+    "undo-claim", cls=CliCommand, example="caretrace patient undo-claim 4712 --reason 'false card' --node north"
+)
 @click.argument("number", metavar="[SYSTEM|]MRN")
 @_reason
 @click.option(
     "--to", "who", metavar="PATIENT", help="The right patient, if they have a key.  [a new chart without one]"
 )
-@reading
-def undo_claim(session: Session, number: str, reason: str, who: str | None) -> Answer:
+@reading_command
+def undo_claim(session: Session, number: str, reason: str, who: str | None) -> CommandResult:
     """Undo a claim by the wrong person: freeze the chart, and move its MRN and its records.
 
     The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen
     chart. So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
     """
-    undone, _ = ask(session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", user_name()))
+    undone, _ = call_operation(
+        session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", user_name())
+    )
     wish = partial(NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=user_name())
     # If the chart has another MRN too, its undecided records may be the wrong person's own.
-    moved = move(session, wish(all=not ask(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers))
-    text = f"{facts([('frozen', undone.frozen), ('new chart', undone.patient)])}\n\n{moved.text}"
+    moved = move_mrns(
+        session, wish(all=not call_operation(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers)
+    )
+    text = f"{format_fields([('frozen', undone.frozen), ('new chart', undone.patient)])}\n\n{moved.text}"
     done = replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
-    return done.headed(f"The claim is undone, and the chart that was claimed with {number} is frozen.", Mark.GOOD)
+    return done.with_heading(
+        f"The claim is undone, and the chart that was claimed with {number} is frozen.", StatusMark.GOOD
+    )
 
 
-@click.command("freeze", cls=Verb, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
+@click.command("freeze", cls=CliCommand, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
 @_patient
 @_reason
-@reading
-def freeze(session: Session, patient: str, reason: str) -> Answer:
+@reading_command
+def freeze(session: Session, patient: str, reason: str) -> CommandResult:
     """Freeze a patient's chart at once: nobody reads its records, not its owner, and not in an emergency.
 
     Use it if the wrong person may have the chart. Clinicians are told that records are missing. A freeze by the
@@ -70,18 +78,20 @@ def freeze(session: Session, patient: str, reason: str) -> Answer:
     return _change(session, patient, reason, is_frozen=True)
 
 
-@click.command("unfreeze", cls=Verb, example="caretrace patient unfreeze 4712 --reason 'identity checked' --node north")
+@click.command(
+    "unfreeze", cls=CliCommand, example="caretrace patient unfreeze 4712 --reason 'identity checked' --node north"
+)
 @_patient
 @_reason
-@reading
-def unfreeze(session: Session, patient: str, reason: str) -> Answer:
+@reading_command
+def unfreeze(session: Session, patient: str, reason: str) -> CommandResult:
     """End this hospital's freeze of a chart. Records that belong to another patient stay closed."""
     return _change(session, patient, reason, is_frozen=False)
 
 
-def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> Answer:
-    wish = FreezeChange(find_file(session, patient).patient, reason, is_frozen, user_name())
-    found, _ = ask(session, CHANGE_FREEZE, wish)
+def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> CommandResult:
+    wish = FreezeChange(find_chart(session, patient).patient, reason, is_frozen, user_name())
+    found, _ = call_operation(session, CHANGE_FREEZE, wish)
     if is_frozen:
         sentence = f"Froze the chart of {patient}."
     else:
@@ -89,33 +99,33 @@ def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> 
     return _freezes(found, "the chart is not frozen", sentence)
 
 
-@click.command("freezes", cls=Verb, example="caretrace patient freezes --node north")
-@reading
-def freezes(session: Session) -> Answer:
+@click.command("freezes", cls=CliCommand, example="caretrace patient freezes --node north")
+@reading_command
+def freezes(session: Session) -> CommandResult:
     """List the frozen charts, and the members that have not heard of a freeze yet."""
-    return _freezes(ask(session, FREEZES, NoQuestion())[0], "no chart is frozen")
+    return _freezes(call_operation(session, FREEZES, NoQuestion())[0], "no chart is frozen")
 
 
-def _freezes(found: Freezes, if_none: str, change: str = "") -> Answer:
+def _freezes(found: Freezes, if_none: str, change: str = "") -> CommandResult:
     """List freezes. ``change`` is the sentence of a command that has changed one."""
     rows = [
         [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
         for e in found.freezes
     ]
     heads = ["CHART", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
-    shown = Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
-    brief = table([*heads[1:], heads[0]], [[*rest, file] for file, *rest in rows], "")
+    shown = CommandResult(msgspec.to_builtins(found), format_table(heads, rows, if_none))
+    brief = format_table([*heads[1:], heads[0]], [[*rest, file] for file, *rest in rows], "")
     files = {each.patient for each in found.freezes}
-    sentence = f"{counted(len(files), 'chart is', 'charts are')} frozen." if rows else f"{if_none.capitalize()}."
-    return shown.said(change or sentence, body=brief, mark=Mark.GOOD if change else None)
+    sentence = f"{format_count(len(files), 'chart is', 'charts are')} frozen." if rows else f"{if_none.capitalize()}."
+    return shown.with_sentence(change or sentence, body=brief, mark=StatusMark.GOOD if change else None)
 
 
-@click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")
+@click.command("other-files", cls=CliCommand, example="caretrace patient other-files 4712 --node south")
 @_patient
 @click.option("--separate", metavar="DID", help="Mark this chart as another person's. Nobody can undo it.")
 @click.option("--reason", help="How you know that. The hospital's node keeps it.")
-@reading
-def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> Answer:
+@reading_command
+def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> CommandResult:
     """List the charts that may be the same person's. Their exclusions apply to this one.
 
     They matched the same emergency search, or their MRN has moved here. Separate two charts only if you know that
@@ -123,17 +133,19 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
     """
     if (separate is None) is not (reason is None):
         raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")
-    did = find_file(session, patient).patient
+    did = find_chart(session, patient).patient
     if separate is None or reason is None:
-        found, _ = ask(session, OTHER_FILES, OfPatient(did))
+        found, _ = call_operation(session, OTHER_FILES, OfPatient(did))
     else:
-        found, _ = ask(session, SEPARATE_FILES, Separation(did, find_did(session, separate), reason, user_name()))
+        found, _ = call_operation(
+            session, SEPARATE_FILES, Separation(did, find_did(session, separate), reason, user_name())
+        )
     rows = [
         [each.patient, each.member, "no" if each.separated_by is None else f"yes, by {printable(each.separated_by)}"]
         for each in found.files
     ]
     note = f"sensitive records stay closed until these hospitals answer: {', '.join(found.unanswered)}"
-    text = table(["CHART", "HOSPITAL", "SEPARATED"], rows, "no other chart is known")
-    return Answer(msgspec.to_builtins(found), text, note if found.unanswered else "").listing(
-        rows, f"{counted(len(rows), 'other chart')} may belong to this patient."
+    text = format_table(["CHART", "HOSPITAL", "SEPARATED"], rows, "no other chart is known")
+    return CommandResult(msgspec.to_builtins(found), text, note if found.unanswered else "").listing(
+        rows, f"{format_count(len(rows), 'other chart')} may belong to this patient."
     )

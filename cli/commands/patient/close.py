@@ -6,8 +6,8 @@ import click
 
 from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import ask, find_acting, person_of
+from caretrace.client.http import Json, convert_response
+from caretrace.client.lookup import call_operation, fetch_person, find_signer_and_patient
 from caretrace.client.people import linked_dids
 from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
@@ -19,23 +19,23 @@ from caretrace.operations.operation import OfPatient
 from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from cli.command import Answer, Verb
-from cli.layout import facts, short
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_fields, short_id
 from cli.lookup import grantees
-from cli.options import signing
-from cli.summary import counted
-from cli.writing import confirm_second
+from cli.options import signing_command
+from cli.summary import format_count
+from cli.writing import confirm_cosigning
 
 GUARDIANS_ERASE_SINCE = 5
 _AT_ONCE = 50
 
 
-@click.command("close", cls=Verb, example="caretrace patient close --as pia --node north")
+@click.command("close", cls=CliCommand, example="caretrace patient close --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or a guardian.  [the only key]")
 @click.option("--patient", metavar="PATIENT", help="The patient, if a guardian signs.  [the signer]")
 @click.option("--yes", is_flag=True, help="Do not ask. Nobody can undo an erasure.")
-@signing
-def close_file(session: Session, who: str | None, patient: str | None, yes: bool) -> Answer:
+@signing_command
+def close_file(session: Session, who: str | None, patient: str | None, yes: bool) -> CommandResult:
     """Close a patient's whole file, and ask for the erasure of all its records.
 
     An exclusion keeps everybody out, also in emergencies, and hospitals copy nothing more from their own systems. A
@@ -43,12 +43,12 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
 
     If the command is interrupted, run it again. consent end-exclusion opens the file for new records.
     """
-    key, did, ward = find_acting(session, patient, who)
+    key, did, ward = find_signer_and_patient(session, patient, who)
     if ward:
         _require_guardian(session, did, key)
     if not yes:
         told = {"patient": session.wallet.shown(did), "records to erase": len(_unerased(session, did))}
-        confirm_second(told, "Close this file, also for emergencies, and erase its records? Nobody can undo that")
+        confirm_cosigning(told, "Close this file, also for emergencies, and erase its records? Nobody can undo that")
     secrets = session.open(key)
     if (exclusion := _closing_exclusion(session, did)) is None:
         (made,) = commit_each(session, key, secrets, "consent.exclude", [Exclude(CLOSING, True, ward)])
@@ -73,14 +73,16 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
         notes.append(
             f"the linked file {session.wallet.shown(other)} is closed too; to erase it, repeat this with its key"
         )
-    return Answer(fields, facts((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes)).said(
-        f"Closed the file, and requested the erasure of {counted(len(erased), 'record')}.", short(exclusion)
+    return CommandResult(
+        fields, format_fields((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes)
+    ).with_sentence(
+        f"Closed the file, and requested the erasure of {format_count(len(erased), 'record')}.", short_id(exclusion)
     )
 
 
 def _require_guardian(session: Session, patient: str, key: Key) -> None:
     """Refuse before anything is signed, if the ledger would take the exclusion and refuse the erasures."""
-    delegates = person_of(session, patient).delegates or ()
+    delegates = fetch_person(session, patient).delegates or ()
     is_guardian = any(each.delegate == encode_did(key.did) and each.attested_by for each in delegates)
     if not is_guardian or session.status.protocol.version < GUARDIANS_ERASE_SINCE:
         detail = f"only the patient can ask for erasure, or a guardian from protocol version {GUARDIANS_ERASE_SINCE} on"
@@ -88,19 +90,19 @@ def _require_guardian(session: Session, patient: str, key: Key) -> None:
 
 
 def _unerased(session: Session, patient: str) -> list[str]:
-    records = as_answer(list_records(session, patient).records, list[Record])
+    records = convert_response(list_records(session, patient).records, list[Record])
     return [each.record for each in records if each.erasure is None]
 
 
 def _closed_to(session: Session, key: Key, records: list[str]) -> set[str]:
     question = Check(requester=encode_did(key.did), purpose="FAMRQT", records=tuple(records))
-    refused = ask(session, CHECK_READS, question)[0].refused
+    refused = call_operation(session, CHECK_READS, question)[0].refused
     return {each.record for each in refused if each.code == "consent.denied"}
 
 
 def _closing_exclusion(session: Session, patient: str) -> str | None:
     """Return the exclusion that an earlier run has made."""
-    for each in ask(session, CONSENTS, OfPatient(patient))[0].consents:
+    for each in call_operation(session, CONSENTS, OfPatient(patient))[0].consents:
         said = each.provision
         limits: list[object] = [
             grantees(said),

@@ -17,12 +17,18 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.answers.record import Record
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import find_did, person_of
-from caretrace.client.many_reads import ManyReads, WantedRecord
-from caretrace.client.record_lists import fields_of, list_records, notes_on, wait_for_ehrs, will_pass
+from caretrace.client.http import Json, convert_response
+from caretrace.client.lookup import fetch_person, find_did
+from caretrace.client.many_reads import BatchRecordReader, RecordToRead
+from caretrace.client.record_lists import (
+    format_gap_warnings,
+    gap_json_fields,
+    has_transient_gap,
+    list_records,
+    wait_for_ehrs,
+)
 from caretrace.client.session import Session
-from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, receipt_of_line, verify_trail, whole_trail
+from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, fetch_entry_receipt, fetch_whole_trail, verify_trail
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import private_writer, write_private
@@ -32,15 +38,15 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.study import EXPORT_ACTION
-from cli.access_log import AccessHistory, answer_list, fetch_repeats, own_query
-from cli.command import Answer, Verb
-from cli.encrypted_research import is_sealing, research_of
-from cli.layout import facts, for_a_file, is_brief, printable
-from cli.options import signing
+from cli.access_log import AccessHistory, access_report_result, fetch_repeated_reads, patient_auth_query
+from cli.command import CliCommand, CommandResult
+from cli.encrypted_research import fetch_research_status, supports_encrypted_rules
+from cli.layout import format_fields, is_brief, plain_layout, printable
+from cli.options import signing_command
 from cli.progress import Progress
-from cli.record_files import write_record
-from cli.summary import Mark, counted
-from cli.trail_forms import FIELDS, as_csv, as_spreadsheet, line_in
+from cli.record_files import add_file_extensions
+from cli.summary import StatusMark, format_count
+from cli.trail_formats import FIELDS, as_csv, as_spreadsheet, parse_trail_entry
 from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported chart -----------------------------------------------------------------------------------------------
@@ -49,13 +55,13 @@ from node.hospital.access_log.entries import LogMismatchError
 _OWN_REQUEST = "PATRQT"
 _GAPS_FILE = "INCOMPLETE.txt"
 _WITHHELD_FILE = "WITHHELD.txt"
-_WITHHELD_WORDS = (
+_WITHHELD_MESSAGE = (
     "Some records may be hidden from the person who made this export. It lacks these records, their lines of the "
     "trail, some consents, and research. The trail has no proof."
 )
 
 
-class ExportedFile:
+class ChartExporter:
     """The folder of one patient's chart."""
 
     def __init__(self, session: Session, key: Key, patient: str, folder: Path) -> None:
@@ -84,7 +90,7 @@ class ExportedFile:
             if error.code != WITHHELD:
                 raise
             self.is_withheld = True
-            write_private(self._folder / _WITHHELD_FILE, f"{_WITHHELD_WORDS}\n".encode(), replace=True)
+            write_private(self._folder / _WITHHELD_FILE, f"{_WITHHELD_MESSAGE}\n".encode(), replace=True)
             found = VerifiedTrail(lines=self._lines())
         if found.is_cut:
             hint = "try again later, or at the node of another member"
@@ -107,7 +113,7 @@ class ExportedFile:
         Raises:
             CareTraceError: the node cannot show its log, or the log does not match its checkpoints.
         """
-        found = fetch_repeats(self._session, self._patient, {})
+        found = fetch_repeated_reads(self._session, self._patient, {})
         pages = found.pages
         if found.openings or pages[0].lost:
             name = f"repeats/{pages[0].member}"
@@ -116,7 +122,7 @@ class ExportedFile:
             self._write_json(f"{name}.json", found.fields)
         return len(found.openings)
 
-    def write_looks(self, lines: list[Json]) -> tuple[int, CareTraceError | None]:
+    def write_access_history(self, lines: list[Json]) -> tuple[int, CareTraceError | None]:
         """Write the access history, with the proofs of the hospitals' logs. ``lines`` is the verified trail.
 
         Return the number of its entries, and why a log could not be checked. The list says which ones were.
@@ -137,8 +143,8 @@ class ExportedFile:
             for log in each.logs:
                 name = f"{quote(each.member, safe='')}-{quote(log, safe='')}.proof"
                 write_private(folder / name, msgspec.json.encode(found.proofs[each.member, log]), replace=True)
-        with for_a_file():
-            text = click.unstyle(answer_list(self._session, found, "table", is_unfolded=True).text)
+        with plain_layout():
+            text = click.unstyle(access_report_result(self._session, found, "table", is_unfolded=True).text)
         listed = found.fields
         for row in listed["looks"]:
             # As in the trail, the entry of a study's export names no patient. Released verifiers reject it otherwise.
@@ -153,11 +159,15 @@ class ExportedFile:
         return len(found.entries), failure
 
     def _lines(self) -> list[Json]:
-        return whole_trail(self._session, PATIENT_TRAIL.path(did=self._patient)).entries
+        return fetch_whole_trail(self._session, PATIENT_TRAIL.path(did=self._patient)).entries
 
     def write_consents(self, lines: list[Json]) -> None:
         """Write every consent and exclusion that the trail names, as the ledger has it now."""
-        made = [line.consent for line in map(line_in, lines) if line.action in ("grant", "exclude") and line.consent]
+        made = [
+            line.consent
+            for line in map(parse_trail_entry, lines)
+            if line.action in ("grant", "exclude") and line.consent
+        ]
         ids, node = dict.fromkeys(made), self._session.node
         self._write_json("consents.json", [node.get(CONSENT.path(consent=each), Json) for each in ids])
         resources = [{"resource": node.get(CONSENT_AS_FHIR.path(consent=each), Json)} for each in ids]
@@ -165,35 +175,37 @@ class ExportedFile:
 
     def write_research(self) -> None:
         """Write the patient's research rule, open studies and withdrawals. If encrypted, the trail lacks them."""
-        if is_sealing(self._session) and not self.is_withheld:
+        if supports_encrypted_rules(self._session) and not self.is_withheld:
             self._session.open(self._key)
-            self._write_json("research.json", research_of(self._session, parse_did(self._patient)))
+            self._write_json("research.json", fetch_research_status(self._session, parse_did(self._patient)))
 
     def write_gaps(self) -> list[RecordGap]:
         """Have the hospitals sync the chart from their EHRs. Write and return the remaining gaps."""
-        gaps = wait_for_ehrs(self._session, self._patient, **own_query(self._session, self._key, self._patient))
+        gaps = wait_for_ehrs(
+            self._session, self._patient, **patient_auth_query(self._session, self._key, self._patient)
+        )
         (self._folder / _GAPS_FILE).unlink(missing_ok=True)
         if gaps:
-            text = printable("".join(f"{each}\n" for each in notes_on(gaps)))
+            text = printable("".join(f"{each}\n" for each in format_gap_warnings(gaps)))
             write_private(self._folder / _GAPS_FILE, text.encode(), replace=True)
         return gaps
 
     def write_records(self) -> list[Json]:
         """Fetch every missing record; return what is known of each, and the reason if it is still missing."""
-        made = [line for line in map(line_in, self._lines()) if line.action in ("add-record", "amend-record")]
+        made = [line for line in map(parse_trail_entry, self._lines()) if line.action in ("add-record", "amend-record")]
         added = {line.record: line for line in made if line.record}
-        records = ExportedRecords(self._folder)
+        records = ExportManifest(self._folder)
         missing = [
-            WantedRecord(record, line.custodian or "")
+            RecordToRead(record, line.custodian or "")
             for record, line in added.items()
             if not self._is_here(records.known.get(record))
         ]
         shown = self._shown() if missing else {}
         folder = self._folder / "records"
-        reads = ManyReads(self._session, self._key, folder.joinpath, _OWN_REQUEST)
+        reads = BatchRecordReader(self._session, self._key, folder.joinpath, _OWN_REQUEST)
         with Progress("fetched", "records") as progress:
             for count, (record, came) in enumerate(
-                write_record(folder, reads.read(missing)), len(added) - len(missing) + 1
+                add_file_extensions(folder, reads.read(missing)), len(added) - len(missing) + 1
             ):
                 registered = {"transaction": added[record].transaction, "registered": added[record].transaction}
                 name = {"file": f"records/{came.file}"} if came.file else {}
@@ -203,8 +215,10 @@ class ExportedFile:
 
     def _shown(self) -> dict[str, Json]:
         """Return what the ledger says of each of the patient's records."""
-        listed = list_records(self._session, self._patient, **own_query(self._session, self._key, self._patient))
-        return {as_answer(each, Record).record: each for each in listed.records}
+        listed = list_records(
+            self._session, self._patient, **patient_auth_query(self._session, self._key, self._patient)
+        )
+        return {convert_response(each, Record).record: each for each in listed.records}
 
     def _is_here(self, record: Json | None) -> bool:
         if not record or not record["file"]:
@@ -230,7 +244,7 @@ class ExportedFile:
     def _require_receipt(self, transaction: str) -> Path:
         """Return the file of a verified receipt. Fetch it, unless this export or an earlier one has stored it."""
         if transaction not in self._verified and not self._is_stored(transaction):
-            self._keep_receipt(transaction, receipt_of_line(self._session, transaction))
+            self._keep_receipt(transaction, fetch_entry_receipt(self._session, transaction))
         self._verified.add(transaction)
         return self._receipt(transaction)
 
@@ -260,7 +274,7 @@ _OFFLINE, _README = Path(__file__).parents[2] / "offline", "README.txt"
 
 @click.command(
     "export",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace patient export --as pia --out my-file --node north\n"
     "caretrace patient export --as pia --out my-file.zip --node north",
 )
@@ -269,8 +283,8 @@ _OFFLINE, _README = Path(__file__).parents[2] / "offline", "README.txt"
 @click.option(
     "--out", metavar="FOLDER|FILE.zip", type=click.Path(path_type=Path), required=True, help="Where to write it."
 )
-@signing
-def export_file(session: Session, who: str | None, patient: str | None, out: Path) -> Answer:
+@signing_command
+def export_file(session: Session, who: str | None, patient: str | None, out: Path) -> CommandResult:
     """Export a patient's whole chart: records, consents, and the trail with the hospitals' signatures.
 
     Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
@@ -278,7 +292,7 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     """
     key = session.only_key(who)
     did = find_did(session, patient) if patient else encode_did(key.did)
-    if person_of(session, did).kind != "patient":
+    if fetch_person(session, did).kind != "patient":
         raise usage_error(
             f"{patient or key.name} is not a patient, and has no chart", "--as PATIENT, or --patient PATIENT"
         )
@@ -287,19 +301,19 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     folder.mkdir(mode=0o700, exist_ok=True)
     if (folder / _README).exists() and not (folder / "records.json").exists():
         raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
-    file = ExportedFile(session, key, did, folder)
+    file = ChartExporter(session, key, did, folder)
     gaps = file.write_gaps()
     records = file.write_records()
     # Before the trail, so that the trail has the permit of each repeated read.
     repeats, failure = _write_repeats(file)
     trail = file.write_trail()
-    looks, unchecked = _write_looks(file, trail.lines)
+    looks, unchecked = _write_access_history(file, trail.lines)
     file.write_consents(trail.lines)
     file.write_research()
     receipts = file.write_receipts(trail.lines)
     _write_offline(session, did, folder)
     missing = [record for record in records if not record["file"]]
-    is_later = any(record["try_again"] for record in missing) or will_pass(gaps)
+    is_later = any(record["try_again"] for record in missing) or has_transient_gap(gaps)
     if is_archive and not is_later:
         _pack(folder, out)
     fields = {
@@ -317,18 +331,18 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     notes = _notes_on_missing(len(missing), erased, is_later=is_later)
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
-    notes += [_WITHHELD_WORDS] * file.is_withheld + [*map(printable, notes_on(gaps))]
+    notes += [_WITHHELD_MESSAGE] * file.is_withheld + [*map(printable, format_gap_warnings(gaps))]
     is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
-    fields |= fields_of(gaps, [], is_withheld=file.is_withheld)
-    return Answer(fields, facts(shown.items()), "\n".join(notes), exit_code=code).said(
+    fields |= gap_json_fields(gaps, [], is_withheld=file.is_withheld)
+    return CommandResult(fields, format_fields(shown.items()), "\n".join(notes), exit_code=code).with_sentence(
         f"Wrote the patient's file to {out}.",
-        counted(len(records) - len(missing), "record"),
+        format_count(len(records) - len(missing), "record"),
         f"without {erased:,} that the patient asked to erase" if erased else "",
         f"{len(missing) - erased:,} could not be fetched" if len(missing) > erased else "",
-        _trail_words(trail),
-        mark=Mark.WARNING if notes else Mark.GOOD,
+        _format_trail_status(trail),
+        mark=StatusMark.WARNING if notes else StatusMark.GOOD,
     )
 
 
@@ -341,12 +355,12 @@ def _notes_on_missing(missing: int, erased: int, *, is_later: bool) -> list[str]
     return ["the missing records cannot be fetched; records.json says why"]
 
 
-def _trail_words(trail: VerifiedTrail) -> str:
+def _format_trail_status(trail: VerifiedTrail) -> str:
     proof = "is proved complete" if trail.is_complete else "is not proved complete; verify_export.py says why"
-    return f"the trail ({counted(len(trail.lines), 'line')}) {proof}"
+    return f"the trail ({format_count(len(trail.lines), 'line')}) {proof}"
 
 
-def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | None]:
+def _write_repeats(file: ChartExporter) -> tuple[int | None, CareTraceError | None]:
     """Return the number of repeated reads, or why they are missing. The patient gets the rest in any case."""
     try:
         return file.write_repeats(), None
@@ -354,10 +368,10 @@ def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | Non
         return None, error
 
 
-def _write_looks(file: ExportedFile, lines: list[Json]) -> tuple[int | None, CareTraceError | None]:
+def _write_access_history(file: ChartExporter, lines: list[Json]) -> tuple[int | None, CareTraceError | None]:
     """Return the number of entries in the access history, and why it is missing or not checked."""
     try:
-        return file.write_looks(lines)
+        return file.write_access_history(lines)
     except CareTraceError as error:
         return None, error
 
@@ -390,7 +404,7 @@ def _pack(folder: Path, out: Path) -> None:
     shutil.rmtree(folder)
 
 
-class ExportedRecords:
+class ExportManifest:
     """What is known of each record, by its id; stored in ``records.json``.
 
     Rewriting that file for each record would take time that grows with the square of their number. So an interrupted

@@ -19,8 +19,8 @@ from caretrace.answers.patient_names import (
     NumberComparison,
 )
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import ask, find_did, find_id
+from caretrace.client.http import Json, convert_response
+from caretrace.client.lookup import call_operation, find_did, find_id
 from caretrace.client.session import Session
 from caretrace.keys.did import is_did
 from caretrace.operations.operation import OfPatient
@@ -41,13 +41,13 @@ from caretrace.operations.patient_names import (
     TypedName,
 )
 from caretrace.protocol.ids import IdKind
-from cli import questions
-from cli.command import Answer, Verb, wants_json
-from cli.layout import facts, number_words, printable, table
+from cli import prompts
+from cli.command import CliCommand, CommandResult, wants_json
+from cli.layout import format_fields, format_mrn, format_table, printable
 from cli.local_time import hospital_zone, local_time
-from cli.options import reading, user_name
+from cli.options import reading_command, user_name
 from cli.progress import Progress
-from cli.summary import Mark, Summary, counted
+from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.access_log.ingest import FORGET
 
@@ -59,7 +59,7 @@ _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
 
 @click.command(
     "name",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace patient name 4712 --given Pia --family Weiss --born 9.2.1951 --patient pia --node north",
 )
 @click.argument("number", metavar="[SYSTEM|]MRN")
@@ -70,7 +70,7 @@ _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
 @click.option("--patient", "who", metavar="PATIENT", help="Link the MRN to this patient: name or DID.")
 @click.option("--confirm", is_flag=True, help="It is the same person, although name or birth date differ.")
 @click.option("--replaces", default="", metavar="MRN", help="Remove this MRN, which was typed by mistake.")
-@reading
+@reading_command
 def name(
     session: Session,
     number: str,
@@ -81,7 +81,7 @@ def name(
     who: str | None,
     confirm: bool,
     replaces: str,
-) -> Answer:
+) -> CommandResult:
     """Store a patient's name, birth date and address under their MRN.
 
     The patient needs no key for this. What you leave out stays as it is. Imports and the gateway store names too.
@@ -98,7 +98,7 @@ def name(
         by=user_name(),
     )
     try:
-        found, stored = ask(session, NAME_PATIENT, typed)
+        found, stored = call_operation(session, NAME_PATIENT, typed)
     except CareTraceError as error:
         if error.code == "patient.unconfirmed":
             error.hint = "check who the patient is; if it is the same person, add --confirm"
@@ -107,24 +107,24 @@ def name(
 
     def summary() -> Summary:
         patient = found.patient and session.wallet.shown(found.patient)
-        known = number_words(found.number or "")
+        known = format_mrn(found.number or "")
         brief = {"born": found.birth_date, "address": found.address, "MRN": known, "patient": patient}
-        body = facts((title, value or None) for title, value in brief.items())
+        body = format_fields((title, value or None) for title, value in brief.items())
         return Summary(f"This node knows the patient as {found.name or known}.", body=body)
 
-    return Answer(stored, facts([("name", found.name), *about.items()])).summarised(summary)
+    return CommandResult(stored, format_fields([("name", found.name), *about.items()])).with_summary(summary)
 
 
 @click.command(
     "find",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace patient find 4712 --node north\ncaretrace patient find 'Pia Weiss' --born 9.2.1951 --node north",
 )
 @click.argument("words", metavar="MRN|NAME", nargs=-1, required=True)
 @click.option("--born", default="", metavar="DATE", help="The birth date. A search by name requires it.")
 @click.option("--everywhere", is_flag=True, help="In an emergency: ask all hospitals.")
-@reading
-def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) -> Answer:
+@reading_command
+def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) -> CommandResult:
     """Find a patient of this hospital by MRN, or by name and birth date. The node logs each search.
 
     For --everywhere, a clinician must sign the request: --node https://NAME@HOST.
@@ -132,13 +132,13 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     text = " ".join(words)
     is_number = "|" in text or any(each.isdigit() for each in text)
     search = NameSearch(text if is_number else "", text if born or not is_number else "", born, everywhere, user_name())
-    found, _ = ask(session, FIND_PATIENTS, search)
+    found, _ = call_operation(session, FIND_PATIENTS, search)
     columns = ["NAME", "BORN", "MRN", "DID", "EXACT", *["HOSPITAL"] * everywhere]
     rows = [
         [
             each.name,
             each.birth_date,
-            number_words(each.number or ""),
+            format_mrn(each.number or ""),
             each.patient,
             each.exact,
             *[each.member] * everywhere,
@@ -148,18 +148,18 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     fields = {"patients": msgspec.to_builtins(found.patients), "unanswered": found.unanswered}
     silent = printable(", ".join(found.unanswered))
     note = f"no answer from {silent}: the patient may be known there; search again" if silent else ""
-    return Answer(fields, table(columns, rows, "nobody found"), note).listing(
-        rows, f"Found {counted(len(rows), 'patient')}."
+    return CommandResult(fields, format_table(columns, rows, "nobody found"), note).listing(
+        rows, f"Found {format_count(len(rows), 'patient')}."
     )
 
 
-@click.command("forget", cls=Verb, example="caretrace patient forget --patient pia --node north")
+@click.command("forget", cls=CliCommand, example="caretrace patient forget --patient pia --node north")
 @click.argument("number", metavar="[MRN]", default="")
 @click.option("--patient", "who", metavar="PATIENT", help="The patient, instead of an MRN: name or DID.")
 @click.option("--access-log", is_flag=True, help="Also remove their DID and MRNs from the local access log.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation of --access-log.")
-@reading
-def forget(session: Session, number: str, who: str | None, access_log: bool, yes: bool) -> Answer:
+@reading_command
+def forget(session: Session, number: str, who: str | None, access_log: bool, yes: bool) -> CommandResult:
     """Remove a patient's name, birth date, address and e-mail address from this hospital's node.
 
     The search log loses the name too. Records and MRNs stay. The next import with the patient's name stores it
@@ -171,15 +171,15 @@ def forget(session: Session, number: str, who: str | None, access_log: bool, yes
     wish = NameToForget(number, (who and find_did(session, who)) or "")
     if access_log:
         return _forget_with_log(session, wish, is_confirmed=yes)
-    done, fields = ask(session, FORGET_NAME, wish)
-    numbers = printable(", ".join(map(number_words, done.numbers)))
+    done, fields = call_operation(session, FORGET_NAME, wish)
+    numbers = printable(", ".join(map(format_mrn, done.numbers)))
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
     removed += ["the e-mail address"] if done.mail else []
     what = ", and ".join(removed)
-    return Answer(fields, f"removed {what}", _lasting(done, fields)).said(f"Removed {what}.")
+    return CommandResult(fields, f"removed {what}", _tombstone_note(done, fields)).with_sentence(f"Removed {what}.")
 
 
-def _lasting(done: ForgottenName | ForgottenIds, fields: Json) -> str:
+def _tombstone_note(done: ForgottenName | ForgottenIds, fields: Json) -> str:
     """Say whether the removal would survive a restore from backup."""
     note = "older backups still have them"
     if kept_by := done.kept_by:
@@ -189,12 +189,12 @@ def _lasting(done: ForgottenName | ForgottenIds, fields: Json) -> str:
     return note + "; the node is still removing them from the search log" * (not done.searches_done)
 
 
-def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool) -> Answer:
+def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool) -> CommandResult:
     question = "Remove this patient from the access log? Nobody can undo this"
-    if not is_confirmed and not (sys.stdin.isatty() and questions.confirm(question)):
+    if not is_confirmed and not (sys.stdin.isatty() and prompts.confirm(question)):
         raise CareTraceError("log.not_confirmed", "not confirmed; nothing was changed", hint="in a script, add --yes")
     try:
-        done, fields = ask(session, FORGET_NAME, wish)
+        done, fields = call_operation(session, FORGET_NAME, wish)
     except CareTraceError as error:
         if error.code != "patient.unknown":
             raise
@@ -202,25 +202,25 @@ def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool
         done = ForgottenName(patient=wish.patient or None, numbers=[wish.number] if wish.number else [], mail=False)
         fields = {"patient": done.patient, "numbers": done.numbers}
     of_log = session.node.post(FORGET, {"patient": done.patient or "", "numbers": done.numbers}, Json)
-    log = as_answer(of_log, ForgottenIds)
+    log = convert_response(of_log, ForgottenIds)
     text = f"removed any name, birth date and address, and {log.forgotten} of these from the access log: "
     fields |= {"forgotten_in_log": log.forgotten}
     fields |= {name: of_log[name] for name in ("kept_by", "searches_done") if name in of_log}
-    return Answer(fields, text + ", ".join(log.ids), _lasting(log, of_log)).said(
-        f"Removed any name, birth date and address. The access log has forgotten {counted(log.forgotten, 'id')}.",
-        *map(number_words, log.ids),
+    return CommandResult(fields, text + ", ".join(log.ids), _tombstone_note(log, of_log)).with_sentence(
+        f"Removed any name, birth date and address. The access log has forgotten {format_count(log.forgotten, 'id')}.",
+        *map(format_mrn, log.ids),
     )
 
 
-@click.command("searches", cls=Verb, example="caretrace patient searches --number 4712 --node north")
+@click.command("searches", cls=CliCommand, example="caretrace patient searches --number 4712 --node north")
 @click.option("--number", help="Only searches that showed the patient with this MRN.")
 @click.option("--from", "first", type=_DAY, metavar="DAY", help="First day, in local time.  [30 days before the last]")
 @click.option("--to", "last", type=_DAY, metavar="DAY", help="Last day, in local time.  [today]")
-@reading
-def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> Answer:
+@reading_command
+def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> CommandResult:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
     days = (each.date() if each else None for each in (first, last))
-    found, _ = ask(session, SEARCHES, SearchesQuestion(number, *days))
+    found, _ = call_operation(session, SEARCHES, SearchesQuestion(number, *days))
     rows = [
         [
             local_time(each.time, hospital_zone(session)),
@@ -229,7 +229,7 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
             ", ".join(filter(None, (each.number, each.name, each.birth_date, each.patient)))
             or "(forgotten)" * each.forgotten,
             each.everywhere,
-            " ".join(map(number_words, each.found)) or "nobody",
+            " ".join(map(format_mrn, each.found)) or "nobody",
         ]
         for each in found.searches
     ]
@@ -237,16 +237,16 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
         f"{found.damaged} search log entries are damaged" * bool(found.damaged),
         "there are more: choose fewer days" * found.more,
     ]
-    text = table(["TIME", "WHO", "OF", "TYPED", "EMERGENCY", "FOUND"], rows, "no searches")
-    return Answer(msgspec.to_builtins(found), text, "; ".join(filter(None, notes))).listing(
-        rows, f"Found {counted(len(rows), 'search', 'searches')}."
+    text = format_table(["TIME", "WHO", "OF", "TYPED", "EMERGENCY", "FOUND"], rows, "no searches")
+    return CommandResult(msgspec.to_builtins(found), text, "; ".join(filter(None, notes))).listing(
+        rows, f"Found {format_count(len(rows), 'search', 'searches')}."
     )
 
 
 # --- MRNs -------------------------------------------------------------------------------------------------------------
 
 
-class Comparison(NamedTuple):
+class PatientMatchResult(NamedTuple):
     """The result of matching an input file to a patient: notes, whether it is unconfirmed, and the stored MRNs."""
 
     notes: list[str]
@@ -255,7 +255,7 @@ class Comparison(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FilePatient:
+class StatedPatientIdentity:
     """The patient identity that an input file states.
 
     ``person`` describes the patient to people, and ``numbers`` are the patient's MRNs: ``system|value``. ``traits``
@@ -268,9 +268,9 @@ class FilePatient:
     merged_ids: tuple[str, ...] = ()
 
 
-def compare_patient(
-    session: Session, patient: str, who: str, bundle: FilePatient, confirm: str | None, *, keep: bool
-) -> Comparison:
+def verify_patient_identity(
+    session: Session, patient: str, who: str, bundle: StatedPatientIdentity, confirm: str | None, *, keep: bool
+) -> PatientMatchResult:
     """Check that the file is about the right patient, and store their MRNs.
 
     Raises:
@@ -280,19 +280,19 @@ def compare_patient(
         raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
     if not bundle.numbers:
         note = f"the file has no MRN, so it was not compared with {who}: {bundle.person}"
-        return Comparison([note], is_unconfirmed=True)
+        return PatientMatchResult([note], is_unconfirmed=True)
     is_confirmed = confirm is not None
     numbers = [each for each in bundle.numbers if not is_did(each.partition("|")[2])]
     if not numbers:
         # The ledger knows whose DID it is, so this hospital need not remember that.
         is_confirmed = is_confirmed or f"{URI_SYSTEM}|{patient}" in bundle.numbers
         is_confirmed = is_confirmed or (keep and _confirm_patient(who, bundle, f"it does not have the DID of {who}"))
-        return Comparison([], is_unconfirmed=not is_confirmed)
+        return PatientMatchResult([], is_unconfirmed=not is_confirmed)
     try:
         if bundle.merged_ids and not is_confirmed:
             # Beside a known MRN, ids do not count. But a merge must not join two patients unnoticed.
-            _ask_numbers(session, patient, bundle.merged_ids)
-        standing = _ask_numbers(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed).standing
+            _compare_mrns(session, patient, bundle.merged_ids)
+        standing = _compare_mrns(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed).standing
     except CareTraceError as error:
         if error.code == "patient.another":
             command = f"caretrace patient move-number {quote(numbers[0])} --to {who} --reason TEXT --dry-run"
@@ -302,9 +302,9 @@ def compare_patient(
             error.message = f"{error.message}: it is about {bundle.person}, not about {who}"
             raise
         is_confirmed = _confirm_patient(who, bundle, error.message, may_ask=keep)
-        standing = _ask_numbers(session, patient, numbers, is_confirmed=True).standing
+        standing = _compare_mrns(session, patient, numbers, is_confirmed=True).standing
     if not keep:
-        return Comparison([], is_unconfirmed=standing != "known" and not is_confirmed)
+        return PatientMatchResult([], is_unconfirmed=standing != "known" and not is_confirmed)
     notes = []
     if standing != "known":
         notes.append(f"the file is about {bundle.person}; this hospital now knows {who} by that")
@@ -312,17 +312,17 @@ def compare_patient(
         is_confirmed = is_confirmed or _confirm_patient(who, bundle, doubt)
         if not is_confirmed:
             notes.append(
-                f"nobody has confirmed that this is {who}; add --confirm {_number_to_confirm(bundle)} to confirm it"
+                f"nobody has confirmed that this is {who}; add --confirm {_mrn_to_confirm(bundle)} to confirm it"
             )
-    ignored = _ask_numbers(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed, keep=True).ignored
+    ignored = _compare_mrns(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed, keep=True).ignored
     if ignored and all(each in ignored or each.startswith("|") for each in numbers):
         notes.append(
             f"no identifier in the file identifies a patient at this hospital: {printable(', '.join(ignored))}"
         )
-    return Comparison(notes, standing != "known" and not is_confirmed, numbers)
+    return PatientMatchResult(notes, standing != "known" and not is_confirmed, numbers)
 
 
-def _ask_numbers(
+def _compare_mrns(
     session: Session,
     patient: str,
     numbers: Sequence[str],
@@ -339,7 +339,7 @@ def _ask_numbers(
     )
 
 
-def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool = True) -> bool:
+def _confirm_patient(who: str, bundle: StatedPatientIdentity, doubt: str, *, may_ask: bool = True) -> bool:
     """Ask at a terminal; return whether somebody has confirmed who the patient is.
 
     Without a ``doubt``, a script needs no confirmation. With one, it has to name the MRN.
@@ -347,24 +347,24 @@ def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool
     # A program that reads the output would never see the question.
     is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not wants_json()
     but = f", but {doubt}" if doubt else ""
-    if is_seen and questions.confirm(f"The file is about {bundle.person}{but}. Is this {who}?"):
+    if is_seen and prompts.confirm(f"The file is about {bundle.person}{but}. Is this {who}?"):
         return True
     if not doubt and not is_seen:
         return False
     reason = f"you did not confirm that this is {who}" if is_seen else doubt
-    hint = f"if it is the same person, add --confirm {_number_to_confirm(bundle)}"
+    hint = f"if it is the same person, add --confirm {_mrn_to_confirm(bundle)}"
     raise CareTraceError("patient.unconfirmed", f"the file is about {bundle.person}; {reason}", hint=hint)
 
 
-def _number_to_confirm(bundle: FilePatient) -> str:
-    from node.formats.fhir.patient_matching import number_to_show
+def _mrn_to_confirm(bundle: StatedPatientIdentity) -> str:
+    from node.formats.fhir.patient_matching import preferred_mrn
 
-    return number_to_show(bundle.numbers).partition("|")[2]
+    return preferred_mrn(bundle.numbers).partition("|")[2]
 
 
 @click.command(
     "move-number",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace patient move-number 'urn:oid:2.999.1|4711' --to pia --reason typo --dry-run --node north\n"
     "caretrace patient move-number 'urn:oid:2.999.1|4711' --to pia --reason typo --node north",
 )
@@ -376,7 +376,7 @@ def _number_to_confirm(bundle: FilePatient) -> str:
 @click.option("--record", "records", metavar="RECORD", multiple=True, help="Move this undecided record too.")
 @click.option("--all", "is_all", is_flag=True, help="Move all undecided records too, and renumbered or merged MRNs.")
 @click.option("--dry-run", is_flag=True, help="Show what would move; change nothing.")
-@reading
+@reading_command
 def move_number(
     session: Session,
     numbers: tuple[str, ...],
@@ -387,7 +387,7 @@ def move_number(
     records: tuple[str, ...],
     is_all: bool,
     dry_run: bool,
-) -> Answer:
+) -> CommandResult:
     """Move an MRN to the right patient, with the records that were ingested under it.
 
     Each record is added to the right patient with its categories, dates and labels, and withdrawn from the wrong one. A
@@ -405,45 +405,45 @@ def move_number(
         all=is_all,
         dry_run=dry_run,
     )
-    return move(session, wish)
+    return move_mrns(session, wish)
 
 
-def move(session: Session, wish: NumbersToMove) -> Answer:
+def move_mrns(session: Session, wish: NumbersToMove) -> CommandResult:
     """Repeat a request of ``POST /v1/patient-numbers/moves`` until no record is left, and say what has moved."""
     with Progress("moved", "records") as progress:
-        done, _ = ask(session, MOVE_NUMBERS, wish)
+        done, _ = call_operation(session, MOVE_NUMBERS, wish)
         while done.left and not wish.dry_run:
             progress.tell(len(done.moved), len(done.moved) + len(done.left))
-            page, _ = ask(session, MOVE_NUMBERS, wish)
+            page, _ = call_operation(session, MOVE_NUMBERS, wish)
             done = msgspec.structs.replace(page, numbers=done.numbers, moved=done.moved + page.moved)
     rows = [[each.from_, f"moved to {each.to}"] for each in done.moved]
     rows += [[each, "would move"] for each in done.left] + [[each, "undecided"] for each in done.undecided]
     rows += [[each.record, f"not moved: {each.why}"] for each in done.refused]
     said = {"would move" if wish.dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
-    text = facts(
-        (f"MRNs that {name}", printable(" ".join(map(number_words, each))) or None) for name, each in said.items()
+    text = format_fields(
+        (f"MRNs that {name}", printable(" ".join(map(format_mrn, each))) or None) for name, each in said.items()
     )
     notes = ["check the undecided records; to move them, add --record RECORD or --all"] if done.undecided else []
     if done.kept_numbers:
         notes.append("the records of the MRNs that stay are not moved; if these are wrong too, move them as well")
-    if others := _possible_files(session, done.patient):
+    if others := _possible_matches(session, done.patient):
         notes.append(
             f"the exclusions of {', '.join(others)} apply to this patient too; if that is another person, "
             f"run caretrace patient other-files {done.patient} --separate DID --reason TEXT"
         )
     verb, count = ("Would move", len(done.left)) if wish.dry_run else ("Moved", len(done.moved))
-    sentence = f"{verb} {counted(len(done.numbers), 'MRN')} and {counted(count, 'record')}."
-    return Answer(
+    sentence = f"{verb} {format_count(len(done.numbers), 'MRN')} and {format_count(count, 'record')}."
+    return CommandResult(
         msgspec.to_builtins(done) | {"dry_run": wish.dry_run},
-        f"{text}\n\n{table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
+        f"{text}\n\n{format_table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
         "\n".join(notes),
         Exit.ERROR if done.refused else Exit.OK,
-    ).headed(sentence, Mark.WARNING if notes else None if wish.dry_run else Mark.GOOD)
+    ).with_heading(sentence, StatusMark.WARNING if notes else None if wish.dry_run else StatusMark.GOOD)
 
 
-def _possible_files(session: Session, patient: str) -> list[str]:
+def _possible_matches(session: Session, patient: str) -> list[str]:
     try:
-        found, _ = ask(session, OTHER_FILES, OfPatient(patient))
+        found, _ = call_operation(session, OTHER_FILES, OfPatient(patient))
     except CareTraceError as error:
         if error.code != "http.no_such_path":  # A node of 0.6.0 knows no other charts.
             raise
@@ -451,22 +451,24 @@ def _possible_files(session: Session, patient: str) -> list[str]:
     return [each.patient for each in found.files if each.separated_by is None]
 
 
-@click.command("show-number", cls=Verb, example="caretrace patient show-number 'urn:oid:2.999.1|4711' --node north")
+@click.command(
+    "show-number", cls=CliCommand, example="caretrace patient show-number 'urn:oid:2.999.1|4711' --node north"
+)
 @click.argument("number", metavar="MRN")
-@reading
-def show_number(session: Session, number: str) -> Answer:
+@reading_command
+def show_number(session: Session, number: str) -> CommandResult:
     """Show whose MRN this is, and who has moved it and why.
 
     Write SYSTEM|MRN if the MRN is not the hospital's own, or if several identifier systems have it.
     """
-    trace, fields = ask(session, NUMBER_HISTORY, OneNumber(number))
+    trace, fields = call_operation(session, NUMBER_HISTORY, OneNumber(number))
     rows = [[each.time, each.from_, each.to, each.by, each.reason] for each in trace.moves]
-    moves = table(["TIME", "FROM", "TO", "BY", "REASON"], rows, "it was never moved")
+    moves = format_table(["TIME", "FROM", "TO", "BY", "REASON"], rows, "it was never moved")
 
     def summary() -> Summary:
         shown = session.wallet.shown
         brief = [[each.time, shown(each.from_), shown(each.to), each.by, each.reason] for each in trace.moves]
-        body = table(["MOVED", "FROM", "TO", "BY", "REASON"], brief, moves)
-        return Summary(f"{number_words(trace.number)} belongs to {shown(trace.patient)}.", [trace.patient], body, None)
+        body = format_table(["MOVED", "FROM", "TO", "BY", "REASON"], brief, moves)
+        return Summary(f"{format_mrn(trace.number)} belongs to {shown(trace.patient)}.", [trace.patient], body, None)
 
-    return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}").summarised(summary)
+    return CommandResult(fields, f"{format_fields([('patient', trace.patient)])}\n\n{moves}").with_summary(summary)

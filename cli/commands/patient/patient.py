@@ -13,10 +13,10 @@ from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.people import Person
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import ask, current_members, find_acting, find_did, person_of
-from caretrace.client.people import opened_links, registration_call
+from caretrace.client.lookup import call_operation, current_members, fetch_person, find_did, find_signer_and_patient
+from caretrace.client.people import decrypt_patient_links, prepare_registration
 from caretrace.client.receipts import Receipt
-from caretrace.client.sending import make_body, read_draft, send
+from caretrace.client.sending import make_body, read_partly_signed, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did, parse_did
@@ -45,15 +45,29 @@ from caretrace.protocol.people import (
     UnlinkIdentity,
 )
 from caretrace.protocol.transaction import LIFETIME_S_MAX, Transaction
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.commands.patient import unclaimed
-from cli.commands.patient.recover import shared_hospital_note
-from cli.layout import facts, table
-from cli.lookup import with_names, with_what_stays
-from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
-from cli.summary import Summary, counted
+from cli.commands.patient.recover import format_same_hospital_warning
+from cli.layout import format_fields, format_table
+from cli.lookup import wallet_with_display_names, with_consents_left_by_delegate
+from cli.options import (
+    FILE,
+    normalise_case,
+    reading_command,
+    revoking_command,
+    scoped_to_member,
+    signing_command,
+    writing_command,
+)
+from cli.summary import Summary, format_count
 from cli.times import END
-from cli.writing import answer, awaiting_second, confirm_second, write, write_call
+from cli.writing import (
+    await_commit_result,
+    awaiting_cosigner_result,
+    confirm_cosigning,
+    submit_payload,
+    submit_prepared,
+)
 
 # --- Patients ---------------------------------------------------------------------------------------------------------
 
@@ -77,7 +91,7 @@ _SECTIONS = {
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     elsewhere={
         "checks": "cli.commands.patient.unclaimed:checks",
         "claim": "cli.commands.patient.unclaimed:claim",
@@ -108,8 +122,8 @@ def patient() -> None:
 @patient.command("register", example="caretrace patient register --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="The patient's name in the wallet.  [the only key in it]")
 @click.option("--without-key", "number", metavar="MRN", help="Register the patient with this MRN.")
-@writing
-def register(session: Session, who: str | None, number: str | None) -> Answer:
+@writing_command
+def register(session: Session, who: str | None, number: str | None) -> CommandResult:
     """Register a patient; the node's member sponsors them.
 
     The patient and the node's member both sign.
@@ -121,23 +135,23 @@ def register(session: Session, who: str | None, number: str | None) -> Answer:
         if who:
             raise usage_error("--without-key and --as exclude each other", "leave out one of them")
         return unclaimed.register_without_key(session, number)
-    return write_call(session, registration_call(session.only_key(who)), lambda made: {"patient": made.did})
+    return submit_prepared(session, prepare_registration(session.only_key(who)), lambda made: {"patient": made.did})
 
 
 @patient.command("show", example="caretrace patient show pia --node north")
 @click.argument("who", metavar="PATIENT")
-@reading
-@concerned
-def show_patient(session: Session, who: str) -> Answer:
+@reading_command
+@scoped_to_member
+def show_patient(session: Session, who: str) -> CommandResult:
     """Show what the ledger says of a patient."""
     return show_person(session, who)
 
 
-def show_person(session: Session, who: str, *, is_choosing: bool = False) -> Answer:
+def show_person(session: Session, who: str, *, is_choosing: bool = False) -> CommandResult:
     """Show the ledger's data about a person, by name or DID."""
-    person, fields = ask(session, PERSON, PersonQuestion(find_did(session, who), choosing=is_choosing))
-    shown = Answer(fields, facts(fields.items()), shared_hospital_note(person.recovery or None))
-    return shown.summarised(lambda: _person_summary(session, person))
+    person, fields = call_operation(session, PERSON, PersonQuestion(find_did(session, who), choosing=is_choosing))
+    shown = CommandResult(fields, format_fields(fields.items()), format_same_hospital_warning(person.recovery or None))
+    return shown.with_summary(lambda: _person_summary(session, person))
 
 
 def _person_summary(session: Session, person: Person) -> Summary:
@@ -156,7 +170,7 @@ def _person_summary(session: Session, person: Person) -> Summary:
         "has moved": [f"{shown(each.practitioner)} to {each.member}" for each in person.moved_practitioners or ()],
         "takeover": [f"{each.member} by {each.successor} ({each.status})" for each in person.successions or ()],
     }
-    body = facts((name, value) for name, value in about.items() if value)
+    body = format_fields((name, value) for name, value in about.items() if value)
     return Summary(f"{person.name or shown(person.did)}: {role} at {hospital}.", [person.did], body, None)
 
 
@@ -177,8 +191,8 @@ signer_option = click.option(
 @click.option(
     "--late-results", is_flag=True, help=f"Let the hospital that you leave add records for {_LATE_RESULTS_DAYS} days."
 )
-@writing
-def choose_hospital(session: Session, who: str | None, signer: str | None, late_results: bool) -> Answer:
+@writing_command
+def choose_hospital(session: Session, who: str | None, signer: str | None, late_results: bool) -> CommandResult:
     """Make the node's member the patient's hospital. Records, consents and exclusions stay.
 
     The patient or a delegate signs, and so does the new hospital. The old one need not agree, or still be a member.
@@ -186,24 +200,24 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
     """
     if late_results and not session.waits:
         raise usage_error("--late-results cannot be combined with --no-wait")
-    key, patient, named = find_acting(session, who, signer)
-    moved = write(session, key, "identity.choose_member", ChooseMember(named), _moved, sponsored=True)
+    key, patient, named = find_signer_and_patient(session, who, signer)
+    moved = submit_payload(session, key, "identity.choose_member", ChooseMember(named), _moved, sponsored=True)
     if not session.waits:
         return moved
-    session.note_member(patient, session.status.member)
+    session.set_member_of(patient, session.status.member)
     before, name = session.present_name(moved.fields["before"]), session.wallet.shown(patient)
     notes = [
         f"{session.status.member} does not know the patient's name yet: caretrace patient name",
         "passkeys work only on the old hospital's pages; sign in at the new one with the recovery code, and add one",
         "the old hospital sends e-mails until you turn them off there; for the new one: caretrace mail on",
     ]
-    if _has_sealed_rule(session, patient):
+    if _has_encrypted_rule(session, patient):
         notes.append("the new hospital cannot decrypt the research rule; set it again: caretrace consent research set")
     if all(each.name != before for each in current_members(session)):
         notes += [f"{before} has left the network, and adds no more records"] if late_results else []
     elif late_results:
         until_s = session.started_s + _LATE_RESULTS_DAYS * 86_400
-        granted = write(session, key, "consent.grant", Grant(_adding(before, until_s), None, named), _granted)
+        granted = submit_payload(session, key, "consent.grant", Grant(_adding(before, until_s), None, named), _granted)
         consent = granted.fields["consent"]
         moved = replace(moved, fields=moved.fields | {"consent": consent})
         notes.append(f"{before} may add records for {_LATE_RESULTS_DAYS} days ({consent})")
@@ -229,9 +243,9 @@ def _adding(member: str, until_s: int) -> Provision:
     )
 
 
-def _has_sealed_rule(session: Session, patient: str) -> bool:
+def _has_encrypted_rule(session: Session, patient: str) -> bool:
     try:
-        return bool(ask(session, RESEARCH, OfPerson(patient))[0].sealed)
+        return bool(call_operation(session, RESEARCH, OfPerson(patient))[0].sealed)
     except CareTraceError as error:
         if error.code != "http.not_yours":  # A delegate for consents may not see the rule.
             raise
@@ -256,8 +270,10 @@ def _has_sealed_rule(session: Session, patient: str) -> bool:
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
-@writing
-def delegate(session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, who: str | None) -> Answer:
+@writing_command
+def delegate(
+    session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, who: str | None
+) -> CommandResult:
     """Let somebody act for a patient: a parent for a child, a daughter for her father.
 
     Delegates sign with their own key, as in consent grant --patient pia --as dora, and every trail shows who acted for
@@ -265,7 +281,7 @@ def delegate(session: Session, delegate_name: str, scopes: tuple[str, ...], unti
     force when the delegation ends.
     """
     arguments = Delegate(parse_did(find_did(session, delegate_name)), tuple(dict.fromkeys(scopes)), until_s)
-    return write(
+    return submit_payload(
         session,
         session.only_key(who),
         "identity.delegate",
@@ -285,11 +301,11 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
 @click.option("--to", "delegate_name", metavar="WHO", required=True, help="Who acts.")
 @click.option("--as", "who", metavar="NAME", required=True, help="Who signs: the patient, or the delegate.")
-@restricting
-def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str) -> Answer:
+@revoking_command
+def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str) -> CommandResult:
     """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
     patient, delegate, key = find_did(session, patient_name), find_did(session, delegate_name), session.key(who)
-    ended = write(
+    ended = submit_payload(
         session,
         key,
         "identity.end_delegation",
@@ -298,39 +314,41 @@ def end_delegation(session: Session, patient_name: str, delegate_name: str, who:
     )
     if encode_did(key.did) != patient:
         return ended  # A former delegate may no longer see the patient's consents.
-    return with_what_stays(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")
+    return with_consents_left_by_delegate(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")
 
 
 @patient.command("delegates", example="caretrace patient delegates pia --node north")
 @click.argument("who", metavar="PATIENT")
-@reading
-@concerned
-def delegates(session: Session, who: str) -> Answer:
+@reading_command
+@scoped_to_member
+def delegates(session: Session, who: str) -> CommandResult:
     """List who may act for a patient now."""
     did = find_did(session, who)
-    found = person_of(session, did).delegates or []
-    wallet = with_names(session, (each.delegate for each in found))
+    found = fetch_person(session, did).delegates or []
+    wallet = wallet_with_display_names(session, (each.delegate for each in found))
     rows = [[wallet.shown(each.delegate), each.scopes, each.until, each.attested_by] for each in found]
-    text = table(["WHO", "MAY", "UNTIL", "GUARDIAN, ATTESTED BY"], rows, "nobody acts for them")
-    return Answer({"patient": did, "delegates": msgspec.to_builtins(found)}, text).listing(
-        rows, f"{counted(len(rows), 'person', 'people')} may act for {wallet.shown(did)}."
+    text = format_table(["WHO", "MAY", "UNTIL", "GUARDIAN, ATTESTED BY"], rows, "nobody acts for them")
+    return CommandResult({"patient": did, "delegates": msgspec.to_builtins(found)}, text).listing(
+        rows, f"{format_count(len(rows), 'person', 'people')} may act for {wallet.shown(did)}."
     )
 
 
 @patient.command("represented-by", example="caretrace patient represented-by dora --node east")
 @click.argument("who", metavar="WHO")
-@reading
-@concerned
-def represented_by(session: Session, who: str) -> Answer:
+@reading_command
+@scoped_to_member
+def represented_by(session: Session, who: str) -> CommandResult:
     """List the patients for whom somebody may act now, and how many requests are waiting for an answer."""
     did = find_did(session, who)
-    page, fields = ask(session, REPRESENTED, OfPerson(did))
+    page, fields = call_operation(session, REPRESENTED, OfPerson(did))
     rows = [
         [session.wallet.shown(each.patient), each.member, each.scopes, each.until, each.requests]
         for each in page.patients
     ]
-    text = table(["PATIENT", "HOSPITAL", "MAY", "UNTIL", "REQUESTS"], rows, "they act for nobody")
-    return Answer({"delegate": did} | fields, text).listing(rows, f"{who} acts for {counted(len(rows), 'patient')}.")
+    text = format_table(["PATIENT", "HOSPITAL", "MAY", "UNTIL", "REQUESTS"], rows, "they act for nobody")
+    return CommandResult({"delegate": did} | fields, text).listing(
+        rows, f"{who} acts for {format_count(len(rows), 'patient')}."
+    )
 
 
 # --- Guardians --------------------------------------------------------------------------------------------------------
@@ -356,10 +374,10 @@ _guardian = click.option("--guardian", metavar="WHO", required=True, help="The g
     help="What the court permits the guardian to do.",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
-@click.option("--second", metavar="MEMBER", type=any_case, help="The hospital that has also seen the decision.")
+@click.option("--second", metavar="MEMBER", type=normalise_case, help="The hospital that has also seen the decision.")
 @click.option("--for-second", "file", metavar="FILE", type=FILE, help="Where to write what it signs.")
-@unclaimed.checking(required=False)
-@writing
+@unclaimed.identity_check_options(required=False)
+@writing_command
 def appoint_guardian(
     session: Session,
     patient_name: str,
@@ -371,7 +389,7 @@ def appoint_guardian(
     seen: IdentityEvidence | None,
     checked_by: str | None,
     yes: bool,
-) -> Answer:
+) -> CommandResult:
     """Attest a guardian whom a court has appointed for a patient who cannot sign.
 
     Check the court's decision first. Your hospital signs the file, and nothing is sent yet: give the file to the second
@@ -381,7 +399,7 @@ def appoint_guardian(
     For a child whom your hospital has registered without a key, give --seen and --checked-by instead of --second. Your
     check that this is the parent is then the only guard against an impostor.
     """
-    unclaimed.require_both(second, file)
+    unclaimed.require_second_signer_options(second, file)
     if (seen is None, checked_by is None) != (second is not None,) * 2:
         detail = "give either --second and --for-second, or --seen and --checked-by for a patient without a key"
         raise usage_error(detail, "caretrace patient appoint-guardian --help")
@@ -397,28 +415,28 @@ def appoint_guardian(
     arguments = AppointGuardian(patient, delegate, tuple(dict.fromkeys(scopes)), until_s)
     if second is None or file is None:
         assert seen is not None, "the options are checked above"
-        child = unclaimed.find_file(session, encode_did(patient))
-        unclaimed.require_alone(child)
+        child = unclaimed.find_chart(session, encode_did(patient))
+        unclaimed.require_no_second_hospital(child)
         question = "" if yes else f"May {guardian} act for this patient"
-        unclaimed.note_check(session, child, delegate, seen, checked_by or "", question)
-        return write(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
+        unclaimed.record_identity_check(session, child, delegate, seen, checked_by or "", question)
+        return submit_payload(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
     body = make_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
-    unclaimed.attest(session, body, file)
+    unclaimed.write_attested_draft(session, body, file)
     fields = {"status": "unsigned", "file": str(file), "guardian": encode_did(delegate), "member": second}
     confirm = f"caretrace patient confirm-guardian {shlex.quote(file.name)}"
-    return awaiting_second(fields, f"{file} waits for {second}, for a day", confirm)
+    return awaiting_cosigner_result(fields, f"{file} waits for {second}, for a day", confirm)
 
 
 @patient.command("confirm-guardian", example="caretrace patient confirm-guardian guardian.json --yes --node south")
 @click.argument("file", metavar="FILE", type=FILE)
 @click.option("--yes", is_flag=True, help="Do not ask; you have compared the appointment with the court's decision.")
-@writing
-def confirm_guardian(session: Session, file: Path, yes: bool) -> Answer:
+@writing_command
+def confirm_guardian(session: Session, file: Path, yes: bool) -> CommandResult:
     """Attest a guardian as the second hospital, and send the appointment.
 
     The command shows who may do what for whom, and asks. Compare it with the court's decision.
     """
-    call, first = read_draft(session, file, AppointGuardian, "a guardian's appointment")
+    call, first = read_partly_signed(session, file, AppointGuardian, "a guardian's appointment")
     if call.body.payer != session.status.member:
         detail = f"{file} is for {call.body.payer}, and this node belongs to {session.status.member}"
         raise CareTraceError("second.not_yours", detail, exit_code=Exit.REFUSED)
@@ -427,7 +445,7 @@ def confirm_guardian(session: Session, file: Path, yes: bool) -> Answer:
     second = session.node.post_msgpack(SPONSOR.path(), [call.body_bytes, [first]], MemberSignature).signature
     started = time.monotonic()
     send(session, call.body_bytes, [first, from_hex(second)])
-    return answer(session, call.id.hex(), started, _appointed)
+    return await_commit_result(session, call.id.hex(), started, _appointed)
 
 
 def _ask_court(session: Session, call: Transaction) -> None:
@@ -441,7 +459,7 @@ def _ask_court(session: Session, call: Transaction) -> None:
         "may": [DELEGATED.get(scope, scope) for scope in said.scopes],
         "until": rfc3339(said.until_s * 1000),
     }
-    confirm_second(told, "Does the court's decision say the same")
+    confirm_cosigning(told, "Does the court's decision say the same")
 
 
 def _appointed(committed: Receipt) -> dict[str, Any]:
@@ -458,15 +476,15 @@ def _appointed(committed: Receipt) -> dict[str, Any]:
 )
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
 @_guardian
-@writing
-def end_guardianship(session: Session, patient_name: str, guardian: str) -> Answer:
+@writing_command
+def end_guardianship(session: Session, patient_name: str, guardian: str) -> CommandResult:
     """End a guardian's rights, for the node's member. Each of the two hospitals that attested the guardian can do this.
 
     The patient and the guardian use patient end-delegation instead. The guardian's consents and exclusions stay in
     force. The command lists them, and says how to end each.
     """
     patient, delegate = find_did(session, patient_name), find_did(session, guardian)
-    ended = write(
+    ended = submit_payload(
         session,
         None,
         "identity.end_guardianship",
@@ -474,7 +492,7 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Answ
         lambda committed: {"guardian": encode_did(committed.event(GuardianshipEnded).delegate)},
         sponsored=True,
     )
-    return with_what_stays(session, ended, patient, delegate, "--as WHO")
+    return with_consents_left_by_delegate(session, ended, patient, delegate, "--as WHO")
 
 
 # --- Links ------------------------------------------------------------------------------------------------------------
@@ -487,8 +505,8 @@ _linking_patient = click.option("--as", "who", metavar="NAME", required=True, he
 @patient.command("link", example="caretrace patient link --as pia --with pia@south --node north")
 @_linking_patient
 @_other_keys
-@writing
-def link(session: Session, who: str, other: str) -> Answer:
+@writing_command
+def link(session: Session, who: str, other: str) -> CommandResult:
     """Tell your hospital and your delegates that other keys are yours too, so that they find your whole chart.
 
     Both keys sign. The exclusions of each chart then apply to the other, and the hospitals that hold its records learn
@@ -506,7 +524,7 @@ def link(session: Session, who: str, other: str) -> Answer:
     same = Same(session.genesis.chain_id, key.did, second.did)
     seed = session.open(second)["signing"]
     sealed = make_link(same, seed, second.signing_key, _link_readers(session, key.did))
-    return write(
+    return submit_payload(
         session,
         key,
         "identity.link",
@@ -517,9 +535,9 @@ def link(session: Session, who: str, other: str) -> Answer:
 
 def _link_readers(session: Session, patient: bytes) -> list[bytes]:
     """Return the keys of the patient, of their own hospital, and of those who act for them."""
-    person = person_of(session, encode_did(patient))
+    person = fetch_person(session, encode_did(patient))
     keys = {each.name: each.encryption_key for each in current_members(session)}
-    delegates = [person_of(session, each.delegate, only_keys=True).sealing_key for each in person.delegates or ()]
+    delegates = [fetch_person(session, each.delegate, only_keys=True).sealing_key for each in person.delegates or ()]
     member = session.present_name(person.member)
     hospital = [keys[member]] if member in keys else []
     return [from_hex(reader) for reader in [person.sealing_key, *hospital, *delegates][:LINK_READERS]]
@@ -530,32 +548,34 @@ def _link_readers(session: Session, patient: bytes) -> list[bytes]:
 @click.option(
     "--as", "who", metavar="NAME", help="Whose key decrypts the links: the patient's, or a delegate's.  [the patient]"
 )
-@signing
-def links(session: Session, patient: str, who: str | None) -> Answer:
+@signing_command
+def links(session: Session, patient: str, who: str | None) -> CommandResult:
     """List a patient's other keys, as far as your key can decrypt the links."""
     did = find_did(session, patient)
-    found = opened_links(session, did, who or patient)
+    found = decrypt_patient_links(session, did, who or patient)
     fields = [{"link": each.link, "time": each.time, "other": other} for each, other in found]
     rows = [
         [each.link, each.time, session.wallet.shown(other) if other else "encrypted for others"]
         for each, other in found
     ]
-    return Answer({"patient": did, "links": fields}, table(["LINK", "SINCE", "ALSO"], rows, "no links")).listing(
-        rows, f"{patient} has {counted(len(rows), 'linked chart')}."
-    )
+    return CommandResult(
+        {"patient": did, "links": fields}, format_table(["LINK", "SINCE", "ALSO"], rows, "no links")
+    ).listing(rows, f"{patient} has {format_count(len(rows), 'linked chart')}.")
 
 
 @patient.command("unlink", example="caretrace patient unlink --as pia --with pia@south --node north")
 @_linking_patient
 @_other_keys
-@restricting
-def unlink(session: Session, who: str, other: str) -> Answer:
+@revoking_command
+def unlink(session: Session, who: str, other: str) -> CommandResult:
     """End a link: your hospital then treats the two DIDs as different people. It may remember what it has seen."""
     key, second = session.key(who), encode_did(session.wallet.did(other))
-    standing = [each.link for each, linked in opened_links(session, encode_did(key.did), who) if linked == second]
+    standing = [
+        each.link for each, linked in decrypt_patient_links(session, encode_did(key.did), who) if linked == second
+    ]
     if not standing:
         raise usage_error(f"{who} has no link to {other}", "list the links: caretrace patient links")
-    return write(
+    return submit_payload(
         session,
         key,
         "identity.unlink",

@@ -9,7 +9,7 @@ import msgspec
 from caretrace.answers.people import Recovery
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import find_did, person_of
+from caretrace.client.lookup import fetch_person, find_did
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -27,13 +27,13 @@ from caretrace.protocol.people import (
     SetRecovery,
     StartRecovery,
 )
-from cli.command import Answer, Noun
-from cli.commands.key import give_key
-from cli.layout import facts, table
-from cli.lookup import with_names
-from cli.options import concerned, reading, restricting, signing, writing
-from cli.summary import Mark, listed
-from cli.writing import AnswerFields, write
+from cli.command import CommandGroup, CommandResult
+from cli.commands.key import bind_key_to_patient
+from cli.layout import format_fields, format_table
+from cli.lookup import wallet_with_display_names
+from cli.options import reading_command, revoking_command, scoped_to_member, signing_command, writing_command
+from cli.summary import StatusMark, format_list
+from cli.writing import ResultFields, submit_payload
 
 _new_key = click.option(
     "--new-key", metavar="WHO", required=True, help="The patient's new key: its DID (key show), or its name."
@@ -43,7 +43,7 @@ _party = click.option(
 )
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def recover() -> None:
     """Replace a patient's lost key with the help of two people. The patient can object for seven days."""
 
@@ -58,24 +58,26 @@ def recover() -> None:
     help="One of two to five people, from at least two members.",
 )
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
-@writing
-def choose_helpers(session: Session, parties: tuple[str, ...], who: str | None) -> Answer:
+@writing_command
+def choose_helpers(session: Session, parties: tuple[str, ...], who: str | None) -> CommandResult:
     """Choose the people who can replace your key if you lose it. Two from different members are needed."""
     arguments = SetRecovery(tuple(parse_did(find_did(session, party)) for party in parties))
-    return write(session, session.only_key(who), "identity.set_recovery", arguments, _patient_of(RecoveryChosen))
+    return submit_payload(
+        session, session.only_key(who), "identity.set_recovery", arguments, _patient_of(RecoveryChosen)
+    )
 
 
 @recover.command("show", example="caretrace patient recover show pia --node north")
 @click.argument("patient", metavar="PATIENT")
-@reading
-@concerned
-def show_recovery(session: Session, patient: str) -> Answer:
+@reading_command
+@scoped_to_member
+def show_recovery(session: Session, patient: str) -> CommandResult:
     """Show whom a patient has chosen, and pending recoveries."""
     did = find_did(session, patient)
-    found = person_of(session, did).recovery or None
+    found = fetch_person(session, did).recovery or None
     parties, under_way = (found.parties, found.under_way) if found else ([], [])
     fields = {"patient": did, **(msgspec.to_builtins(found) or {"parties": [], "under_way": []})}
-    wallet = with_names(session, parties)
+    wallet = wallet_with_display_names(session, parties)
     people = wallet.named({"patient": did, "parties": parties})
     rows = [
         [
@@ -87,15 +89,15 @@ def show_recovery(session: Session, patient: str) -> Answer:
         for each in under_way
     ]
     columns = ["NEW KEY", "STARTED BY", "CONFIRMED BY", "READY AT", "EXPIRES"]
-    text = f"{facts(people.items())}\n\n{table(columns, rows, 'nobody is replacing the key')}"
+    text = f"{format_fields(people.items())}\n\n{format_table(columns, rows, 'nobody is replacing the key')}"
     sentence = f"{'A' if rows else 'No'} recovery of {wallet.shown(did)}'s key is pending."
-    helpers = f"who may recover it: {listed([*map(wallet.shown, parties)]) or 'nobody is named'}"
-    return Answer(fields, text, shared_hospital_note(found)).said(
-        sentence, helpers, body=table(columns, rows, ""), mark=Mark.WARNING if rows else None
+    helpers = f"who may recover it: {format_list([*map(wallet.shown, parties)]) or 'nobody is named'}"
+    return CommandResult(fields, text, format_same_hospital_warning(found)).with_sentence(
+        sentence, helpers, body=format_table(columns, rows, ""), mark=StatusMark.WARNING if rows else None
     )
 
 
-def shared_hospital_note(recovery: Recovery | None) -> str:
+def format_same_hospital_warning(recovery: Recovery | None) -> str:
     """Warn a patient if their helpers cannot replace a lost key any more; empty if they can."""
     if not recovery or not (member := recovery.shared_hospital):
         return ""
@@ -111,12 +113,12 @@ def shared_hospital_note(recovery: Recovery | None) -> str:
 @click.argument("patient", metavar="PATIENT")
 @_new_key
 @_party
-@writing
-def start_recovery(session: Session, patient: str, new_key: str, who: str) -> Answer:
+@writing_command
+def start_recovery(session: Session, patient: str, new_key: str, who: str) -> CommandResult:
     """Start a recovery: name the new key of a patient who lost theirs. First make sure that the patient is asking."""
     key, did, named = session.key(who), find_did(session, patient), find_did(session, new_key)
     arguments = StartRecovery(parse_did(did), parse_did(named))
-    started = write(session, key, "identity.start_recovery", arguments, _patient_of(RecoveryStarted))
+    started = submit_payload(session, key, "identity.start_recovery", arguments, _patient_of(RecoveryStarted))
     if "patient" not in started.fields:
         return started  # The user did not wait for the commit.
     return replace(started, note=_second_step(session, key, did, named))
@@ -128,7 +130,7 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
     By mistake, both people may name the key. Nobody has confirmed it then, and the seven days never begin.
     """
     try:
-        found = person_of(session, patient).recovery
+        found = fetch_person(session, patient).recovery
     except CareTraceError:
         found = None  # The recovery has started, so an error here must not look as if it had not.
     under_way = found.under_way if found else []
@@ -148,19 +150,19 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
 @click.argument("patient", metavar="PATIENT")
 @_new_key
 @_party
-@writing
-def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> Answer:
+@writing_command
+def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> CommandResult:
     """Confirm a recovery as the second person, from another member. The patient then has seven days to object."""
     arguments = ConfirmRecovery(parse_did(find_did(session, patient)), parse_did(find_did(session, new_key)))
-    return write(session, session.key(who), "identity.confirm_recovery", arguments, _confirmed)
+    return submit_payload(session, session.key(who), "identity.confirm_recovery", arguments, _confirmed)
 
 
 @recover.command("object", example="caretrace patient recover object --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="The patient, whose key is not lost.  [the only key]")
-@restricting
-def object_to_recovery(session: Session, who: str | None) -> Answer:
+@revoking_command
+def object_to_recovery(session: Session, who: str | None) -> CommandResult:
     """Stop a recovery, as the patient whose key is not lost."""
-    return write(
+    return submit_payload(
         session, session.only_key(who), "identity.object_to_recovery", ObjectToRecovery(), _patient_of(RecoveryEnded)
     )
 
@@ -168,8 +170,8 @@ def object_to_recovery(session: Session, who: str | None) -> Answer:
 @recover.command("finish", example="caretrace patient recover finish did:key:z6Mk... --as pia-new --node north")
 @click.argument("patient", metavar="PATIENT")
 @click.option("--as", "who", metavar="NAME", required=True, help="The new key in this wallet.")
-@signing
-def finish_recovery(session: Session, patient: str, who: str) -> Answer:
+@signing_command
+def finish_recovery(session: Session, patient: str, who: str) -> CommandResult:
     """Finish a recovery with the new key, after the seven days; the node's member signs too.
 
     The key file then contains the patient's DID. If the command is interrupted, run it again. The patient sees who may
@@ -179,9 +181,9 @@ def finish_recovery(session: Session, patient: str, who: str) -> Answer:
     call = FinishRecovery(parse_did(find_did(session, patient)), key.file.public["sealing"])
 
     def finish() -> Json:
-        return write(session, key, "identity.finish_recovery", call, _recovered, sponsored=True).fields
+        return submit_payload(session, key, "identity.finish_recovery", call, _recovered, sponsored=True).fields
 
-    return give_key(session, key, call.patient, finish)
+    return bind_key_to_patient(session, key, call.patient, finish)
 
 
 def _recovered(committed: Receipt) -> dict[str, Any]:
@@ -193,5 +195,5 @@ def _confirmed(committed: Receipt) -> dict[str, Any]:
     return {"patient": encode_did(event.patient), "finishes": rfc3339(event.finishes_ms)}
 
 
-def _patient_of(kind: type[Any]) -> AnswerFields:
+def _patient_of(kind: type[Any]) -> ResultFields:
     return lambda committed: {"patient": encode_did(committed.event(kind).patient)}

@@ -12,9 +12,9 @@ import click
 from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.patient_names import FileRegistration, PatientFile
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Json, as_answer, from_hex
-from caretrace.client.lookup import ask, find_did, member_named, person_of
-from caretrace.client.sending import make_body, read_draft, send, write_draft
+from caretrace.client.http import Json, convert_response, from_hex
+from caretrace.client.lookup import call_operation, fetch_member, fetch_person, find_did
+from caretrace.client.sending import make_body, read_partly_signed, send, write_partly_signed
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -34,12 +34,12 @@ from caretrace.operations.patient_names import (
 from caretrace.operations.people import ATTEST
 from caretrace.protocol.people import FinishRecovery, IdentityEvidence
 from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
-from cli.command import Answer, Verb
-from cli.commands.key import give_key
-from cli.layout import facts, number_words, printable, table
-from cli.options import FILE, any_case, reading, signing, user_name
-from cli.summary import Summary, counted
-from cli.writing import answer, awaiting_second, confirm_second, write
+from cli.command import CliCommand, CommandResult
+from cli.commands.key import bind_key_to_patient
+from cli.layout import format_fields, format_mrn, format_table, printable
+from cli.options import FILE, normalise_case, reading_command, signing_command, user_name
+from cli.summary import Summary, format_count
+from cli.writing import await_commit_result, awaiting_cosigner_result, confirm_cosigning, submit_payload
 
 _ONLY_GUARD = "Your check of the person's identity is the only guard against an impostor"
 _STILL_OBJECTED = (
@@ -50,30 +50,30 @@ _STILL_OBJECTED = (
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def register_without_key(session: Session, number: str) -> Answer:
+def register_without_key(session: Session, number: str) -> CommandResult:
     """Have the node register the patient with this MRN, unless they already have a chart."""
     fields = session.node.post(REGISTER_FILE.path(), {"numbers": [number]}, Json)
-    found = as_answer(fields, FileRegistration)
+    found = convert_response(fields, FileRegistration)
     sentence = f"The patient with MRN {number} has a chart{' without a key' * found.unclaimed}."
-    done = Answer(fields, facts(fields.items()), "" if found.new else "this patient had a chart already")
-    return done.summarised(lambda: Summary(sentence, [found.patient]))
+    done = CommandResult(fields, format_fields(fields.items()), "" if found.new else "this patient had a chart already")
+    return done.with_summary(lambda: Summary(sentence, [found.patient]))
 
 
 # --- Objections -------------------------------------------------------------------------------------------------------
 
 
-@click.command("object", cls=Verb, example="caretrace patient object 4712 --node north")
+@click.command("object", cls=CliCommand, example="caretrace patient object 4712 --node north")
 @click.argument("number", metavar="[SYSTEM|]MRN")
 @click.option("--withdraw", is_flag=True, help="The patient no longer objects.")
-@reading
-def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
+@reading_command
+def object_to_file(session: Session, number: str, withdraw: bool) -> CommandResult:
     """Record that a patient objects to a chart without a key. The node then does not register them.
 
     If it has done so already, no emergency finds the chart by name, and this hospital releases none of its records.
     A claim of the chart does not end the objection.
     """
-    done, fields = ask(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, user_name()))
-    text = f"{'withdrawn' if withdraw else 'recorded'} for {printable(number_words(done.number))}"
+    done, fields = call_operation(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, user_name()))
+    text = f"{'withdrawn' if withdraw else 'recorded'} for {printable(format_mrn(done.number))}"
     if withdraw:
         note = ""
     elif done.unclaimed:
@@ -86,24 +86,24 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
         note = "" if done.known else "the node does not know this MRN yet: check that it is typed correctly"
     if "kept_by" in fields and not done.kept_by:  # Older nodes send no copies.
         note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
-    return Answer(fields, text, note.strip()).summarised(lambda: Summary(f"The objection is {text}."))
+    return CommandResult(fields, text, note.strip()).with_summary(lambda: Summary(f"The objection is {text}."))
 
 
-@click.command("objections", cls=Verb, example="caretrace patient objections --node north")
-@reading
-def objections(session: Session) -> Answer:
+@click.command("objections", cls=CliCommand, example="caretrace patient objections --node north")
+@reading_command
+def objections(session: Session) -> CommandResult:
     """List the MRNs of the patients who object to a chart without a key."""
-    found, fields = ask(session, OBJECTIONS, NoQuestion())
-    rows = [[number_words(each.number), each.time, each.by] for each in found.objections]
-    return Answer(fields, table(["MRN", "RECORDED", "BY"], rows, "nobody has objected")).listing(
-        rows, f"This hospital has recorded {counted(len(rows), 'objection')}."
+    found, fields = call_operation(session, OBJECTIONS, NoQuestion())
+    rows = [[format_mrn(each.number), each.time, each.by] for each in found.objections]
+    return CommandResult(fields, format_table(["MRN", "RECORDED", "BY"], rows, "nobody has objected")).listing(
+        rows, f"This hospital has recorded {format_count(len(rows), 'objection')}."
     )
 
 
 # --- Checks of identity -----------------------------------------------------------------------------------------------
 
 
-def checking(*, required: bool) -> Callable[[F], F]:
+def identity_check_options(*, required: bool) -> Callable[[F], F]:
     """Add the options that say who has checked a person's identity, and with which evidence."""
     seen = click.Choice(get_args(IdentityEvidence), case_sensitive=False)
     options = (
@@ -114,45 +114,45 @@ def checking(*, required: bool) -> Callable[[F], F]:
     return lambda command: options[0](options[1](options[2](command)))
 
 
-def find_file(session: Session, typed: str) -> PatientFile:
+def find_chart(session: Session, typed: str) -> PatientFile:
     """Return the chart of a patient who is given by DID or MRN."""
     if not is_did(typed):
-        found = ask(session, FIND_PATIENTS, NameSearch(typed, by=user_name()))[0].patients
+        found = call_operation(session, FIND_PATIENTS, NameSearch(typed, by=user_name()))[0].patients
         dids = [each.patient for each in found if each.patient]
         if len(dids) != 1:
             detail = f"{len(dids) or 'no'} registered patients have the MRN {typed}"
             raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
         typed = dids[0]
-    return ask(session, PATIENT_FILE, OfPatient(find_did(session, typed)))[0]
+    return call_operation(session, PATIENT_FILE, OfPatient(find_did(session, typed)))[0]
 
 
-def note_check(
+def record_identity_check(
     session: Session, file: PatientFile, key: bytes, seen: IdentityEvidence, checked_by: str, question: str
 ) -> None:
     """Show whose chart it is, ask the ``question`` unless it is empty, and have the node store the check."""
     if question and file.unclaimed:
         told = {"name": file.name, "born": file.birth_date, "MRN": file.number, "chart": file.patient}
-        confirm_second(told, f"{_ONLY_GUARD}. {question}")
-    ask(session, NOTE_CHECK, CheckedIdentity(file.patient, encode_did(key), seen, checked_by))
+        confirm_cosigning(told, f"{_ONLY_GUARD}. {question}")
+    call_operation(session, NOTE_CHECK, CheckedIdentity(file.patient, encode_did(key), seen, checked_by))
 
 
-def require_alone(file: PatientFile) -> None:
+def require_no_second_hospital(file: PatientFile) -> None:
     """Refuse, before any prompt, if handing over this chart requires a second hospital."""
     if file.second_member_needed:
         code, detail = "identity.second_member_needed", "another hospital has this patient's chart, or records of them"
         raise CareTraceError(code, detail, exit_code=Exit.REFUSED, hint=hint_for(code))
 
 
-@click.command("checks", cls=Verb, example="caretrace patient checks 4712 --node north")
+@click.command("checks", cls=CliCommand, example="caretrace patient checks 4712 --node north")
 @click.argument("patient", metavar="MRN|DID")
-@reading
-def checks(session: Session, patient: str) -> Answer:
+@reading_command
+def checks(session: Session, patient: str) -> CommandResult:
     """List this hospital's identity checks of the people who claimed a chart, or became its guardian."""
-    found, fields = ask(session, PATIENT_FILE, OfPatient(find_file(session, patient).patient))
+    found, fields = call_operation(session, PATIENT_FILE, OfPatient(find_chart(session, patient).patient))
     rows = [[each.time, each.by, each.evidence, each.key] for each in found.checks]
-    return Answer(
-        fields, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here")
-    ).listing(rows, f"This hospital has made {counted(len(rows), 'identity check')} for this chart.")
+    return CommandResult(
+        fields, format_table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here")
+    ).listing(rows, f"This hospital has made {format_count(len(rows), 'identity check')} for this chart.")
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
@@ -163,15 +163,15 @@ _IS_PATIENT = "Is the person in front of you this patient"
 
 @click.command(
     "claim",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace patient claim 4712 --as una --seen photo-id --checked-by 'Carla Roth' --node north",
 )
 @click.argument("patient", metavar="MRN|DID")
 @_new_key
-@checking(required=True)
-@click.option("--second", metavar="MEMBER", type=any_case, help="The other hospital, if two must sign.")
+@identity_check_options(required=True)
+@click.option("--second", metavar="MEMBER", type=normalise_case, help="The other hospital, if two must sign.")
 @click.option("--for-second", "draft", metavar="FILE", type=FILE, help="Where to write what it signs.")
-@signing
+@signing_command
 def claim(
     session: Session,
     patient: str,
@@ -181,7 +181,7 @@ def claim(
     yes: bool,
     second: str | None,
     draft: Path | None,
-) -> Answer:
+) -> CommandResult:
     """Give a patient the chart that the hospital has registered without a key, with its records and its whole trail.
 
     Your check of the person's identity is the only guard against an impostor. After a mistake, use patient undo-claim.
@@ -189,47 +189,52 @@ def claim(
     The key must be new: caretrace key new. Its file then contains the patient's DID. If the command is interrupted, run
     it again. If another hospital has records of the patient, two sign: the patient goes on with patient confirm-claim.
     """
-    require_both(second, draft)
-    key, file = session.key(who), find_file(session, patient)
+    require_second_signer_options(second, draft)
+    key, file = session.key(who), find_chart(session, patient)
     call = FinishRecovery(parse_did(file.patient), key.file.public["sealing"])
 
     def check() -> None:
-        note_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
+        record_identity_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
 
     def finish() -> Json:
-        require_alone(file)
+        require_no_second_hospital(file)
         check()
-        return write(session, key, "identity.finish_recovery", call, lambda _: {}, sponsored=True).fields
+        return submit_payload(session, key, "identity.finish_recovery", call, lambda _: {}, sponsored=True).fields
 
     _require_unused(session, key, call.patient)
     if second is None or draft is None:
-        done = give_key(session, key, call.patient, finish)
+        done = bind_key_to_patient(session, key, call.patient, finish)
         return replace(done, note=f"{done.note}\n{_STILL_OBJECTED}".strip()) if file.objected else done
     signers = [key.signing_key, *attesting_keys(session, second)]
     check()
-    attest(session, make_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX), draft)
+    write_attested_draft(
+        session, make_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX), draft
+    )
     fields = {"status": "unsigned", "file": str(draft), "patient": file.patient, "member": second}
     confirm = f"caretrace patient confirm-claim {shlex.quote(draft.name)}"
-    return awaiting_second(fields, f"{draft} waits for {second}, for a day", confirm)
+    return awaiting_cosigner_result(fields, f"{draft} waits for {second}, for a day", confirm)
 
 
 @click.command(
     "confirm-claim",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace patient confirm-claim claim.json --as una --seen photo-id --checked-by 'Dan Ott' --node south",
 )
 @click.argument("draft", metavar="FILE", type=FILE)
 @_new_key
-@checking(required=True)
-@signing
+@identity_check_options(required=True)
+@signing_command
 def confirm_claim(
     session: Session, draft: Path, who: str, seen: IdentityEvidence, checked_by: str, yes: bool
-) -> Answer:
+) -> CommandResult:
     """Sign the claim of a chart as the second hospital, and send it. The patient brings FILE and their new key.
 
     Check the person's identity yourself: these two checks are the only guard against an impostor.
     """
-    key, (call, first) = session.key(who), read_draft(session, draft, FinishRecovery, "the claim of a chart", place=1)
+    key, (call, first) = (
+        session.key(who),
+        read_partly_signed(session, draft, FinishRecovery, "the claim of a chart", place=1),
+    )
     did = call.arguments.patient
     if call.body.payer != session.status.member:
         detail = f"{draft} is for {call.body.payer}, and this node belongs to {session.status.member}"
@@ -238,21 +243,21 @@ def confirm_claim(
         raise CareTraceError("second.not_yours", f"{draft} is for another key than {who}", exit_code=Exit.REFUSED)
 
     def finish() -> Json:
-        file = find_file(session, encode_did(did))
-        note_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
+        file = find_chart(session, encode_did(did))
+        record_identity_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
         signatures = [sign_body(call.body_bytes, session.open(key)["signing"]), first]
         last = session.node.post_msgpack(SPONSOR.path(), [call.body_bytes, signatures], MemberSignature).signature
         started = time.monotonic()
         send(session, call.body_bytes, [*signatures, from_hex(last)])
-        return answer(session, call.id.hex(), started, lambda _: {}).fields
+        return await_commit_result(session, call.id.hex(), started, lambda _: {}).fields
 
-    return give_key(session, key, did, finish)
+    return bind_key_to_patient(session, key, did, finish)
 
 
 def _require_unused(session: Session, key: Key, patient: bytes) -> None:
     """Refuse a key that is somebody's, before a check is recorded and a second hospital is asked."""
     try:
-        owner = person_of(session, encode_did(key.signing_key), only_keys=True).did
+        owner = fetch_person(session, encode_did(key.signing_key), only_keys=True).did
     except CareTraceError as error:
         if error.code != "identity.unknown":
             raise
@@ -266,7 +271,7 @@ def _require_unused(session: Session, key: Key, patient: bytes) -> None:
 # --- Two hospitals ----------------------------------------------------------------------------------------------------
 
 
-def require_both(second: str | None, draft: Path | None) -> None:
+def require_second_signer_options(second: str | None, draft: Path | None) -> None:
     """Refuse ``--second`` without ``--for-second``, and the reverse."""
     if (second is None) is not (draft is None):
         raise usage_error("--second and --for-second require each other", "--second MEMBER --for-second FILE")
@@ -276,11 +281,11 @@ def attesting_keys(session: Session, second: str) -> list[bytes]:
     """Return the service keys of this node's member, and of the one that signs after it."""
     if second == session.status.member:
         raise CareTraceError("guardian.members", f"{second} is the hospital that signs first", hint="--second MEMBER")
-    other = member_named(session, second).service_key
+    other = fetch_member(session, second).service_key
     return [from_hex(session.status.service_key), from_hex(other)]
 
 
-def attest(session: Session, body: bytes, draft: Path) -> None:
+def write_attested_draft(session: Session, body: bytes, draft: Path) -> None:
     """Have this node's member sign a transaction as the first of two, and write it to a file."""
     signature = session.node.post_msgpack(ATTEST.path(), body, MemberSignature).signature
-    write_draft(draft, body, from_hex(signature))
+    write_partly_signed(draft, body, from_hex(signature))

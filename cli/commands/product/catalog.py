@@ -11,19 +11,19 @@ import msgspec
 
 from caretrace.answers.product import NAME_CHARS_MAX, Product
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.product import CATALOG, NAME_PRODUCTS, ProductRow, ProductTable
 from caretrace.protocol import gs1
-from cli.command import Answer, Verb
-from cli.import_files import Part, files_in, named_columns, read_parts, unreadable
-from cli.layout import facts, table
-from cli.options import reading
-from cli.summary import counted
-from node.config import LogSource
-from node.hospital.access_log.formats import Delivery, read_fields
-from node.hospital.access_log.ingest import EventError, FormError, HeaderError, clean
+from cli.command import CliCommand, CommandResult
+from cli.import_files import TableInput, files_in, parse_column_options, read_file_or_sheets, unreadable_file_error
+from cli.layout import format_fields, format_table
+from cli.options import reading_command
+from cli.summary import format_count
+from node.config import LogSourceSettings
+from node.hospital.access_log.formats import AuditFileReader, read_table_fields
+from node.hospital.access_log.ingest import EventError, TableHeaderError, UnreadableInputError, sanitise_text
 
 PRODUCTS_MAX = 200_000
 _REFUSALS_SHOWN_MAX = 20
@@ -48,23 +48,23 @@ _GTIN_SIGNS = re.compile(r"^\(01\)|[.,]00?$|[\s.,'-]")
 """Matches what people and spreadsheets add to a GTIN's digits."""
 
 
-def product_of(values: Mapping[str, str]) -> Product:
+def parse_product_row(values: Mapping[str, str]) -> Product:
     """Return the product of a row.
 
     Raises:
         EventError: its GTIN or its name is missing, or a spreadsheet has damaged a value.
     """
-    gtin, name = _gtin(values["gtin"]), clean(values["name"], NAME_CHARS_MAX)
+    gtin, name = _gtin(values["gtin"]), sanitise_text(values["name"], NAME_CHARS_MAX)
     if not name:
         raise EventError("name", "it is missing")
-    strength, unit = (clean(values.get(field, ""), NAME_CHARS_MAX) for field in ("strength", "unit"))
+    strength, unit = (sanitise_text(values.get(field, ""), NAME_CHARS_MAX) for field in ("strength", "unit"))
     if _DATE.fullmatch(strength):
         raise EventError("strength", "the spreadsheet has made a date of it; format the column as text", strength)
     if _NUMBER.fullmatch(strength):
         # A workbook stores 5 % as 0.05, and a column "Unit" often has "box".
         if not _UNIT.fullmatch(unit.lower()):
             raise EventError("strength", "it has no unit; write it as text, such as 500 mg", strength)
-        strength = clean(f"{strength} {unit}", NAME_CHARS_MAX)
+        strength = sanitise_text(f"{strength} {unit}", NAME_CHARS_MAX)
     return Product(gtin=gtin, name=name, strength=strength or None)
 
 
@@ -80,7 +80,7 @@ def _gtin(text: str) -> str:
         raise EventError("gtin", "the check digit is wrong", text) from None
 
 
-class Refusal(NamedTuple):
+class RejectedRow(NamedTuple):
     """A row that was not stored, and why."""
 
     where: str
@@ -89,7 +89,7 @@ class Refusal(NamedTuple):
     reason: str
 
 
-class ProductTables:
+class ProductTableReader:
     """Reads products from spreadsheets. A later table corrects an earlier one."""
 
     def __init__(self, named: Mapping[str, str]) -> None:
@@ -98,7 +98,7 @@ class ProductTables:
         self._titles = {field: [named[field]] if field in named else each.split(",") for field, each in _TITLES.items()}
         self.products: dict[str, Product] = {}
         self.columns: dict[str, str] = {}
-        self.refusals: list[Refusal] = []
+        self.refusals: list[RejectedRow] = []
         self.notes: list[str] = []
 
     def read(self, path: Path) -> None:
@@ -109,15 +109,15 @@ class ProductTables:
         """
         for file in files_in(path):
             try:
-                self.notes += read_parts(file, partial(self._read_part, file.name if path.is_dir() else ""))
-            except FormError as error:
-                raise unreadable(file, error) from None
+                self.notes += read_file_or_sheets(file, partial(self._read_part, file.name if path.is_dir() else ""))
+            except UnreadableInputError as error:
+                raise unreadable_file_error(file, error) from None
 
-    def _read_part(self, name: str, part: Part) -> None:
-        delivery = Delivery(part.read, LogSource())
-        columns, rows = read_fields(delivery.lines(), self._titles, ("gtin", "name"))
+    def _read_part(self, name: str, part: TableInput) -> None:
+        delivery = AuditFileReader(part.read, LogSourceSettings())
+        columns, rows = read_table_fields(delivery.lines(), self._titles, ("gtin", "name"))
         if missing := [title for field, title in self._named.items() if field not in columns]:
-            raise HeaderError(f"the header has no column {missing[0]}")
+            raise TableHeaderError(f"the header has no column {missing[0]}")
         self.columns |= columns
         first, disputed = dict[str, tuple[str, Product]](), set[str]()
         for line, values in rows:
@@ -125,7 +125,7 @@ class ProductTables:
             try:
                 if isinstance(values, EventError):
                     raise values
-                product = product_of(values)
+                product = parse_product_row(values)
                 earlier_line, earlier = first.setdefault(product.gtin, (line, product))
                 if earlier != product:
                     disputed.add(product.gtin)
@@ -133,9 +133,9 @@ class ProductTables:
                     raise EventError("gtin", why, values["gtin"])
                 self.products[product.gtin] = product
             except EventError as error:
-                self.refusals.append(Refusal(where, error.element, error.value, error.reason))
+                self.refusals.append(RejectedRow(where, error.element, error.value, error.reason))
             if len(self.products) + len(self.refusals) > PRODUCTS_MAX:
-                raise FormError(f"it has more than {PRODUCTS_MAX} rows", "split the file")
+                raise UnreadableInputError(f"it has more than {PRODUCTS_MAX} rows", "split the file")
         for gtin in disputed:
             del self.products[gtin]
         if delivery.guess:
@@ -146,7 +146,7 @@ class ProductTables:
 
 @click.command(
     "import",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace product import products.xlsx --node pharmacy\n"
     "caretrace product import articles.csv --column name=Kurztext --dry-run --node pharmacy",
 )
@@ -154,49 +154,51 @@ class ProductTables:
 @click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
 @click.option("--replace", "replaces", is_flag=True, help="Remove the products that the table does not have.")
 @click.option("--dry-run", is_flag=True, help="Show what would change, but store nothing.")
-@reading
-def import_products(session: Session, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool) -> Answer:
+@reading_command
+def import_products(
+    session: Session, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool
+) -> CommandResult:
     """Store the names and strengths of products, which the pharmacy's pages show.
 
     FILE is a table in xlsx or CSV, or a folder of such tables. It has columns for gtin and name, and perhaps for
     strength and its unit. A row replaces the earlier one with its GTIN. Only this node stores the table. The exit code
     is 1 if a row was refused.
     """
-    tables = ProductTables(named_columns(columns, _TITLES))
+    tables = ProductTableReader(parse_column_options(columns, _TITLES))
     tables.read(file)
     products, refusals = list(tables.products.values()), tables.refusals
-    refused = table(("REFUSED", "FIELD", "VALUE", "WHY"), map(list, refusals[:_REFUSALS_SHOWN_MAX]), "")
+    refused = format_table(("REFUSED", "FIELD", "VALUE", "WHY"), map(list, refusals[:_REFUSALS_SHOWN_MAX]), "")
     if not products and not refusals:
-        raise CareTraceError(FormError.code, f"{file.name} has no products", exit_code=Exit.USAGE)
+        raise CareTraceError(UnreadableInputError.code, f"{file.name} has no products", exit_code=Exit.USAGE)
     if replaces and refusals:
         detail = (
             f"nothing was replaced, because {refusals[0].where} was refused: {refusals[0].field}: {refusals[0].reason}"
         )
         raise usage_error(detail, "correct the table; --dry-run without --replace lists the refused rows")
     rows = [ProductRow(each.gtin, each.name, each.strength) for each in products]
-    changes, _ = ask(session, NAME_PRODUCTS, ProductTable(rows, replaces, dry_run))
+    changes, _ = call_operation(session, NAME_PRODUCTS, ProductTable(rows, replaces, dry_run))
     shown = msgspec.to_builtins(changes) | {
         "refused": len(refusals),
         "columns": [f"{field}={title}" for field, title in tables.columns.items()],
     }
-    parts = [facts(shown.items()), refused, "Nothing was stored: this was a dry run." if dry_run else ""]
+    parts = [format_fields(shown.items()), refused, "Nothing was stored: this was a dry run." if dry_run else ""]
     if "strength" not in tables.columns:
         tables.notes.append("no column was recognised for the strength; if there is one: --column strength=TITLE")
     fields = shown | {"columns": tables.columns, "dry_run": dry_run, "refusals": [each._asdict() for each in refusals]}
     note = "\n".join(dict.fromkeys(tables.notes))
-    sentence = f"{'Would add' if dry_run else 'Added'} {counted(changes.added, 'product')}."
-    rest = facts((name, value) for name, value in shown.items() if value and name != "added")
-    return Answer(fields, "\n\n".join(filter(None, parts)), note, Exit.ERROR if refusals else Exit.OK).said(
-        sentence, body="\n\n".join(filter(None, (rest, *parts[1:])))
-    )
+    sentence = f"{'Would add' if dry_run else 'Added'} {format_count(changes.added, 'product')}."
+    rest = format_fields((name, value) for name, value in shown.items() if value and name != "added")
+    return CommandResult(
+        fields, "\n\n".join(filter(None, parts)), note, Exit.ERROR if refusals else Exit.OK
+    ).with_sentence(sentence, body="\n\n".join(filter(None, (rest, *parts[1:]))))
 
 
-@click.command("names", cls=Verb, example="caretrace product names --node pharmacy")
-@reading
-def names(session: Session) -> Answer:
+@click.command("names", cls=CliCommand, example="caretrace product names --node pharmacy")
+@reading_command
+def names(session: Session) -> CommandResult:
     """List the names and strengths that product import has stored."""
-    catalog, fields = ask(session, CATALOG, NoQuestion())
+    catalog, fields = call_operation(session, CATALOG, NoQuestion())
     rows = [[each.gtin, each.name, each.strength] for each in catalog.products]
-    return Answer(fields, table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name")).listing(
-        rows, f"This node has a name for {counted(len(rows), 'product')}."
+    return CommandResult(fields, format_table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name")).listing(
+        rows, f"This node has a name for {format_count(len(rows), 'product')}."
     )

@@ -8,14 +8,14 @@ import click
 
 from caretrace.answers.epcis import CaptureJob, CaptureResult, CaptureStart
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, response_field
 from caretrace.client.session import Session
 from caretrace.operations import product as operations
-from cli.command import Answer, Verb
-from cli.layout import table
-from cli.options import FILE, reading, writing
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_table
+from cli.options import FILE, reading_command, writing_command
 from cli.progress import Progress
-from cli.summary import counted
+from cli.summary import format_count
 
 _ASK_EVERY_S = 0.1
 
@@ -25,10 +25,10 @@ def _event_fields(event: CaptureResult) -> Json:
     return {"status": event.status} | {name: value for name, value in more.items() if value}
 
 
-@click.command("capture", cls=Verb, example="caretrace product capture shipments.json --node maker")
+@click.command("capture", cls=CliCommand, example="caretrace product capture shipments.json --node maker")
 @click.argument("file", metavar="FILE", type=FILE)
-@writing
-def capture(session: Session, file: Path) -> Answer:
+@writing_command
+def capture(session: Session, file: Path) -> CommandResult:
     """Load an EPCIS document, in JSON or XML, and apply this member's events to the ledger.
 
     An event that contradicts the ledger is refused with the reason, and the others are captured. You can load a file
@@ -38,8 +38,8 @@ def capture(session: Session, file: Path) -> Answer:
         size_bytes = file.stat().st_size
         started = session.node.upload(operations.CAPTURE.path(), content, size_bytes, CaptureStart).capture_id
     if not session.waits:
-        return Answer({"capture": started}, started)
-    job = _finished(session, started)
+        return CommandResult({"capture": started}, started)
+    job = _await_capture(session, started)
     counts = {
         status: sum(event.status == status for event in job.events) for status in ("captured", "known", "refused")
     }
@@ -51,16 +51,16 @@ def capture(session: Session, file: Path) -> Answer:
     if not job.events:
         text += "\n\nThe file has no events. The node does not keep master data."
     if refused:
-        text += "\n\n" + table(["EVENT", "CODE", "WHY"], refused, "")
+        text += "\n\n" + format_table(["EVENT", "CODE", "WHY"], refused, "")
     notes = Counter(event.detail for event in job.events if event.detail and event.status != "refused")
     if notes:
-        text += "\n\n" + table(["EVENTS", "NOTE"], [[str(count), note] for note, count in notes.items()], "")
+        text += "\n\n" + format_table(["EVENTS", "NOTE"], [[str(count), note] for note, count in notes.items()], "")
     exit_code = Exit.REFUSED if refused else Exit.OK
-    done = Answer({"capture": started} | counts | {"events": events}, head, exit_code=exit_code)
-    return done.said(f"Read {counted(len(events), 'event')}: {head}.").followed_by(text)
+    done = CommandResult({"capture": started} | counts | {"events": events}, head, exit_code=exit_code)
+    return done.with_sentence(f"Read {format_count(len(events), 'event')}: {head}.").followed_by(text)
 
 
-def _finished(session: Session, capture_id: str) -> CaptureJob:
+def _await_capture(session: Session, capture_id: str) -> CaptureJob:
     deadline, done = time.monotonic() + session.timeout_s, 0
     with Progress("captured", "events") as progress:
         while True:
@@ -77,10 +77,12 @@ def _finished(session: Session, capture_id: str) -> CaptureJob:
             time.sleep(_ASK_EVERY_S)
 
 
-@click.command("events", cls=Verb, example="caretrace product events --where EQ_bizStep=shipping --where perPage=100")
+@click.command(
+    "events", cls=CliCommand, example="caretrace product events --where EQ_bizStep=shipping --where perPage=100"
+)
 @click.option("--where", "conditions", metavar="NAME=VALUE", multiple=True, help="An EPCIS query parameter.")
-@reading
-def events(session: Session, conditions: tuple[str, ...]) -> Answer:
+@reading_command
+def events(session: Session, conditions: tuple[str, ...]) -> CommandResult:
     """List captured events, the newest first. --json writes an EPCIS document.
 
     docs/spec/gs1.md lists the parameters. For the next page, repeat them and add the token at the end of this page.
@@ -93,11 +95,11 @@ def events(session: Session, conditions: tuple[str, ...]) -> Answer:
         # If a user adds the token of each page to the previous command, only the newest token counts.
         values[name] = [value] if name == "nextPageToken" else [*values.get(name, ()), value]
     fields = session.node.get(operations.EPCIS_EVENTS.path(), Json, **values)
-    results = part_of(part_of(fields, "epcisBody", Json), "queryResults", Json)
-    body = part_of(results, "resultsBody", Json)
-    found = part_of(body, "eventList", list[Json])
+    results = response_field(response_field(fields, "epcisBody", Json), "queryResults", Json)
+    body = response_field(results, "resultsBody", Json)
+    found = response_field(body, "eventList", list[Json])
     rows = [[event.get(name) for name in ("eventTime", "type", "action", "bizStep", "eventID")] for event in found]
-    text = table(["TIME", "TYPE", "ACTION", "STEP", "EVENT"], rows, "no events", minor=("EVENT",))
+    text = format_table(["TIME", "TYPE", "ACTION", "STEP", "EVENT"], rows, "no events", minor=("EVENT",))
     token = body.get("caretrace:nextPageToken")
-    shown = Answer(fields, text).listing(rows, f"Found {counted(len(rows), 'event')}.")
+    shown = CommandResult(fields, text).listing(rows, f"Found {format_count(len(rows), 'event')}.")
     return shown.followed_by(f"\n\nmore events: --where nextPageToken={token}" if token else "")

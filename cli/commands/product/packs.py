@@ -18,15 +18,15 @@ import click
 
 from caretrace.answers.product import Barcode
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.product import BARCODE, ScannedText
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.gs1 import Gs1Error, days_meant
-from cli.command import Answer, read_text
-from cli.layout import facts, printable
-from cli.options import AtNode, Function, with_options
+from cli.command import CommandResult, read_text
+from cli.layout import format_fields, printable
+from cli.options import Function, NodeResolvedArgument, with_options
 from cli.times import PRINTED_EXPIRY
 
 # --- Options ----------------------------------------------------------------------------------------------------------
@@ -37,7 +37,7 @@ def _plain_number(text: str) -> str:
     return re.sub(r"[\s-]", "", text)
 
 
-def label(text: str) -> str:
+def parse_sscc(text: str) -> str:
     """Return the 18 digits of an SSCC, given as printed on a container or as sent by a scanner."""
     digits = _plain_number(text)
     try:
@@ -77,11 +77,11 @@ _QUANTITY = click.option(
     "--quantity", type=click.IntRange(1), metavar="N", help="For goods without serial numbers: how many packs of --lot."
 )
 _CONTAINERS = click.option(
-    "--container", "containers", type=label, metavar="SSCC", multiple=True, help="A container's label."
+    "--container", "containers", type=parse_sscc, metavar="SSCC", multiple=True, help="A container's label."
 )
 
 
-class One(NamedTuple):
+class PackIdentifier(NamedTuple):
     """A single pack or device. Of some devices only the lot is known."""
 
     gtin: str
@@ -96,18 +96,18 @@ class One(NamedTuple):
         return "/verify" + "".join(f"/{name}/{quote(value, safe='')}" for name, value in steps.items() if value)
 
 
-class GuessedPack(One):
+class GuessedPack(PackIdentifier):
     """A pack whose letters or signs the node had to guess, because the scanner changed them."""
 
     __slots__ = ()
 
 
-def one_pack(function: Function) -> Function:
+def single_pack_options(function: Function) -> Function:
     """Add the options for one pack to a command, which gets it as ``pack``."""
-    return one_device(function, needs_serial=True)
+    return single_device_options(function, needs_serial=True)
 
 
-def one_device(function: Function, *, needs_serial: bool = False) -> Function:
+def single_device_options(function: Function, *, needs_serial: bool = False) -> Function:
     """Add the options for one pack or device, of which perhaps only the lot is known."""
 
     def with_pack(
@@ -123,12 +123,12 @@ def one_device(function: Function, *, needs_serial: bool = False) -> Function:
             if gtin or serial or lot or expiry:
                 raise usage_error("--udi already contains the GTIN and the serial number", "--udi BARCODE alone")
 
-            def read(session: Session) -> One:
+            def read(session: Session) -> PackIdentifier:
                 named = _read_barcode(session, udi)
                 pack = _checked_pack(named.gtin, named.serial, named.lot, named.expiry, needs_serial=needs_serial)
                 return pack if not named.fault or named.fault == "scan.separators" else GuessedPack(*pack)
 
-            return function(*positional, pack=AtNode(read), **values)
+            return function(*positional, pack=NodeResolvedArgument(read), **values)
         pack = _checked_pack(gtin, serial, lot, expiry, needs_serial=needs_serial)
         return function(*positional, pack=pack, **values)
 
@@ -137,11 +137,11 @@ def one_device(function: Function, *, needs_serial: bool = False) -> Function:
 
 def _checked_pack(
     gtin: str | None, serial: str | None, lot: str | None, expiry: str | None, *, needs_serial: bool
-) -> One:
+) -> PackIdentifier:
     if gtin is None or (serial is None and (needs_serial or lot is None)):
         number = "--serial SERIAL" if needs_serial else "--serial SERIAL (or --lot LOT)"
         raise usage_error("no pack was specified", f"--gtin GTIN {number}, or --udi BARCODE with both in it")
-    return One(gtin, serial, lot, expiry)
+    return PackIdentifier(gtin, serial, lot, expiry)
 
 
 def _read_barcode(session: Session, text: str) -> Barcode:
@@ -152,7 +152,7 @@ def _read_barcode(session: Session, text: str) -> Barcode:
         Gs1Error: the same, from a node of an earlier release.
     """
     try:
-        told, _ = ask(session, BARCODE, ScannedText(text))
+        told, _ = call_operation(session, BARCODE, ScannedText(text))
     except CareTraceError as error:
         if error.code != "http.no_such_path":
             raise
@@ -164,7 +164,7 @@ def _read_barcode(session: Session, text: str) -> Barcode:
     return told
 
 
-def counted_packs(function: Function) -> Function:
+def serials_or_quantity_options(function: Function) -> Function:
     """Add the options for packs of one product, which the command gets as ``numbers`` or as ``quantity``."""
 
     def with_quantity(*positional: Any, quantity: int | None, **values: Any) -> Any:
@@ -174,11 +174,11 @@ def counted_packs(function: Function) -> Function:
             raise usage_error("--quantity requires --gtin and --lot", "--gtin GTIN --lot LOT --quantity N")
         return listing(*positional, quantity=quantity, **values)
 
-    listing = packs(function)
+    listing = serial_list_options(function)
     return with_options(update_wrapper(with_quantity, listing), _QUANTITY)
 
 
-def packs(function: Function) -> Function:
+def serial_list_options(function: Function) -> Function:
     """Add the options for packs of one product, which the command gets as ``numbers``."""
 
     def with_numbers(
@@ -191,7 +191,7 @@ def packs(function: Function) -> Function:
     ) -> Any:
         listed = PackList([], []) if file is None else read_pack_list(file, values, hidden_rows)
         if dry_run:
-            return preview([*serials, *listed.serials], listed.doubts, values)
+            return preview_packs([*serials, *listed.serials], listed.doubts, values)
         for doubt in listed.doubts:
             click.echo(printable(doubt), err=True)
         return function(*positional, numbers=[*serials, *listed.serials], **values)
@@ -199,7 +199,7 @@ def packs(function: Function) -> Function:
     return with_options(update_wrapper(with_numbers, function), *_SERIALS)
 
 
-def named_packs(gtin: str | None, lot: str | None, numbers: list[str], quantity: int | None) -> dict[str, Any]:
+def build_pack_selection(gtin: str | None, lot: str | None, numbers: list[str], quantity: int | None) -> dict[str, Any]:
     """Return packs of one product as fields of a request to the node."""
     if not numbers and quantity is None:
         raise usage_error(
@@ -208,7 +208,7 @@ def named_packs(gtin: str | None, lot: str | None, numbers: list[str], quantity:
     return {"gtin": gtin, "lot": lot} | ({"serials": numbers} if numbers else {"quantity": quantity})
 
 
-def goods(function: Function) -> Function:
+def goods_options(function: Function) -> Function:
     """Add the options for packs and containers, which the command gets as ``goods`` for the node."""
 
     def with_goods(
@@ -223,11 +223,11 @@ def goods(function: Function) -> Function:
         if numbers and gtin is None:
             raise usage_error("a serial number requires --gtin", "--gtin GTIN")
         # Without packs, the command would be about the whole container or shipment.
-        named = [named_packs(gtin, lot, numbers, quantity)] if gtin or lot else []
+        named = [build_pack_selection(gtin, lot, numbers, quantity)] if gtin or lot else []
         return function(*positional, goods={"packs": named, "containers": list(containers)}, **values)
 
     product = click.option("--gtin", type=_plain_number, metavar="GTIN", help="The product number of the packs.")
-    return with_options(counted_packs(update_wrapper(with_goods, function)), product, lot, _CONTAINERS)
+    return with_options(serials_or_quantity_options(update_wrapper(with_goods, function)), product, lot, _CONTAINERS)
 
 
 # --- Lists of packs ---------------------------------------------------------------------------------------------------
@@ -261,7 +261,7 @@ _NOTHING = ("", "-", "--", "?", "n/a", "na", "nan", "nil", "none", "null")
 _AS_TEXT = "format the column as text, enter the numbers again, and save the list"
 
 
-class Row(NamedTuple):
+class PackListRow(NamedTuple):
     """A non-empty line, as its cells."""
 
     line: int
@@ -303,13 +303,15 @@ def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None
 def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str]:
     """Return the lines of a text, or of a workbook's sheet with the packs. Add to ``notes`` what was left out."""
     # Imported late: most commands read no table.
-    from node.formats.xlsx import WorkbookError, is_workbook, sheets
+    from node.formats.xlsx import WorkbookError, is_workbook, visible_sheets
 
     with file.open("rb") if file.is_file() else BytesIO() as opened:
         if not is_workbook(opened):
             return _LINE_END.split(read_text(file, _LIST_BYTES_MAX))
         try:
-            found = [(each, _LINE_END.split(each.text(_LIST_BYTES_MAX))) for each in sheets(opened, notes.append)]
+            found = [
+                (each, _LINE_END.split(each.text(_LIST_BYTES_MAX))) for each in visible_sheets(opened, notes.append)
+            ]
         except WorkbookError as error:
             raise CareTraceError("list.unreadable", f"{file.name} is not one table", hint=str(error)) from None
     chosen = [(sheet, lines) for sheet, lines in found if len(found) == 1 or _has_packs(file, lines)] or found
@@ -324,9 +326,9 @@ def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str
     if sheet.hidden:
         if hidden_rows is None:
             hint = "--hidden-rows include, or --hidden-rows skip"
-            raise CareTraceError("list.hidden_rows", f"{file.name}: {sheet.about_hidden_rows()}", hint=hint)
+            raise CareTraceError("list.hidden_rows", f"{file.name}: {sheet.describe_hidden_rows()}", hint=hint)
         notes.append(
-            f"{sheet.about_hidden_rows()}; hidden rows were {'skipped' if hidden_rows == 'skip' else 'read too'}"
+            f"{sheet.describe_hidden_rows()}; hidden rows were {'skipped' if hidden_rows == 'skip' else 'read too'}"
         )
     skipped = set(sheet.hidden if hidden_rows == "skip" else ())
     return ["" if number in skipped else line for number, line in enumerate(lines, 1)]
@@ -347,7 +349,7 @@ def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) ->
     if not rows:
         # Refuse an empty list. Otherwise a recall with an empty file would recall the whole lot.
         raise CareTraceError("list.unreadable", f"{file.name} names no packs", hint="save the list as CSV UTF-8 again")
-    rows = [Row(line, [_serial_in(file, line, text, named)]) for line, (text,) in rows]
+    rows = [PackListRow(line, [_serial_in(file, line, text, named)]) for line, (text,) in rows]
     _refuse_numbers(file, rows)
     for line, (text,) in rows:
         try:
@@ -356,10 +358,10 @@ def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) ->
             hint = _AS_TEXT if text.startswith("#") else "correct it, or delete the line"
             raise _bad_line(file, line, f"{_shown(text)} is not a serial number: {error}", hint) from None
     unread = [f"{file.name}: {note}" for note in notes]
-    return PackList([text for _, (text,) in rows], [*unread, *_doubts(file, rows, is_table=table is not None)])
+    return PackList([text for _, (text,) in rows], [*unread, *_list_warnings(file, rows, is_table=table is not None)])
 
 
-def preview(serials: Sequence[str], doubts: Sequence[str], named: Mapping[str, Any]) -> Answer:
+def preview_packs(serials: Sequence[str], doubts: Sequence[str], named: Mapping[str, Any]) -> CommandResult:
     """Show which packs a command would apply to, instead of running it.
 
     Raises:
@@ -382,13 +384,13 @@ def preview(serials: Sequence[str], doubts: Sequence[str], named: Mapping[str, A
         "containers": list(named.get("containers", ())),
         "doubts": list(doubts),
     }
-    shown = facts((name, value) for name, value in fields.items() if value not in (None, []))
-    return Answer({"dry_run": True} | fields, f"{shown}\n\nnothing was changed: this was a dry run")
+    shown = format_fields((name, value) for name, value in fields.items() if value not in (None, []))
+    return CommandResult({"dry_run": True} | fields, f"{shown}\n\nnothing was changed: this was a dry run")
 
 
-def _table(file: Path, lines: Sequence[str]) -> list[Row] | None:
+def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:
     """Return the rows of a table from its header on; None if no line names a column of serial numbers."""
-    found: list[tuple[int, int, list[Row]]] = []
+    found: list[tuple[int, int, list[PackListRow]]] = []
     for delimiter in _DELIMITERS:
         rows = _rows(lines, delimiter)
         for row in islice(rows, _HEADER_LINES_MAX):
@@ -406,14 +408,14 @@ def _table(file: Path, lines: Sequence[str]) -> list[Row] | None:
     return table
 
 
-def _rows(lines: Sequence[str], delimiter: str) -> Iterator[Row]:
+def _rows(lines: Sequence[str], delimiter: str) -> Iterator[PackListRow]:
     # If a quotation mark is never closed, all lines below it become one cell.
     csv.field_size_limit(_LIST_BYTES_MAX)
     reader = csv.reader((f"{line}\n" for line in lines), delimiter=delimiter)
     before = 0
     for cells in reader:
         if any(map(_clean, cells)):
-            yield Row(before + 1, [_clean(cell) for cell in cells])
+            yield PackListRow(before + 1, [_clean(cell) for cell in cells])
         before = reader.line_num
 
 
@@ -424,9 +426,9 @@ def _clean(cell: str) -> str:
     return text if quoted is None else (quoted[1] or quoted[2] or quoted[3] or "").strip()
 
 
-def _plain_rows(file: Path, lines: Sequence[str]) -> list[Row]:
+def _plain_rows(file: Path, lines: Sequence[str]) -> list[PackListRow]:
     """Return the lines of a list without a header, which has one column."""
-    rows = [Row(number, [text]) for number, line in enumerate(lines, start=1) if (text := _clean(line))]
+    rows = [PackListRow(number, [text]) for number, line in enumerate(lines, start=1) if (text := _clean(line))]
     for delimiter in _DELIMITERS:
         if rows and all(delimiter in text for _, (text,) in rows):
             detail = "this is a table whose first line does not name its columns"
@@ -448,7 +450,7 @@ def _is_heading(first: str, others: Sequence[str]) -> bool:
     )
 
 
-def _checked_rows(file: Path, table: Sequence[Row], named: Mapping[str, Any]) -> Iterator[Row]:
+def _checked_rows(file: Path, table: Sequence[PackListRow], named: Mapping[str, Any]) -> Iterator[PackListRow]:
     """Yield the serial numbers of a table whose other columns agree with the command line."""
     header = table[0]
     columns = [
@@ -472,7 +474,7 @@ def _checked_rows(file: Path, table: Sequence[Row], named: Mapping[str, Any]) ->
         for place, column in columns:
             if column not in ("serial", "barcode") and place < len(cells) and cells[place]:
                 _compare(file, line, column, cells[place], named)
-        yield Row(line, [serial])
+        yield PackListRow(line, [serial])
 
 
 def _serial_in(file: Path, line: int, text: str, named: Mapping[str, Any]) -> str:
@@ -511,7 +513,7 @@ def _compare(file: Path, line: int, column: str, text: str, named: Mapping[str, 
         raise _bad_line(file, line, f"the GTIN {_shown(text)} is not {named['gtin']}", "make a list for each product")
 
 
-def _refuse_numbers(file: Path, rows: Sequence[Row]) -> None:
+def _refuse_numbers(file: Path, rows: Sequence[PackListRow]) -> None:
     """Refuse serial numbers that a spreadsheet treated as quantities, and so rounded or formatted."""
     for line, (text,) in rows:
         if _ROUNDED.fullmatch(text):
@@ -528,7 +530,7 @@ def _refuse_numbers(file: Path, rows: Sequence[Row]) -> None:
         raise _bad_line(file, rows[0].line, detail, _AS_TEXT)
 
 
-def _doubts(file: Path, rows: Sequence[Row], *, is_table: bool) -> Iterator[str]:
+def _list_warnings(file: Path, rows: Sequence[PackListRow], *, is_table: bool) -> Iterator[str]:
     """Yield warnings about possible mistakes, such as numbers of different lengths in a table.
 
     Raises:

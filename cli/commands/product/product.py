@@ -2,7 +2,7 @@
 
 import click
 
-from cli.command import Noun
+from cli.command import CommandGroup
 
 _SECTIONS = {
     "Check": ("verify", "scan", "trace", "lot", "stock", "rights"),
@@ -16,7 +16,7 @@ _SECTIONS = {
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     sections=_SECTIONS,
     elsewhere={
         "cancel": "cli.commands.product.operations:cancel",

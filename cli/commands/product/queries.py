@@ -8,8 +8,8 @@ import msgspec
 
 from caretrace.answers import product as answers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, as_answer, from_hex
-from caretrace.client.lookup import ask, find_id, said_long_ago
+from caretrace.client.http import Json, convert_response, from_hex
+from caretrace.client.lookup import call_operation, find_id, stale_proof_warning
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.operations import product as operations
@@ -19,17 +19,17 @@ from caretrace.protocol.gs1 import is_expiry
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product_state import ProvenPack, verify_lot_proof, verify_product_proof
 from caretrace.protocol.receipt import ReceiptError
-from cli.command import Answer, Verb
+from cli.command import CliCommand, CommandResult
 from cli.commands.product.packs import (
     GuessedPack,
-    One,
+    PackIdentifier,
     gtin,
-    one_device,
-    one_pack,
+    single_device_options,
+    single_pack_options,
 )
-from cli.layout import code_words, facts, field_words, is_brief, short, table
-from cli.options import FILE, reading
-from cli.summary import Mark, Summary, counted, when
+from cli.layout import format_code, format_field_name, format_fields, format_table, is_brief, short_id
+from cli.options import FILE, reading_command
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 
 _SERIALS_MAX = 3
 _STEPS = ("time", "action", "from", "to", "member", "sscc", "documents", "height")
@@ -37,10 +37,10 @@ _STEPS = ("time", "action", "from", "to", "member", "sscc", "documents", "height
 
 @click.command(
     "verify",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace product verify --gtin 00614141123452 --serial 0042 --lot A-17 --node pharmacy",
 )
-@one_device
+@single_device_options
 @click.option(
     "--out",
     metavar="FILE",
@@ -50,8 +50,8 @@ _STEPS = ("time", "action", "from", "to", "member", "sscc", "documents", "height
 @click.option(
     "--number-only", is_flag=True, help="Check only the serial number, for a pack that is not at this member."
 )
-@reading
-def verify(session: Session, pack: One, out: Path | None, *, number_only: bool) -> Answer:
+@reading_command
+def verify(session: Session, pack: PackIdentifier, out: Path | None, *, number_only: bool) -> CommandResult:
     """Check whether a pack is genuine, and say what to do with it.
 
     The verdict is genuine, not-here, cannot-say, scan-again, unknown, wrong-lot, wrong-expiry, expired, recalled,
@@ -73,27 +73,31 @@ def verify(session: Session, pack: One, out: Path | None, *, number_only: bool) 
     return answer
 
 
-@click.command("trace", cls=Verb, example="caretrace product trace --gtin 00614141123452 --serial 0042 --node pharmacy")
-@one_pack
-@reading
-def trace(session: Session, pack: One) -> Answer:
+@click.command(
+    "trace", cls=CliCommand, example="caretrace product trace --gtin 00614141123452 --serial 0042 --node pharmacy"
+)
+@single_pack_options
+@reading_command
+def trace(session: Session, pack: PackIdentifier) -> CommandResult:
     """Show the history of a pack that this member holds or has dispensed."""
-    found, fields = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
+    found, fields = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
     steps = [
         [each.time, each.action, each.from_, each.to, each.member, each.sscc, each.documents, each.height]
         for each in found.history
     ]
-    brief = table(["TIME", "WHAT HAPPENED"], [[each.time, _step_words(each)] for each in found.history], "")
-    return Answer(fields, table([name.upper() for name in _STEPS], steps, "nothing is known")).said(
-        f"Pack {found.serial} of {found.gtin} has {counted(len(steps), 'step')}.", body=brief, mark=None
+    brief = format_table(["TIME", "WHAT HAPPENED"], [[each.time, _format_step(each)] for each in found.history], "")
+    return CommandResult(
+        fields, format_table([name.upper() for name in _STEPS], steps, "nothing is known")
+    ).with_sentence(
+        f"Pack {found.serial} of {found.gtin} has {format_count(len(steps), 'step')}.", body=brief, mark=None
     )
 
 
-@click.command("stock", cls=Verb, example="caretrace product stock --node pharmacy")
-@reading
-def stock(session: Session) -> Answer:
+@click.command("stock", cls=CliCommand, example="caretrace product stock --node pharmacy")
+@reading_command
+def stock(session: Session) -> CommandResult:
     """List the packs that this member holds, by lot, and its closed containers."""
-    found, fields = ask(session, operations.STOCK, NoQuestion())
+    found, fields = call_operation(session, operations.STOCK, NoQuestion())
     # Nodes of earlier releases only say whether the whole lot is recalled.
     is_counted = all("recalled_packs" in each for each in fields["lots"])
     lots = [
@@ -101,59 +105,59 @@ def stock(session: Session) -> Answer:
         for each in found.lots
     ]
     boxes = [[each.sscc, each.packs, each.containers] for each in found.containers]
-    packs = table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "")
-    closed = table(["CONTAINER", "PACKS", "CONTAINERS"], boxes, "")
+    packs = format_table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "")
+    closed = format_table(["CONTAINER", "PACKS", "CONTAINERS"], boxes, "")
     text = f"{packs or 'no packs'}\n\n{closed or 'no closed containers'}"
     recalled = sum(each.packs if each.recalled else each.recalled_packs for each in found.lots)
-    held = f"{counted(sum(each.packs for each in found.lots), 'pack')} of {counted(len(found.lots), 'lot')}"
+    held = f"{format_count(sum(each.packs for each in found.lots), 'pack')} of {format_count(len(found.lots), 'lot')}"
     sentence = f"The stock has {held}." if lots or boxes else "The stock is empty."
     sentence += f" Recalled: {recalled:,}." * bool(recalled)
     body = "\n\n".join(filter(None, (packs, closed)))
-    return Answer(fields, text).said(sentence, body=body, mark=Mark.BAD if recalled else None)
+    return CommandResult(fields, text).with_sentence(sentence, body=body, mark=StatusMark.BAD if recalled else None)
 
 
-@click.command("shipments", cls=Verb, example="caretrace product shipments --node wholesaler")
-@reading
-def shipments(session: Session) -> Answer:
+@click.command("shipments", cls=CliCommand, example="caretrace product shipments --node wholesaler")
+@reading_command
+def shipments(session: Session) -> CommandResult:
     """List shipments to and from this member, the newest first."""
-    found, fields = ask(session, operations.SHIPMENTS, NoQuestion())
+    found, fields = call_operation(session, operations.SHIPMENTS, NoQuestion())
     rows = [
         [
-            *(each.shipment, _status_words(each.status), each.from_, each.to, each.time),
+            *(each.shipment, _format_shipment_status(each.status), each.from_, each.to, each.time),
             *(each.until, each.documents, each.price, each.recalled_packs),
         ]
         for each in found.shipments
     ]
     columns = ["SHIPMENT", "STATUS", "FROM", "TO", "TIME", "UNTIL", "DOCUMENTS", "PRICE", "RECALLED"]
-    return Answer(fields, table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))).listing(
-        rows, f"Found {counted(len(rows), 'shipment')}."
-    )
+    return CommandResult(
+        fields, format_table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))
+    ).listing(rows, f"Found {format_count(len(rows), 'shipment')}.")
 
 
-def _status_words(status: str) -> str:
+def _format_shipment_status(status: str) -> str:
     """The state shows that the sender has the goods again, but not who has ended the shipment."""
-    return "refused or cancelled" if status == "refused" and is_brief() else code_words(status)
+    return "refused or cancelled" if status == "refused" and is_brief() else format_code(status)
 
 
-@click.command("lot", cls=Verb, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
+@click.command("lot", cls=CliCommand, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
 @gtin
 @click.option("--lot", metavar="LOT", required=True, help="The lot number.")
-@reading
-def show_lot(session: Session, gtin: str, lot: str) -> Answer:
+@reading_command
+def show_lot(session: Session, gtin: str, lot: str) -> CommandResult:
     """Show the manufacturer and expiry of a lot, and whether it is recalled.
 
     After a recall, the member that recalled the lot and the regulators also see how many packs each member has. Each
     member sees which of its own patients are affected. given_unusable lists packs that were given out unchecked, and
     were recalled, expired or in quarantine when the ledger learned of it.
     """
-    found, fields = ask(session, operations.LOT, operations.OneLot(gtin, lot))
-    return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found))
+    found, fields = call_operation(session, operations.LOT, operations.OneLot(gtin, lot))
+    return CommandResult(fields, format_fields(fields.items())).with_summary(lambda: _lot_summary(session, found))
 
 
 _AT_CONTAINER = {"packed": "into", "unpacked": "from", "dispensed": "from"}
 
 
-def _step_words(step: answers.PackStep) -> str:
+def _format_step(step: answers.PackStep) -> str:
     parts = {
         "by": step.member,
         "from": step.from_,
@@ -173,25 +177,25 @@ def _lot_here(session: Session, here: answers.LotHere) -> str:
         "possibly recalled in": list(map(session.wallet.shown, here.possibly)),
         "issued to": here.wards,
     }
-    return facts([("packs here", here.held), *((name, value or None) for name, value in about.items())])
+    return format_fields([("packs here", here.held), *((name, value or None) for name, value in about.items())])
 
 
 def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
     """Say whether a lot is recalled. Only some packs of it may be, and ``here`` lists this member's."""
     name = f"Lot {lot.lot} of {lot.gtin}"
     recall = (
-        f"{name} was recalled by {lot.recaller} on {when(lot.recalled_at)}, class {lot.level}."
+        f"{name} was recalled by {lot.recaller} on {format_local_time(lot.recalled_at)}, class {lot.level}."
         if lot.recalled_at
         else ""
     )
     parts = [
         _lot_here(session, lot.here) if lot.here else "",
-        table(
+        format_table(
             ["MEMBER", "HOLDS", "DISPENSED"],
             ([each.member, each.held, each.dispensed] for each in lot.holders or ()),
             "",
         ),
-        table(
+        format_table(
             ["GIVEN UNUSABLE", "REASON", "GIVEN", "REPORTED"],
             ([each.serial, each.reason, each.given, each.reported] for each in lot.given_unusable or ()),
             "",
@@ -199,17 +203,19 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
     ]
     sentence = recall or f"{name} is {'recalled' if lot.recalled else 'not recalled as a whole'}."
     details = [f"made by {lot.maker}", f"expiry {lot.expiry[:10]}"]
-    return Summary(sentence, details, "\n\n".join(filter(None, parts)), Mark.BAD if recall or lot.recalled else None)
+    return Summary(
+        sentence, details, "\n\n".join(filter(None, parts)), StatusMark.BAD if recall or lot.recalled else None
+    )
 
 
-@click.command("case", cls=Verb, example="caretrace product case q-mfrgg --node maker")
+@click.command("case", cls=CliCommand, example="caretrace product case q-mfrgg --node maker")
 @click.argument("quarantine_id", metavar="QUARANTINE")
-@reading
-def show_case(session: Session, quarantine_id: str) -> Answer:
+@reading_command
+def show_case(session: Session, quarantine_id: str) -> CommandResult:
     """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
     question = operations.OneQuarantine(find_id(session, IdKind.QUARANTINE, quarantine_id))
-    found, fields = ask(session, operations.QUARANTINE, question)
-    sentence = f"The quarantine of {counted(found.units, 'unit')} of lot {found.lot} is {found.status}."
+    found, fields = call_operation(session, operations.QUARANTINE, question)
+    sentence = f"The quarantine of {format_count(found.units, 'unit')} of lot {found.lot} is {found.status}."
     about = {
         "reason": found.reason,
         "gtin": found.gtin,
@@ -217,18 +223,22 @@ def show_case(session: Session, quarantine_id: str) -> Answer:
         "maker": found.maker,
         "at": found.member,
     }
-    end = f"resolved by {found.resolver} on {when(found.resolved)}" if found.resolved else f"due {when(found.due)}"
-    return Answer(fields, facts(fields.items())).said(
-        sentence, short(found.quarantine), end, body=facts(about.items()), mark=None
+    end = (
+        f"resolved by {found.resolver} on {format_local_time(found.resolved)}"
+        if found.resolved
+        else f"due {format_local_time(found.due)}"
+    )
+    return CommandResult(fields, format_fields(fields.items())).with_sentence(
+        sentence, short_id(found.quarantine), end, body=format_fields(about.items()), mark=None
     )
 
 
-@click.command("cases", cls=Verb, example="caretrace product cases --overdue --node maker")
+@click.command("cases", cls=CliCommand, example="caretrace product cases --overdue --node maker")
 @click.option("--overdue", is_flag=True, help="Only packs whose manufacturer is late.")
-@reading
-def show_cases(session: Session, overdue: bool) -> Answer:
+@reading_command
+def show_cases(session: Session, overdue: bool) -> CommandResult:
     """List packs in quarantine whose manufacturer has not decided yet, the most urgent first."""
-    found, fields = ask(session, operations.QUARANTINES, operations.QuarantinesQuestion(overdue))
+    found, fields = call_operation(session, operations.QUARANTINES, operations.QuarantinesQuestion(overdue))
     rows = [
         [
             *(each.quarantine, each.status, each.due, each.reason, each.gtin),
@@ -237,10 +247,13 @@ def show_cases(session: Session, overdue: bool) -> Answer:
         for each in found.quarantines
     ]
     columns = ["QUARANTINE", "STATUS", "DUE", "REASON", "GTIN", "LOT", "UNITS", "MAKER", "SERIALS"]
-    text, lowest = table(columns, rows, "no packs wait for a decision", minor=("MAKER", "GTIN", "SERIALS")), found.from_
+    text, lowest = (
+        format_table(columns, rows, "no packs wait for a decision", minor=("MAKER", "GTIN", "SERIALS")),
+        found.from_,
+    )
     gap = f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
-    sentence = f"{counted(len(rows), 'quarantine waits', 'quarantines wait')} for a decision."
-    return Answer(fields, text).listing(rows, sentence).followed_by(gap * (lowest > 1))
+    sentence = f"{format_count(len(rows), 'quarantine waits', 'quarantines wait')} for a decision."
+    return CommandResult(fields, text).listing(rows, sentence).followed_by(gap * (lowest > 1))
 
 
 def _first_serials(case: answers.QuarantinedPacks) -> str:
@@ -248,16 +261,16 @@ def _first_serials(case: answers.QuarantinedPacks) -> str:
     return ", ".join(serials[:_SERIALS_MAX]) + (", .." if len(serials) > _SERIALS_MAX else "")
 
 
-@click.command("rights", cls=Verb, example="caretrace product rights --node maker")
-@reading
-def rights(session: Session) -> Answer:
+@click.command("rights", cls=CliCommand, example="caretrace product rights --node maker")
+@reading_command
+def rights(session: Session) -> CommandResult:
     """Show which member makes products under which company prefix, and which members are regulators."""
-    found, fields = ask(session, operations.RIGHTS, NoQuestion())
+    found, fields = call_operation(session, operations.RIGHTS, NoQuestion())
     rows = [[each.prefix, each.member] for each in found.prefixes]
     overseers = ", ".join(found.regulators) or "nobody"
-    prefixes, regulators = table(["PREFIX", "MEMBER"], rows, ""), f"regulators: {overseers}"
-    return Answer(fields, f"{prefixes or 'no prefixes'}\n\n{regulators}").said(
-        f"The members have assigned {counted(len(rows), 'company prefix', 'company prefixes')}.",
+    prefixes, regulators = format_table(["PREFIX", "MEMBER"], rows, ""), f"regulators: {overseers}"
+    return CommandResult(fields, f"{prefixes or 'no prefixes'}\n\n{regulators}").with_sentence(
+        f"The members have assigned {format_count(len(rows), 'company prefix', 'company prefixes')}.",
         regulators,
         body=prefixes,
         mark=None,
@@ -291,14 +304,16 @@ _TO_DO = {
     "arriving": "receive the shipment first: caretrace product shipments",
     "packed": "take it out of its container first: caretrace product unpack",
 }
-_DOUBTS = ("not-here", "cannot-say", "scan-again", "expired", "dispensed")
+_UNPROVABLE_VERDICTS = ("not-here", "cannot-say", "scan-again", "expired", "dispensed")
 """Verdicts that a node may give although its proof says genuine: a proof shows neither the holder nor the present."""
 _TAKEN_OUT = "do not use it: it was taken out of use for good"
 # The same in GS1's terms, or shown on a line of its own.
 _NOT_SHOWN = {"current", "data", "height", "proven", "reason", "responderGLN", "time", "verificationTimestamp"}
 
 
-def fetch_pack_verdict(session: Session, pack: One, *, in_hand: bool = True) -> tuple[Answer, bytes | None]:
+def fetch_pack_verdict(
+    session: Session, pack: PackIdentifier, *, in_hand: bool = True
+) -> tuple[CommandResult, bytes | None]:
     """Ask a node about a pack, check its response, and return the output with the proof.
 
     The exit code is 0 only if the pack may be used and the proof is recent.
@@ -309,16 +324,16 @@ def fetch_pack_verdict(session: Session, pack: One, *, in_hand: bool = True) -> 
     """
     guessed = "true" if isinstance(pack, GuessedPack) else None
     fields = session.node.get(pack.path, Json, exp=pack.expiry, guessed=guessed, in_hand=None if in_hand else "false")
-    told = as_answer(fields, answers.PackVerdict)
+    told = convert_response(fields, answers.PackVerdict)
     proof = from_hex(told.proof) if told.proof else None
     fields.pop("proof", None)
     proven = None if proof is None else verify_product_proof(proof, session.genesis, session.epochs)
-    require_proven(pack, told, proven)
+    check_verdict_against_proof(pack, told, proven)
     fields["proven"] = proven is not None
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
         return _verdict_answer(told, fields, word, "", Exit.UNVERIFIED), None
-    doubt, moment = said_long_ago(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
+    doubt, moment = stale_proof_warning(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
     fields |= {"height": proven.height, "time": moment, "current": not doubt}
     is_sound = proven.verdict == told.verdict == "genuine" and not doubt
     word = f"yes: the ledger said so at {moment}, after block {proven.height}"
@@ -328,11 +343,11 @@ def fetch_pack_verdict(session: Session, pack: One, *, in_hand: bool = True) -> 
     return _verdict_answer(told, fields, word, doubt, Exit.OK if is_sound else failure), proof
 
 
-def _fetch_lot_verdict(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
+def _fetch_lot_verdict(session: Session, pack: PackIdentifier, *, in_hand: bool) -> tuple[CommandResult, bytes | None]:
     """Verify a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
     asked = {"guessed": isinstance(pack, GuessedPack), "in_hand": in_hand, "exp": pack.expiry}
     fields = session.node.get(operations.LOT_VERDICT.path(), Json, gtin=pack.gtin, lot=pack.lot, **asked)
-    told = as_answer(fields, answers.LotVerdict)
+    told = convert_response(fields, answers.LotVerdict)
     proof = from_hex(told.proof)
     del fields["proof"]
     lot, header = verify_lot_proof(proof, gs1.gtin(pack.gtin), gs1.lot(pack.lot or ""), session.genesis, session.epochs)
@@ -349,7 +364,7 @@ def _fetch_lot_verdict(session: Session, pack: One, *, in_hand: bool) -> tuple[A
         min(lot.expiry_s, _LAST_S),
     ):
         raise _unproven("the node's proof has another manufacturer or expiry than its response")
-    doubt, time = said_long_ago(header.time_ms, session.genesis), rfc3339(header.time_ms)
+    doubt, time = stale_proof_warning(header.time_ms, session.genesis), rfc3339(header.time_ms)
     fields |= {"proven": True, "height": header.height, "time": time, "current": not doubt}
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
     failure = Exit.USAGE if told.verdict in ("scan-again", "serial-needed") else Exit.UNVERIFIED
@@ -359,22 +374,22 @@ def _fetch_lot_verdict(session: Session, pack: One, *, in_hand: bool) -> tuple[A
 
 def _verdict_answer(
     told: answers.PackVerdict | answers.LotVerdict, fields: Json, proven: str, doubt: str, exit_code: Exit
-) -> Answer:
+) -> CommandResult:
     to_do = _TO_DO.get(told.answer or "") or _TO_DO.get(told.verdict)
     if isinstance(told, answers.PackVerdict) and told.reason == "decommissioned":
         to_do = _TAKEN_OUT
     rest = {name: value for name, value in fields.items() if name not in _NOT_SHOWN | {"verdict"}}
-    text = facts([("verdict", told.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
+    text = format_fields([("verdict", told.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
     advice = f" {to_do[0].upper()}{to_do[1:].rstrip('.')}." if to_do else ""
     summary = Summary(
         f"Verdict: {told.verdict}.{advice}",
-        body=facts([*((name, value) for name, value in rest.items() if name != "answer"), ("proven", proven)]),
-        mark=Mark.GOOD if told.verdict == "genuine" else Mark.BAD,
+        body=format_fields([*((name, value) for name, value in rest.items() if name != "answer"), ("proven", proven)]),
+        mark=StatusMark.GOOD if told.verdict == "genuine" else StatusMark.BAD,
     )
-    return Answer(fields, text, doubt, exit_code).summarised(lambda: summary)
+    return CommandResult(fields, text, doubt, exit_code).with_summary(lambda: summary)
 
 
-def require_proven(pack: One, told: answers.PackVerdict, proven: ProvenPack | None) -> None:
+def check_verdict_against_proof(pack: PackIdentifier, told: answers.PackVerdict, proven: ProvenPack | None) -> None:
     """Compare a node's verdict about a pack with its proof. There is no proof that a pack is unknown.
 
     Raises:
@@ -392,7 +407,7 @@ def require_proven(pack: One, told: answers.PackVerdict, proven: ProvenPack | No
         true_verdict = "wrong-lot"
     elif pack.expiry is not None and not is_expiry(pack.expiry, proven.expiry_s):
         true_verdict = "wrong-expiry"
-    if verdict != true_verdict and not (true_verdict == "genuine" and verdict in _DOUBTS):
+    if verdict != true_verdict and not (true_verdict == "genuine" and verdict in _UNPROVABLE_VERDICTS):
         raise _unproven(f"the node says {verdict}, but its proof says {true_verdict}")
     if (told.lot, told.maker) != (proven.lot, proven.maker):
         raise _unproven("the node's proof has another lot or manufacturer than its response")
@@ -440,9 +455,11 @@ _NOT_ON_LEDGER = {
 
 
 @click.command(
-    "statement", cls=Verb, example="caretrace product statement --gtin 00614141123452 --serial 0042 --node pharmacy"
+    "statement",
+    cls=CliCommand,
+    example="caretrace product statement --gtin 00614141123452 --serial 0042 --node pharmacy",
 )
-@one_pack
+@single_pack_options
 @click.option("--name", "regulatedProductName", metavar="TEXT", help="The product's proprietary or established name.")
 @click.option("--strength", "strengthDescription", metavar="TEXT", help="Its strength, such as 50 mg.")
 @click.option("--form", "dosageFormType", metavar="TEXT", help="Its dosage form, such as tablet.")
@@ -450,8 +467,10 @@ _NOT_ON_LEDGER = {
 @click.option(
     "--address", "addresses", metavar="MEMBER=TEXT", multiple=True, help="A member's business name and address."
 )
-@reading
-def statement(session: Session, pack: One, addresses: tuple[str, ...], **product: str | None) -> Answer:
+@reading_command
+def statement(
+    session: Session, pack: PackIdentifier, addresses: tuple[str, ...], **product: str | None
+) -> CommandResult:
     """Write the DSCSA transaction information, history and statement of a pack that this member has.
 
     Print them after you have shipped the pack and before the receiver accepts it: then they include this sale. Check
@@ -461,7 +480,7 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
     if bad := next((member for member, sign, _ in pairs if not sign), None):
         raise usage_error(f"{bad!r} names no address", "--address 'MEMBER=NAME, STREET, CITY'")
     shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
-    steps = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
+    steps = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
     # Goods that were sent back, or not accepted in time, have not changed hands.
     changed = [step for step in steps if step.action == "shipped" and not step.came_back]
     transfers = [
@@ -496,8 +515,8 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
     }
     missing = [option for name, option in _NOT_ON_LEDGER.items() if product[name] is None]
     note = f"the law also requires details that the ledger does not have: {', '.join(missing)}" if missing else ""
-    return Answer(fields, _statement_text(information, changed), note).headed(
-        f"Pack {shown.serial} of {shown.gtin} has had {counted(len(changed), 'change')} of owner."
+    return CommandResult(fields, _statement_text(information, changed), note).with_heading(
+        f"Pack {shown.serial} of {shown.gtin} has had {format_count(len(changed), 'change')} of owner."
     )
 
 
@@ -506,9 +525,9 @@ def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str
     return "\n".join(
         (
             "TRANSACTION INFORMATION",
-            facts((field_words(name), value) for name, value in information.items() if value != {}),
+            format_fields((format_field_name(name), value) for name, value in information.items() if value != {}),
             "\nTRANSACTION HISTORY",
-            table(["TIME", "FROM", "TO", "DOCUMENTS"], rows, "never changed hands"),
+            format_table(["TIME", "FROM", "TO", "DOCUMENTS"], rows, "never changed hands"),
             f"\nTRANSACTION STATEMENT\n{_GS1_STATEMENT['legalNotice']}",
             "The entity that transfers ownership of this product",
             ";\n".join(f"({letter}) {line}" for letter, line in zip("ABCDEFG", _SELLER_STATES, strict=True)) + ".",

@@ -12,24 +12,29 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.record import TAGS_MAX
-from cli.commands.patient.names import FilePatient
+from cli.commands.patient.names import StatedPatientIdentity
 from cli.layout import is_brief, printable
-from node.formats.analysis.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
+from node.formats.analysis.bundles import (
+    INLINED_TYPES,
+    BundleEntry,
+    bundle_level_labels,
+    inline_binaries_and_medications,
+)
 from node.formats.analysis.classification import (
     PEOPLE_AND_PLACES,
     Classification,
-    StatedFacts,
-    classify,
+    ClassificationHints,
+    classify_resource,
 )
 from node.formats.analysis.contents import is_hl7
 from node.formats.analysis.identity_keys import (
-    Facts,
-    facts_in,
-    file_parts,
-    medicine_of,
-    order_by_meta,
+    IdentityKeys,
+    add_display_names,
+    compare_versions,
+    identity_keys_of_content,
+    inherit_classifications,
+    medication_name_of,
     title_of,
-    with_names,
 )
 from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
 from node.formats.fhir.file_formats import (
@@ -39,20 +44,20 @@ from node.formats.fhir.file_formats import (
     is_dicom,
     is_markup,
     parse_resource,
-    resource_in_xml,
+    xml_to_resource,
 )
 from node.formats.fhir.patient_matching import (
-    PatientNames,
+    PatientReferenceMatcher,
     demographics_of,
+    format_reference,
+    group_same_people,
+    identifier_pairs_of,
+    merged_identifiers,
     merged_ids,
-    merged_numbers,
-    numbers_of,
-    one_line,
-    patient_numbers,
-    references_of,
-    said,
-    same_people,
-    shared_numbers,
+    sanitise_text,
+    shared_identifiers,
+    subject_identifier_sets,
+    subject_references_of,
     trait_elements,
 )
 
@@ -94,7 +99,7 @@ class _Bundle(msgspec.Struct, tag_field="resourceType", tag="Bundle"):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class RawResource:
     """One resource of a file: its bytes, and the name by which others in the file refer to it."""
 
     kind: str
@@ -105,7 +110,7 @@ class Entry:
     def resource(self) -> dict[str, Any]:
         """The resource, parsed each time, because all parsed resources of a file would need much memory."""
         if is_markup(self.content):
-            return resource_in_xml(self.content) or {}
+            return xml_to_resource(self.content) or {}
         resource: dict[str, Any] = json.loads(self.content, parse_float=str, parse_constant=str)
         return resource
 
@@ -123,19 +128,19 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class FileContent:
+class ParsedFhirFiles:
     """The content of files.
 
     ``labels`` belong to a whole Bundle, and no entry has them, so each entry may be meant. ``notes`` are for the user:
     guesses, and warnings of the server that wrote the file.
     """
 
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[RawResource] = field(default_factory=list)
     labels: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
 
-def _read_entries(path: Path) -> FileContent:
+def _read_entries(path: Path) -> ParsedFhirFiles:
     """Read a file, or all JSON, NDJSON and XML files of a folder.
 
     Raises:
@@ -149,7 +154,7 @@ def _read_entries(path: Path) -> FileContent:
         raise BundleError(f"{next(each for each in paths if not each.is_file())} is not a file")
     if sum(each.stat().st_size for each in paths) > _BUNDLE_BYTES_MAX:
         raise BundleError(f"{path} is larger than {_BUNDLE_BYTES_MAX} bytes")
-    read = FileContent()
+    read = ParsedFhirFiles()
     for each in paths:
         try:
             _read_file(each, read, is_alone=len(paths) == 1)
@@ -162,7 +167,7 @@ def _read_entries(path: Path) -> FileContent:
     return read
 
 
-def _read_file(path: Path, read: FileContent, *, is_alone: bool) -> None:
+def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     content = path.read_bytes()
     if content.startswith(_COMPRESSED):
         raise BundleError(f"{path} is a compressed file", hint="unpack it, and import the file or folder in it")
@@ -170,7 +175,7 @@ def _read_file(path: Path, read: FileContent, *, is_alone: bool) -> None:
         if is_of_format(content):
             command = f"caretrace record add {shlex.quote(str(path))} --patient PATIENT --category {category}"
             raise BundleError(f"{path} is {name}, not FHIR", hint=f"add it as one record: {command}")
-    found: list[Entry | None]
+    found: list[RawResource | None]
     if is_markup(content):
         found, meta = _markup(path, content)
     else:
@@ -182,17 +187,19 @@ def _read_file(path: Path, read: FileContent, *, is_alone: bool) -> None:
         else:
             found, meta = _bundle_or_resources(data, read.notes, is_alone=is_alone)
     entries = [entry for entry in found if entry]
-    read.labels.extend([each for each in bundle_labels(meta, (e.resource for e in entries)) if each not in read.labels])
+    read.labels.extend(
+        [each for each in bundle_level_labels(meta, (e.resource for e in entries)) if each not in read.labels]
+    )
     read.notes.extend(warning for each in entries for warning in _warnings(each))
     read.entries.extend(each for each in entries if each.kind != "OperationOutcome")
 
 
-def _markup(path: Path, content: bytes) -> tuple[list[Entry | None], Any]:
+def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:
     """Return the entries and the ``meta`` of FHIR in XML, or a CDA document with its patient.
 
     The identifiers in a CDA document say who the patient is; it gives them no id.
     """
-    document = resource_in_xml(content)
+    document = xml_to_resource(content)
     if document is None:
         try:
             documents_in_xml(content)
@@ -202,16 +209,18 @@ def _markup(path: Path, content: bytes) -> tuple[list[Entry | None], Any]:
     resources = entries_in_xml(content)
     if resources is None:
         person = {name: value for name, value in document["contained"][0].items() if name != "id"}
-        return [Entry("Patient", json.dumps(person).encode()), Entry("Composition", content)], None
-    kinds = (resource_in_xml(each.content) or {} for each in resources)
+        return [RawResource("Patient", json.dumps(person).encode()), RawResource("Composition", content)], None
+    kinds = (xml_to_resource(each.content) or {} for each in resources)
     found = [
-        Entry(printable(str(kind.get("resourceType", "unknown"))), each.content, each.url)
+        RawResource(printable(str(kind.get("resourceType", "unknown"))), each.content, each.url)
         for each, kind in zip(resources, kinds, strict=True)
     ]
     return list(found), document.get("meta") if document["resourceType"] == "Bundle" else None
 
 
-def _bundle_or_resources(data: bytes, notes: list[str], *, is_alone: bool) -> tuple[list[Entry | None], list[Any]]:
+def _bundle_or_resources(
+    data: bytes, notes: list[str], *, is_alone: bool
+) -> tuple[list[RawResource | None], list[Any]]:
     """Return the entries of a Bundle, and the ``meta`` of it and of the Bundles in it.
 
     A file may also contain one resource, or one on each line.
@@ -251,7 +260,7 @@ def _bundle_or_resources(data: bytes, notes: list[str], *, is_alone: bool) -> tu
     return found, [bundle.meta, *metas]
 
 
-def _wrapped(data: bytes, depth: int = 0) -> Iterator[Entry | None]:
+def _wrapped(data: bytes, depth: int = 0) -> Iterator[RawResource | None]:
     """Yield the resources in JSON of another form, such as the export of a patient's app. They keep their bytes."""
     if depth > _WRAPPER_DEPTH_MAX or not data.lstrip().startswith((b"{", b"[")) or b'"resourceType"' not in data:
         return
@@ -263,9 +272,11 @@ def _wrapped(data: bytes, depth: int = 0) -> Iterator[Entry | None]:
         yield from _wrapped(bytes(each), depth + 1)
 
 
-def _without_bundles(entries: Sequence[Entry | None], notes: list[str]) -> tuple[list[Entry | None], list[Any]]:
+def _without_bundles(
+    entries: Sequence[RawResource | None], notes: list[str]
+) -> tuple[list[RawResource | None], list[Any]]:
     """Replace each Bundle, such as one of the results of several searches, by its entries. Return its ``meta`` too."""
-    found, metas = list[Entry | None](), list[Any]()
+    found, metas = list[RawResource | None](), list[Any]()
     for each in entries:
         if each and each.kind == "Bundle" and each.resource.get("type") not in _WHOLE:
             answer, more = _bundle_or_resources(each.content, notes, is_alone=False)
@@ -276,7 +287,7 @@ def _without_bundles(entries: Sequence[Entry | None], notes: list[str]) -> tuple
     return found, metas
 
 
-def _entries_in_lines(data: bytes) -> list[Entry | None]:
+def _entries_in_lines(data: bytes) -> list[RawResource | None]:
     lines = msgspec.json.Decoder(msgspec.Raw).decode_lines(data)
     if len(lines) == 1 and bytes(lines[0]).startswith(b"["):
         lines = msgspec.json.decode(lines[0], type=list[msgspec.Raw])
@@ -287,14 +298,14 @@ def _list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _parse_entry(content: bytes, url: Any = None) -> Entry | None:
+def _parse_entry(content: bytes, url: Any = None) -> RawResource | None:
     resource = parse_resource(content)
     if not isinstance(resource, dict):
         return None
-    return Entry(printable(str(resource.get("resourceType", "unknown"))), content, url)
+    return RawResource(printable(str(resource.get("resourceType", "unknown"))), content, url)
 
 
-def _warnings(entry: Entry) -> Iterator[str]:
+def _warnings(entry: RawResource) -> Iterator[str]:
     """Yield the warnings that a server has added to its own response."""
     issues = entry.resource.get("issue") if entry.kind == "OperationOutcome" else None
     for issue in issues if isinstance(issues, list) else []:
@@ -304,7 +315,7 @@ def _warnings(entry: Entry) -> Iterator[str]:
             yield f"the server that wrote the file says: {printable(str(words or issue.get('code')))}"
 
 
-def _kinds_of(entries: Sequence[Entry]) -> dict[str, str]:
+def _kinds_of(entries: Sequence[RawResource]) -> dict[str, str]:
     """Return the type of each entry by the names that others may use: its ``fullUrl``, and ``Type/id``."""
     by_id = {f"{each.kind}/{name}": each.kind for each in entries if (name := each.id)}
     return by_id | {each.url: each.kind for each in entries if isinstance(each.url, str)}
@@ -324,7 +335,7 @@ _MANY = "a Bulk Data export of many patients, or its deletions, is for: caretrac
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Resource:
+class ClassifiedResource:
     """One resource of a file, ready to be encrypted: ``content`` has the exact bytes of the file.
 
     ``source`` is the name by which references in the file use it, its ``fullUrl`` or ``Type/id``; ``name`` is always
@@ -342,9 +353,9 @@ class Resource:
     lacks_medicine: bool = False
 
     @property
-    def facts(self) -> Facts:
+    def facts(self) -> IdentityKeys:
         """What identifies it. They are kept as MessagePack, which needs a tenth of the memory."""
-        return msgspec.msgpack.decode(self.packed_facts, type=Facts)
+        return msgspec.msgpack.decode(self.packed_facts, type=IdentityKeys)
 
     @property
     def category(self) -> str:
@@ -368,7 +379,7 @@ class Resource:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PatientBundle(FilePatient):
+class PatientBundle(StatedPatientIdentity):
     """One patient's files: the first name for a wallet name, the physician they name, and the records.
 
     ``withdrawn`` are the resources that their source marks as entered in error. ``notes`` are for the user.
@@ -377,12 +388,12 @@ class PatientBundle(FilePatient):
     path: Path
     petname: str
     physician: str | None
-    resources: tuple[Resource, ...]
-    withdrawn: tuple[Resource, ...] = ()
+    resources: tuple[ClassifiedResource, ...]
+    withdrawn: tuple[ClassifiedResource, ...] = ()
     notes: tuple[str, ...] = ()
 
 
-def read_folder(folder: Path, pass_over: Callable[[str], None]) -> list[PatientBundle]:
+def read_patient_bundles(folder: Path, pass_over: Callable[[str], None]) -> list[PatientBundle]:
     """Read every Bundle in a folder, in the order of the file names.
 
     Other JSON files are skipped; ``pass_over`` gets their names and the reasons.
@@ -397,7 +408,7 @@ def read_folder(folder: Path, pass_over: Callable[[str], None]) -> list[PatientB
         try:
             if path.is_dir():
                 raise BundleError(f"{path} is not a file")
-            bundles.append(read_file(path))
+            bundles.append(read_patient_bundle(path))
         except BundleError as error:
             pass_over(error.message)
     if not bundles:
@@ -405,7 +416,7 @@ def read_folder(folder: Path, pass_over: Callable[[str], None]) -> list[PatientB
     return bundles
 
 
-def read_file(path: Path) -> PatientBundle:
+def read_patient_bundle(path: Path) -> PatientBundle:
     """Read one patient's Bundle or NDJSON file, or a folder of them.
 
     Raises:
@@ -420,7 +431,7 @@ def read_file(path: Path) -> PatientBundle:
     records = _with_parts(path, records)
     displays = _authors(read.entries) | _medicines(records)
     records = [
-        replace(each, content=with_names(each.content, displays)) if each.kind in _WITH_AUTHOR else each
+        replace(each, content=add_display_names(each.content, displays)) if each.kind in _WITH_AUTHOR else each
         for each in records
     ]
     resources = _classified(path, records, names, read.labels)
@@ -437,7 +448,7 @@ def read_file(path: Path) -> PatientBundle:
         person=_described(person, names),
         numbers=(
             *sorted(
-                f"{system}|{value}" for system, value in names.identifiers.difference(*map(shared_numbers, people))
+                f"{system}|{value}" for system, value in names.identifiers.difference(*map(shared_identifiers, people))
             ),
             *sorted(f"|{each}" for each in names.ids),
         ),
@@ -446,25 +457,25 @@ def read_file(path: Path) -> PatientBundle:
     )
 
 
-def _with_parts(path: Path, records: list[Entry]) -> list[Entry]:
+def _with_parts(path: Path, records: list[RawResource]) -> list[RawResource]:
     """Insert Binaries and Medications into the resources that refer to them. The others stay records of their own."""
-    if not any(each.kind in PART_TYPES for each in records):
+    if not any(each.kind in INLINED_TYPES for each in records):
         return records
     try:
-        done = insert_parts([each.in_bundle for each in records])
+        done = inline_binaries_and_medications([each.in_bundle for each in records])
     except FhirError as error:
         raise BundleError(f"{path}: {error}") from None
     kept = ((place, each) for place, each in enumerate(records) if place not in done.wholes)
     return [replace(each, content=done.contents.get(place, each.content)) for place, each in kept]
 
 
-def _medicines(records: Sequence[Entry]) -> dict[str, str]:
+def _medicines(records: Sequence[RawResource]) -> dict[str, str]:
     """Return the names of the Medications that could not be inserted, as in XML, by the references to them."""
     named = ((each.in_bundle, title_of(each.resource)) for each in records if each.kind == "Medication")
     return {name: title for each, title in named for name in (each.source, each.name) if name and title != each.type}
 
 
-def _authors(entries: Sequence[Entry]) -> dict[str, str]:
+def _authors(entries: Sequence[RawResource]) -> dict[str, str]:
     """Return the names of a file's practitioners, by the references to them and to their roles."""
     names: dict[str, str] = {}
     for kind in ("Practitioner", "PractitionerRole"):
@@ -475,16 +486,16 @@ def _authors(entries: Sequence[Entry]) -> dict[str, str]:
             if name := person or demographics_of([resource]).name:
                 for reference in (entry.url, entry.id and f"{kind}/{entry.id}"):
                     if reference and isinstance(reference, str):
-                        names[reference] = one_line(" ".join((*titles[:1], name)))
+                        names[reference] = sanitise_text(" ".join((*titles[:1], name)))
     return names
 
 
 def _patient_of_file(
-    path: Path, entries: Sequence[Entry], records: Sequence[Entry]
-) -> tuple[list[dict[str, Any]], PatientNames]:
+    path: Path, entries: Sequence[RawResource], records: Sequence[RawResource]
+) -> tuple[list[dict[str, Any]], PatientReferenceMatcher]:
     """Return the Patient resources, the active ones first, and all names by which records may refer to the patient."""
     patients = [each for each in entries if each.kind == "Patient"]
-    same = same_people([(each.resource, [each.url] if isinstance(each.url, str) else []) for each in patients])
+    same = group_same_people([(each.resource, [each.url] if isinstance(each.url, str) else []) for each in patients])
     if len(same) > 1:
         raise BundleError(f"{path} contains {len(same)} patients; an import must be about one patient", _MANY)
     if not patients:
@@ -492,46 +503,54 @@ def _patient_of_file(
     people = sorted((each.resource for each in patients), key=lambda each: each.get("active") is False)
     ids = frozenset(each.id for each in patients if each.id).union(*map(merged_ids, people))
     urls = frozenset(each.url for each in patients if isinstance(each.url, str))
-    numbers = frozenset[tuple[str, str]]().union(*map(numbers_of, people), *map(merged_numbers, people))
+    numbers = frozenset[tuple[str, str]]().union(*map(identifier_pairs_of, people), *map(merged_identifiers, people))
     others = {name: kind for name, kind in _kinds_of(entries).items() if kind != "Patient"}
-    return people, PatientNames(ids, urls, numbers, others)
+    return people, PatientReferenceMatcher(ids, urls, numbers, others)
 
 
-def _named_by_records(path: Path, entries: Sequence[Entry], records: Sequence[Entry]) -> PatientNames:
+def _named_by_records(
+    path: Path, entries: Sequence[RawResource], records: Sequence[RawResource]
+) -> PatientReferenceMatcher:
     """Return the one patient that all records of a search result name, if it has no Patient entry."""
     resources = [each.resource for each in records]
-    references = [reference for each in resources for _, reference in references_of(each)]
-    named = {said(reference).partition("/_history/")[0] for reference in references if "Patient/" in said(reference)}
-    if not named and (numbers := [each for resource in resources for each in patient_numbers(resource)]):
+    references = [reference for each in resources for _, reference in subject_references_of(each)]
+    named = {
+        format_reference(reference).partition("/_history/")[0]
+        for reference in references
+        if "Patient/" in format_reference(reference)
+    }
+    if not named and (numbers := [each for resource in resources for each in subject_identifier_sets(resource)]):
         if same := frozenset.intersection(*numbers):
-            return PatientNames(identifiers=same, entries=_kinds_of(entries))
+            return PatientReferenceMatcher(identifiers=same, entries=_kinds_of(entries))
         raise BundleError(f"{path} contains {len({*numbers})} patients; an import must be about one patient", _MANY)
     if len(named) != 1:
         raise BundleError(f"{path} contains {len(named)} patients; an import must be about one patient", _MANY)
     (url,) = named
     base, _, number = url.rpartition("Patient/")
-    return PatientNames(frozenset({number}), frozenset({url} if base else ()), entries=_kinds_of(entries))
+    return PatientReferenceMatcher(frozenset({number}), frozenset({url} if base else ()), entries=_kinds_of(entries))
 
 
 def _classified(
-    path: Path, records: Sequence[Entry], names: PatientNames, more_labels: Sequence[str]
-) -> list[Resource]:
+    path: Path, records: Sequence[RawResource], names: PatientReferenceMatcher, more_labels: Sequence[str]
+) -> list[ClassifiedResource]:
     """Classify all records. A record of another person refuses the whole file, because others may be mixed up too."""
     found, refused = [], []
     for each in records:
         resource = each.resource
         try:
-            filed = classify(resource, names, datetime.now(UTC).year + 1, StatedFacts(labels=tuple(more_labels)))
+            filed = classify_resource(
+                resource, names, datetime.now(UTC).year + 1, ClassificationHints(labels=tuple(more_labels))
+            )
         except FhirError as error:
             refused.append(printable(str(error)))
             continue
         # The text comes from outside, and is shown on a terminal.
         title = " ".join(printable(_title(resource)).split())
         url = each.url if isinstance(each.url, str) else ""
-        facts = facts_in(each.content, resource, url=url)
+        facts = identity_keys_of_content(each.content, resource, url=url)
         name = facts.address.name or min(facts.numbers, default="")
         found.append(
-            Resource(
+            ClassifiedResource(
                 type=each.kind,
                 title=title,
                 filed=filed,
@@ -540,7 +559,7 @@ def _classified(
                 name=name,
                 url=url,
                 packed_facts=_packed(facts),
-                lacks_medicine=medicine_of(resource) == "",
+                lacks_medicine=medication_name_of(resource) == "",
             )
         )
     if refused:
@@ -551,18 +570,18 @@ def _classified(
             hint="nothing was added; export this patient's records alone",
         )
     newest = _newest(found)
-    return [replace(each, filed=filed) for each, filed in zip(newest, file_parts(newest), strict=True)]
+    return [replace(each, filed=filed) for each, filed in zip(newest, inherit_classifications(newest), strict=True)]
 
 
-def _packed(facts: Facts) -> bytes:
+def _packed(facts: IdentityKeys) -> bytes:
     try:
         return msgspec.msgpack.encode(facts)
     except UnicodeEncodeError:
         # Some programs cut a text in the middle of an emoji. The node can then only pair it by its content.
-        return msgspec.msgpack.encode(Facts(content=facts.content))
+        return msgspec.msgpack.encode(IdentityKeys(content=facts.content))
 
 
-def _described(person: dict[str, Any], names: PatientNames) -> str:
+def _described(person: dict[str, Any], names: PatientReferenceMatcher) -> str:
     """Describe the patient of a file by name, date of birth and identifiers, as far as it has them."""
     name = next((each for each in _one_or_many(person.get("name")) if isinstance(each, dict)), {})
     words = [*map(str, _one_or_many(name.get("given"))), str(name.get("family", "")) or str(name.get("text", ""))]
@@ -574,9 +593,9 @@ def _described(person: dict[str, Any], names: PatientNames) -> str:
     return printable(", ".join(part for part in parts if part)) or "somebody without a name or number"
 
 
-def _newest(resources: Sequence[Resource]) -> list[Resource]:
+def _newest(resources: Sequence[ClassifiedResource]) -> list[ClassifiedResource]:
     """Keep only the newest version of each resource, with the labels of all; a file may contain the whole history."""
-    kept: dict[object, Resource] = {}
+    kept: dict[object, ClassifiedResource] = {}
     for place, resource in enumerate(resources):
         facts = resource.facts
         # Several results may share an identifier. The node decides about all that are not plainly the same thing.
@@ -593,7 +612,7 @@ def _newest(resources: Sequence[Resource]) -> list[Resource]:
             )
         )
         before = kept.get(name)
-        order = order_by_meta(before.facts, facts) if before else ""
+        order = compare_versions(before.facts, facts) if before else ""
         if before and order:
             older, newer = (before, resource) if order == "newer" else (resource, before)
             stated = (label for label in older.filed.labels if label not in older.filed.guessed_labels)
@@ -626,7 +645,7 @@ def _title(resource: dict[str, Any]) -> str:
             text = concept.get("text") or next((c["display"] for c in codings if c.get("display")), None)
             if text:
                 return str(text)[:60]
-    return (medicine_of(resource) or "")[:60] or str(resource.get("resourceType", "unknown"))
+    return (medication_name_of(resource) or "")[:60] or str(resource.get("resourceType", "unknown"))
 
 
 def _one_or_many(value: Any) -> list[Any]:

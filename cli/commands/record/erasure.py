@@ -13,8 +13,8 @@ from caretrace.answers.record import (
     Record,
 )
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, as_answer, part_of
-from caretrace.client.lookup import ask, entries_of, fetch_state_receipt, find_id
+from caretrace.client.http import Json, convert_response, response_field
+from caretrace.client.lookup import call_operation, fetch_state_receipt, find_id, iter_list_entries
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Wallet
@@ -49,25 +49,25 @@ from caretrace.protocol.record import (
     forget_preimage,
 )
 from caretrace.protocol.signatures import sign
-from cli.command import Answer, Verb, wants_json
+from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.record.record import fetch_record_metadata
-from cli.layout import facts, for_a_file, short, table
-from cli.lookup import actor, whom_to_ask
-from cli.options import FILE, reading, signing, writing
-from cli.questions import confirm
-from cli.summary import Mark, counted
+from cli.layout import format_fields, format_table, plain_layout, short_id
+from cli.lookup import format_actor, format_hospital_contacts
+from cli.options import FILE, reading_command, signing_command, writing_command
+from cli.prompts import confirm
+from cli.summary import StatusMark, format_count
 from cli.times import END
-from cli.writing import write
+from cli.writing import submit_payload
 
 
-@click.command("erase", cls=Verb, example="caretrace record erase r-mfrgg --as pia --node north")
+@click.command("erase", cls=CliCommand, example="caretrace record erase r-mfrgg --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--only", is_flag=True, help="This version alone, and not those that it corrects or that correct it.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask at a terminal whether a shortened id means this record.")
 @click.option("--forget", is_flag=True, help="Also remove the digests by which the hospital recognises it.")
-@signing
-def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool) -> Answer:
+@signing_command
+def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool) -> CommandResult:
     """Erase a record permanently: every hospital that has its key destroys the key, and signs that it did.
 
     From now on, no hospital serves it. If a law requires a hospital to keep it, the hospital says until when. Until
@@ -100,11 +100,11 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
         signature = sign(secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version)))
         session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
         lines.append(f"{version}  forgotten; an import can add it again")
-    said = [f"Requested the erasure of {counted(len(asked), 'version')}."] if asked else []
+    said = [f"Requested the erasure of {format_count(len(asked), 'version')}."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
-    return Answer({"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines)).said(
-        " ".join(said), *(f"see: caretrace record erasure {short(each)}" for each in asked)
-    )
+    return CommandResult(
+        {"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines)
+    ).with_sentence(" ".join(said), *(f"see: caretrace record erasure {short_id(each)}" for each in asked))
 
 
 def _require_custodian(session: Session, versions: list[str]) -> None:
@@ -118,26 +118,26 @@ def _require_custodian(session: Session, versions: list[str]) -> None:
 
 def _confirm_erasure(record: str, known: Record, versions: int) -> None:
     told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
-    with for_a_file():  # With the whole id, because the user has typed only its beginning.
-        click.echo(f"{facts((told | {'versions to erase': versions}).items())}\n", err=True)
+    with plain_layout():  # With the whole id, because the user has typed only its beginning.
+        click.echo(f"{format_fields((told | {'versions to erase': versions}).items())}\n", err=True)
     if not confirm("Erase it permanently? Nobody can undo this"):
         raise CareTraceError("record.not_confirmed", "not confirmed; nothing was erased")
 
 
 def _erasure_status(session: Session, record: str) -> str:
-    return ask(session, ERASURE, OneRecord(record))[0].status
+    return call_operation(session, ERASURE, OneRecord(record))[0].status
 
 
 @click.command(
     "erasure",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace record erasure r-mfrgg --node north\n"
     "caretrace record erasure r-mfrgg --out erased.certificate --node north",
 )
 @click.argument("record_id", metavar="RECORD")
 @click.option("--out", metavar="FILE", type=FILE, help="Write the certificate, which receipt verify checks offline.")
-@reading
-def erasure(session: Session, record_id: str, out: Path | None) -> Answer:
+@reading_command
+def erasure(session: Session, record_id: str, out: Path | None) -> CommandResult:
     """Show the progress of an erasure: each hospital's answer, missing answers, and who had read the record.
 
     It is complete once every hospital with the key has destroyed it, or named the law that requires it to keep the
@@ -145,36 +145,36 @@ def erasure(session: Session, record_id: str, out: Path | None) -> Answer:
     says so.
     """
     record = find_id(session, IdKind.RECORD, record_id)
-    found, shown = ask(session, ERASURE, OneRecord(record))
+    found, shown = call_operation(session, ERASURE, OneRecord(record))
     if out is None:
-        return answer_erasure(session.wallet, shown)
+        return build_erasure_report(session.wallet, shown)
     data = _fetch_certificate(session, IdKind.RECORD.parse(record), found)
     write_private(out, data, replace=True)
     fields = shown | {"file": str(out), "bytes": len(data)}
-    return answer_erasure(session.wallet, fields)
+    return build_erasure_report(session.wallet, fields)
 
 
-@click.command("erasures", cls=Verb, example="caretrace record erasures --node north")
-@reading
-def erasures(session: Session) -> Answer:
+@click.command("erasures", cls=CliCommand, example="caretrace record erasures --node north")
+@reading_command
+def erasures(session: Session) -> CommandResult:
     """List the records that the node's member still has to erase.
 
     The node erases them itself, unless a law delays it.
     """
-    member, found = session.status.member, list(entries_of(session, ERASURES, NoQuestion(), Erasure))
+    member, found = session.status.member, list(iter_list_entries(session, ERASURES, NoQuestion(), Erasure))
     rows = []
     for each, _ in found:
         own = next(holder for holder in each.holders if member in (holder.member, holder.present_member))
         rows.append([each.record, each.requested or "copy taken back", own.basis, own.until])
-    text = table(["RECORD", "ASKED FOR", "KEPT BECAUSE OF", "UNTIL"], rows, "nothing is to be erased")
-    return Answer({"member": member, "erasures": [fields for _, fields in found]}, text).listing(
-        rows, f"{member} still has to erase {counted(len(rows), 'record')}."
+    text = format_table(["RECORD", "ASKED FOR", "KEPT BECAUSE OF", "UNTIL"], rows, "nothing is to be erased")
+    return CommandResult({"member": member, "erasures": [fields for _, fields in found]}, text).listing(
+        rows, f"{member} still has to erase {format_count(len(rows), 'record')}."
     )
 
 
 @click.command(
     "retain",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace record retain r-mfrgg --basis legal-claims --until 2031-12-31 --node north",
 )
 @click.argument("record_id", metavar="RECORD")
@@ -185,8 +185,8 @@ def erasures(session: Session) -> Answer:
     help="; ".join(f"{name}: {words}" for name, words in RETENTION_BASES.items()) + ".",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
-@writing
-def retain(session: Session, record_id: str, basis: str, until_s: int) -> Answer:
+@writing_command
+def retain(session: Session, record_id: str, basis: str, until_s: int) -> CommandResult:
     """State the law that requires the node's member to keep a record even if the patient wants it erased.
 
     The patient sees this on the ledger. After the patient has asked for the erasure, only the patient and their
@@ -198,7 +198,7 @@ def retain(session: Session, record_id: str, basis: str, until_s: int) -> Answer
     """
     record = find_id(session, IdKind.RECORD, record_id)
     arguments = RetainRecord(IdKind.RECORD.parse(record), basis, until_s)
-    return write(
+    return submit_payload(
         session,
         None,
         "record.retained",
@@ -235,7 +235,7 @@ def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes
     return data
 
 
-def certified_fields(proven: ErasureProven) -> dict[str, Any]:
+def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:
     """Return what a certificate proves, in the same fields in which a node shows an erasure."""
     header, entry, removals = proven.state.header, proven.entry, proven.removals
     missing = [holder.member for holder in entry.holders if holder.is_missing]
@@ -269,10 +269,10 @@ def certified_fields(proven: ErasureProven) -> dict[str, Any]:
 
 def with_reader_names(session: Session, proven: Json) -> Json:
     """Add the names of the readers in a certificate, as far as the node knows them."""
-    shown, _ = ask(session, ERASURE, OneRecord(proven["record"]))
+    shown, _ = call_operation(session, ERASURE, OneRecord(proven["record"]))
     known = {each.transaction: msgspec.to_builtins(each) for each in shown.readers or ()}
     # The node only adds names; the proven facts do not change.
-    readers = [known.get(each["transaction"], {}) | each for each in part_of(proven, "readers", list[Json])]
+    readers = [known.get(each["transaction"], {}) | each for each in response_field(proven, "readers", list[Json])]
     return proven | {"readers": readers}
 
 
@@ -298,22 +298,22 @@ def _removal(proven: Proven | None) -> dict[str, Any] | None:
     }
 
 
-def _holder_words(holder: HolderAnswer, *, is_asked: bool) -> str:
+def _format_holder_status(holder: HolderAnswer, *, is_asked: bool) -> str:
     if holder.removed:
         return f"removed at height {holder.removed.height}, never answered"
     return str(holder.answer or ("no answer yet" if is_asked else "not asked"))
 
 
-def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
+def build_erasure_report(wallet: Wallet, shown: Json) -> CommandResult:
     """Show the status of an erasure, as a node reports it or as a certificate proves it."""
     lists = {"holders", "readers"}
     # A certificate names neither the patient nor the request.
-    erasure = as_answer({"patient": "", "transaction": None} | shown, Erasure)
+    erasure = convert_response({"patient": "", "transaction": None} | shown, Erasure)
     holders, readers = erasure.holders, erasure.readers or []
     answers = [
         [
             each.member,
-            _holder_words(each, is_asked=erasure.requested is not None),
+            _format_holder_status(each, is_asked=erasure.requested is not None),
             each.destroyed,
             each.basis,
             each.until,
@@ -323,7 +323,7 @@ def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
     read = [
         [
             each.time,
-            actor(wallet, each.reader, each.reader_name, each.reader_role),
+            format_actor(wallet, each.reader, each.reader_name, each.reader_role),
             each.hospital or each.member,
             each.purpose,
         ]
@@ -339,15 +339,15 @@ def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
         "never answered": erasure.never_answered,
         "file": shown.get("file"),
     }
-    body = facts((name, value or None) for name, value in needed.items())
+    body = format_fields((name, value or None) for name, value in needed.items())
     tables = (
-        table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
-        table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
-        + whom_to_ask(msgspec.to_builtins(readers)),
+        format_table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
+        format_table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
+        + format_hospital_contacts(msgspec.to_builtins(readers)),
     )
-    said = Answer(shown, facts(about.items())).said(
-        f"The erasure of {short(erasure.record)} is {status}.",
+    said = CommandResult(shown, format_fields(about.items())).with_sentence(
+        f"The erasure of {short_id(erasure.record)} is {status}.",
         body=body,
-        mark=Mark.GOOD if status == "complete" else Mark.WARNING,
+        mark=StatusMark.GOOD if status == "complete" else StatusMark.WARNING,
     )
     return said.followed_by("".join(f"\n\n{each}" for each in tables))

@@ -6,26 +6,26 @@ import click
 
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, as_answer
+from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import find_did, find_id
-from caretrace.client.many_reads import ManyReads, WantedRecord
-from caretrace.client.provisions import category, purpose
-from caretrace.client.record_lists import fields_of, list_records, wait_for_ehrs, will_pass
+from caretrace.client.many_reads import BatchRecordReader, RecordToRead
+from caretrace.client.provisions import parse_category, parse_purpose
+from caretrace.client.record_lists import gap_json_fields, has_transient_gap, list_records, wait_for_ehrs
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
-from cli.access_log import own_query
-from cli.command import Answer, Verb
-from cli.layout import printable, table
-from cli.options import FOLDER, signing
+from cli.access_log import patient_auth_query
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_table, printable
+from cli.options import FOLDER, signing_command
 from cli.progress import Progress
-from cli.record_files import MissingRecord, write_record
-from cli.summary import Mark, Summary, counted
+from cli.record_files import MissingRecord, add_file_extensions
+from cli.summary import StatusMark, Summary, format_count
 
 
 @click.command(
     "export",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace record export --patient pia --category laboratory --purpose TREAT --as ben --out results "
     "--node south",
 )
@@ -35,7 +35,7 @@ from cli.summary import Mark, Summary, counted
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
 @click.option("--as", "reader", metavar="NAME", help="Who reads.  [the only key in the wallet]")
 @click.option("--out", metavar="FOLDER", type=FOLDER, required=True, help="Where to write them.")
-@signing
+@signing_command
 def export_records(
     session: Session,
     who: str,
@@ -44,7 +44,7 @@ def export_records(
     case_id: str | None,
     reader: str | None,
     out: Path,
-) -> Answer:
+) -> CommandResult:
     """Read all records of a patient that you may read, and write each to a file.
 
     Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
@@ -55,14 +55,14 @@ def export_records(
         code = "PATRQT"
     if (code is None) is (case_id is None):
         raise usage_error("choose --purpose or --case", "--purpose CODE, or --case CASE")
-    named = set(map(category, categories))
-    query = own_query(session, key, did)
+    named = set(map(parse_category, categories))
+    query = patient_auth_query(session, key, did)
     wait_for_ehrs(session, did, **query)
     listed = list_records(session, did, **query)
     notes = printable("\n".join(listed.notes()))
     wanted = [
-        WantedRecord(each.record, each.custodian)
-        for each in as_answer(listed.records, list[Record])
+        RecordToRead(each.record, each.custodian)
+        for each in convert_response(listed.records, list[Record])
         if each.newest == each.record
         and each.servable
         and (not named or named & set(each.categories or [each.category]))
@@ -71,10 +71,10 @@ def export_records(
         raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     case = find_id(session, IdKind.CASE, case_id) if case_id else None
-    reads = ManyReads(session, key, out.joinpath, purpose(code) if code else "", case)
+    reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", case)
     came, rows, missing = list[Json](), list[list[object]](), dict[str, MissingRecord]()
     with Progress("fetched", "records") as progress:
-        for record, read in write_record(out, reads.read(wanted)):
+        for record, read in add_file_extensions(out, reads.read(wanted)):
             came.append({"record": record} | read._asdict())
             if isinstance(read, MissingRecord):
                 missing[record] = read
@@ -82,11 +82,17 @@ def export_records(
             else:
                 rows.append([record, read.file, read.bytes, "read"])
             progress.tell(len(came), len(wanted))
-    text = table(["RECORD", "FILE", "BYTES", "OUTCOME"], rows, "no records")
-    lacks = fields_of(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
+    text = format_table(["RECORD", "FILE", "BYTES", "OUTCOME"], rows, "no records")
+    lacks = gap_json_fields(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
     fields = {"out": str(out), "records": came, "missing": len(missing)} | lacks
-    is_later = any(each.try_again for each in missing.values()) or will_pass(listed.gaps)
-    done = Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
-    sentence = f"Wrote {len(came) - len(missing):,} of {counted(len(came), 'record')} to {out}."
-    failures = table(["RECORD", "NOT READ, BECAUSE"], [[record, each.why] for record, each in missing.items()], "")
-    return done.summarised(lambda: Summary(sentence, body=failures, mark=Mark.WARNING if notes else Mark.GOOD))
+    is_later = any(each.try_again for each in missing.values()) or has_transient_gap(listed.gaps)
+    done = CommandResult(
+        fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK
+    )
+    sentence = f"Wrote {len(came) - len(missing):,} of {format_count(len(came), 'record')} to {out}."
+    failures = format_table(
+        ["RECORD", "NOT READ, BECAUSE"], [[record, each.why] for record, each in missing.items()], ""
+    )
+    return done.with_summary(
+        lambda: Summary(sentence, body=failures, mark=StatusMark.WARNING if notes else StatusMark.GOOD)
+    )

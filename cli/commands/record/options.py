@@ -9,17 +9,17 @@ from caretrace.client.lookup import find_id
 from caretrace.client.session import Session
 from caretrace.protocol.codes import RETENTION_BASES
 from caretrace.protocol.ids import IdKind
-from cli.options import Function, deciding
+from cli.options import Function, decided_by_option
 
 
-def adding_again(command: Function) -> Function:
+def reingest_options(command: Function) -> Function:
     """Give a command the options by which a person adds an erased record again."""
     again = "Add this erased record again. It requires --basis."
     basis = click.option("--basis", type=click.Choice(list(RETENTION_BASES)), help="The law that requires --again.")
-    return click.option("--again", metavar="RECORD", multiple=True, help=again)(basis(deciding(command)))
+    return click.option("--again", metavar="RECORD", multiple=True, help=again)(basis(decided_by_option(command)))
 
 
-def again_query(session: Session, again: Sequence[str], basis: str | None) -> dict[str, object]:
+def build_reingest_query(session: Session, again: Sequence[str], basis: str | None) -> dict[str, object]:
     """Return the query for the options of ``reingest_options``.
 
     Raises:

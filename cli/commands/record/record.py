@@ -16,11 +16,11 @@ from caretrace.answers.record import (
     Record,
 )
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json, as_answer, from_hex
-from caretrace.client.lookup import ask, find_did, find_dids, find_id, member_named
-from caretrace.client.provisions import category, sensitivity
-from caretrace.client.records import deposit, follow_move, registered, upload
-from caretrace.client.sending import seal_text
+from caretrace.client.http import Json, convert_response, from_hex
+from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, find_id
+from caretrace.client.provisions import parse_category, parse_sensitivity
+from caretrace.client.records import follow_moved_record, new_record_from_receipt, upload, upload_new_record
+from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
 from caretrace.client.writing import await_commit, commit_each
@@ -46,14 +46,22 @@ from caretrace.protocol.record import (
     release_preimage,
 )
 from caretrace.protocol.signatures import sign
-from cli.command import Answer, Noun, wants_json
-from cli.commands.record.options import adding_again, again_query
-from cli.consent_text import category_words
-from cli.layout import facts, in_local_time, is_brief, printable, short, table
-from cli.options import FILE, INPUT, concerned, deciding, reading, signing, writing
-from cli.summary import Mark, Summary, counted, listed, size, when
+from cli.command import CommandGroup, CommandResult, wants_json
+from cli.commands.record.options import build_reingest_query, reingest_options
+from cli.consent_text import format_categories
+from cli.layout import format_fields, format_table, in_local_time, is_brief, printable, short_id
+from cli.options import (
+    FILE,
+    INPUT,
+    decided_by_option,
+    reading_command,
+    scoped_to_member,
+    signing_command,
+    writing_command,
+)
+from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time, format_size
 from cli.times import CLINICAL_DATE
-from cli.writing import answer, reworded, write
+from cli.writing import await_commit_result, submit_payload, with_summary_sentence
 
 if TYPE_CHECKING:
     from caretrace.client.reading import Reading
@@ -67,7 +75,7 @@ _SECTIONS = {
 
 
 @click.group(
-    cls=Noun,
+    cls=CommandGroup,
     elsewhere={
         "erase": "cli.commands.record.erasure:erase",
         "erasure": "cli.commands.record.erasure:erasure",
@@ -101,8 +109,8 @@ def record() -> None:
 @click.option("--sensitivity", "sensitivities", metavar="CODE", multiple=True, help="An HL7 sensitivity, such as PSY.")
 @click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
 @click.option("--dry-run", is_flag=True, help="Show how the file would be classified; store nothing.")
-@adding_again
-@writing
+@reingest_options
+@writing_command
 def add(
     session: Session,
     path: Path,
@@ -114,7 +122,7 @@ def add(
     again: tuple[str, ...],
     basis: str | None,
     by: str,
-) -> Answer:
+) -> CommandResult:
     """Encrypt a file into the vault of the node's member, and register it on the ledger.
 
     If the file is a FHIR resource, the categories, dates and labels that it states count as well. The ledger gets its
@@ -123,27 +131,40 @@ def add(
     If the patient has a record with this content, the new one gets its labels. If they have erased it, it is refused.
     """
     # Imported late: only adding needs to understand FHIR.
-    from cli.commands.record.record_import import filed_as, missing_in, show_filed, show_plan
-    from node.formats.analysis.classification import NOT_COMPARED, StatedFacts
-
-    stated = StatedFacts((category(code),), days, tuple(map(sensitivity, sensitivities)))
-    filed = filed_as(path, stated)
-    if dry_run:
-        return Answer({"record": None, "dry_run": True} | show_filed(filed), show_plan([(path.name, filed)]))
-    more = again_query(session, again, basis) | {"by": by} if again or basis else {}
-    with path.open("rb") as file:
-        deposited = deposit(session, file, find_did(session, who), filed.categories, filed.labels, filed.days, **more)
-    if not deposited.transaction:
-        return Answer({"record": deposited.record or None}, deposited.record or "", "it was added again before")
-    # Wait the full time for the commit, however long the upload took.
-    added = answer(
-        session, deposited.transaction, time.monotonic(), lambda receipt: {"record": registered(receipt, deposited).id}
+    from cli.commands.record.record_import import (
+        classification_fields,
+        classify_file,
+        format_classification_table,
+        missing_attachment_notes,
     )
-    notes = [*missing_in(path.name, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
+    from node.formats.analysis.classification import NOT_COMPARED, ClassificationHints
+
+    stated = ClassificationHints((parse_category(code),), days, tuple(map(parse_sensitivity, sensitivities)))
+    filed = classify_file(path, stated)
+    if dry_run:
+        return CommandResult(
+            {"record": None, "dry_run": True} | classification_fields(filed),
+            format_classification_table([(path.name, filed)]),
+        )
+    more = build_reingest_query(session, again, basis) | {"by": by} if again or basis else {}
+    with path.open("rb") as file:
+        deposited = upload_new_record(
+            session, file, find_did(session, who), filed.categories, filed.labels, filed.days, **more
+        )
+    if not deposited.transaction:
+        return CommandResult({"record": deposited.record or None}, deposited.record or "", "it was added again before")
+    # Wait the full time for the commit, however long the upload took.
+    added = await_commit_result(
+        session,
+        deposited.transaction,
+        time.monotonic(),
+        lambda receipt: {"record": new_record_from_receipt(receipt, deposited).id},
+    )
+    notes = [*missing_attachment_notes(path.name, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
     notes += [NOT_COMPARED] if NOT_COMPARED in deposited.guesses else []
     if (lost := deposited.amends) and not again:
         added = replace(added, fields=added.fields | {"amends": lost})
-        added = reworded(added, lambda: "The file replaces a lost record.", keeps_fields=True)
+        added = with_summary_sentence(added, lambda: "The file replaces a lost record.", keeps_fields=True)
         notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
     return replace(added, note="\n".join(filter(None, (added.note, *notes))))
 
@@ -155,8 +176,8 @@ def add(
 )
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
 @click.option("--linked", is_flag=True, help="Also those of other DIDs that the patient has told this hospital of.")
-@reading
-def list_records(session: Session, who: str, linked: bool) -> Answer:
+@reading_command
+def list_records(session: Session, who: str, linked: bool) -> CommandResult:
     """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all."""
     # Imported late: only this command needs it.
     from caretrace.client import record_lists
@@ -166,38 +187,38 @@ def list_records(session: Session, who: str, linked: bool) -> Answer:
     found = [record for each in lists for record in each.records]
     if linked or len(dids) > 1:
         # The wallet and the hospital may both know that two DIDs belong to the same patient.
-        found = list({as_answer(each, Record).record: each for each in found}.values())
-        found.sort(key=lambda each: as_answer(each, Record).height, reverse=True)
-    records = as_answer(found, list[Record])
+        found = list({convert_response(each, Record).record: each for each in found}.values())
+        found.sort(key=lambda each: convert_response(each, Record).height, reverse=True)
+    records = convert_response(found, list[Record])
     rows = [
         # Nodes of release 0.1.0 only send the main category.
-        [each.record, each.categories or each.category, each.year, each.custodian, each.time, _standing(each)]
+        [each.record, each.categories or each.category, each.year, each.custodian, each.time, _format_status(each)]
         for each in records
     ]
     columns = ["RECORD", "CATEGORY", "YEAR", "CUSTODIAN", "REGISTERED", "STATUS"]
     gaps, copies = [gap for each in lists for gap in each.gaps], [copy for each in lists for copy in each.ehr_copies]
     notes = [note for each in lists for note in each.notes()] + [each.words() for each in copies]
     is_withheld = any(each.is_withheld for each in lists)
-    fields = {"records": found} | record_lists.fields_of(gaps, copies, is_withheld=is_withheld)
+    fields = {"records": found} | record_lists.gap_json_fields(gaps, copies, is_withheld=is_withheld)
 
     def summary() -> Summary:
         is_partial = any(each.notes() for each in lists)
-        sentence = f"{session.wallet.shown(dids[0])} has {counted(len(records), 'record')}"
-        sentence += f" at {listed(sorted({each.custodian for each in records}))}" if records else ""
+        sentence = f"{session.wallet.shown(dids[0])} has {format_count(len(records), 'record')}"
+        sentence += f" at {format_list(sorted({each.custodian for each in records}))}" if records else ""
         sentence += " in this list, which is incomplete." if is_partial else "."
-        brief = table(["RECORD", "CATEGORY", "YEAR", "AT", "ADDED", "STATUS"], map(_brief_row, records), "")
-        return Summary(sentence, body=brief, mark=Mark.WARNING if is_partial else None)
+        brief = format_table(["RECORD", "CATEGORY", "YEAR", "AT", "ADDED", "STATUS"], map(_brief_row, records), "")
+        return Summary(sentence, body=brief, mark=StatusMark.WARNING if is_partial else None)
 
     note = "\n".join(map(printable, dict.fromkeys(notes)))
-    return Answer(fields, table(columns, rows, "no records"), note).summarised(summary)
+    return CommandResult(fields, format_table(columns, rows, "no records"), note).with_summary(summary)
 
 
 def _brief_row(shown: Record) -> list[object]:
     added = in_local_time(datetime.fromisoformat(shown.time)).date()
-    return [shown.record, shown.categories or shown.category, shown.year, shown.custodian, added, _standing(shown)]
+    return [shown.record, shown.categories or shown.category, shown.year, shown.custodian, added, _format_status(shown)]
 
 
-def _standing(shown: Record) -> str:
+def _format_status(shown: Record) -> str:
     """Say whether a record is erased, waits for a clinician, was corrected, or corrects or withdraws another."""
     if shown.erasure:
         said = {"complete": "erased", "incomplete": "erased by all holders that answered"}
@@ -212,24 +233,26 @@ def _standing(shown: Record) -> str:
 
 @record.command("show", example="caretrace record show r-mfrgg --node north")
 @click.argument("record_id", metavar="RECORD")
-@reading
-def show(session: Session, record_id: str) -> Answer:
+@reading_command
+def show(session: Session, record_id: str) -> CommandResult:
     """Show what the ledger says of a record. It never has the content."""
 
-    def shown(record: str) -> Answer:
-        found, fields = ask(session, RECORD, OneRecord(record))
-        return Answer(fields, facts(fields.items())).summarised(lambda: _record_summary(session.wallet, found))
+    def shown(record: str) -> CommandResult:
+        found, fields = call_operation(session, RECORD, OneRecord(record))
+        return CommandResult(fields, format_fields(fields.items())).with_summary(
+            lambda: _record_summary(session.wallet, found)
+        )
 
     return _at_current_id(find_id(session, IdKind.RECORD, record_id), shown)
 
 
 def _record_summary(wallet: Wallet, shown: Record) -> Summary:
-    kinds = category_words(shown.categories or [shown.category]) + (f" of {shown.year}" if shown.year else "")
+    kinds = format_categories(shown.categories or [shown.category]) + (f" of {shown.year}" if shown.year else "")
     sentence = (
-        f"{short(shown.record)} has {wallet.shown(shown.patient)}'s {kinds}. Its custodian is {_custodian(shown)}."
+        f"{short_id(shown.record)} has {wallet.shown(shown.patient)}'s {kinds}. Its custodian is {_custodian(shown)}."
     )
     version = f"version {shown.version} of {len(shown.versions)}" if len(shown.versions) > 1 else ""
-    standing = _standing(shown)
+    standing = _format_status(shown)
     more = {
         "status": None if standing == "-" else standing,
         "copies at": sorted(_copies(shown)) or None,
@@ -237,7 +260,10 @@ def _record_summary(wallet: Wallet, shown: Record) -> Summary:
         "can be read": None if shown.servable else "no",
     }
     return Summary(
-        sentence, [f"added {when(shown.time)}", f"block {shown.height:,}", version], facts(more.items()), None
+        sentence,
+        [f"added {format_local_time(shown.time)}", f"block {shown.height:,}", version],
+        format_fields(more.items()),
+        None,
     )
 
 
@@ -252,7 +278,7 @@ def _copies(shown: Record) -> set[str]:
 
 def fetch_record_metadata(session: Session, record: str) -> Record:
     """Return the ledger's metadata of a record."""
-    return ask(session, RECORD, OneRecord(record))[0]
+    return call_operation(session, RECORD, OneRecord(record))[0]
 
 
 @record.command(
@@ -267,7 +293,7 @@ def fetch_record_metadata(session: Session, record: str) -> Record:
 @click.option("--access", metavar="ACCESS", help="Read again with an earlier permit that is still valid.")
 @click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key in the wallet]")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
-@signing
+@signing_command
 def get(
     session: Session,
     record_id: str,
@@ -277,7 +303,7 @@ def get(
     access: str | None,
     who: str | None,
     out: Path | None,
-) -> Answer:
+) -> CommandResult:
     """Read a record under the patient's consent. The ledger records each read.
 
     First the ledger decides about your request. Then the custodian records that it serves the record, and releases the
@@ -289,44 +315,48 @@ def get(
     permit has expired, request the record again with the same FILE.
     """
     # Imported late: only reading needs it.
-    from caretrace.client.reading import ReadRequest, read_record, resolved, warnings_about
+    from caretrace.client.reading import ReadRequest, read_record, resolve_read_request, warnings_about
 
     if out is None and wants_json():
         raise usage_error("--json requires --out FILE", "--out FILE")
     key, place, views = session.only_key(who), out or _StandardOutput(), None
     if study_id or access:
         # Imported late: it loads the rules of research.
-        from cli.commands.record.study_view import Views
+        from cli.commands.record.study_view import StudyViewReader
 
-        views = Views(session, key, place)
+        views = StudyViewReader(session, key, place)
 
-    def read(record: str) -> Answer:
+    def read(record: str) -> CommandResult:
         request = ReadRequest(
             record=record, purpose=code, study=study_id, case=case_id, access=access, out=place, views=views
         )
-        reading = read_record(session, key, resolved(session, key, request))
+        reading = read_record(session, key, resolve_read_request(session, key, request))
         fields = _reading_fields(reading, out, views.fields if views else {})
-        text, notes = facts(fields.items()), [*warnings_about(reading), views.warning if views else ""]
+        text, notes = format_fields(fields.items()), [*warnings_about(reading), views.warning if views else ""]
         if out is None:
             # The content has taken standard output.
             text, notes = "", [_reading_summary(reading, out).text() if is_brief() else text, *notes]
-        answer = Answer(fields, text, "\n".join(filter(None, notes)))
-        return answer.summarised(lambda: _reading_summary(reading, out, facts(views.fields.items()) if views else ""))
+        answer = CommandResult(fields, text, "\n".join(filter(None, notes)))
+        return answer.with_summary(
+            lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
+        )
 
     return _at_current_id(find_id(session, IdKind.RECORD, record_id), read)
 
 
 def _reading_summary(reading: "Reading", out: Path | None, body: str = "") -> Summary:
-    done = f"Wrote {size(reading.size_bytes)} to {out}" if out else f"Read {size(reading.size_bytes)}"
+    done = f"Wrote {format_size(reading.size_bytes)} to {out}" if out else f"Read {format_size(reading.size_bytes)}"
     grounds = {"emergency": reading.case, "study": reading.study, "consent": reading.consent}
-    why = next((f"{name} {short(each)}" for name, each in grounds.items() if each), reading.ground or "your own record")
-    details = [why, f"access {short(reading.access)}", f"in the patient's trail, block {reading.served.height:,}"]
+    why = next(
+        (f"{name} {short_id(each)}" for name, each in grounds.items() if each), reading.ground or "your own record"
+    )
+    details = [why, f"access {short_id(reading.access)}", f"in the patient's trail, block {reading.served.height:,}"]
     # A study gets a view of the record, which the commitment does not cover.
     return Summary(f"{done}." if reading.study else f"{done}. The content matches the ledger.", details, body)
 
 
-def _at_current_id(record: str, command: Callable[[str], Answer]) -> Answer:
-    answer, moved = follow_move(record, command)
+def _at_current_id(record: str, command: Callable[[str], CommandResult]) -> CommandResult:
+    answer, moved = follow_moved_record(record, command)
     return replace(answer, note="\n".join(filter(None, [moved, answer.note])))
 
 
@@ -386,8 +416,8 @@ def _reading_fields(reading: "Reading", out: Path | None, of_view: Json) -> Json
     multiple=True,
     help="A sensitivity that was guessed wrongly, or genetics. Without FILE the content stays the same.",
 )
-@deciding
-@writing
+@decided_by_option
+@writing_command
 def amend(
     session: Session,
     record_id: str,
@@ -397,7 +427,7 @@ def amend(
     days: tuple[str, str] | None,
     denied: tuple[str, ...],
     by: str,
-) -> Answer:
+) -> CommandResult:
     """Correct a record with a new file. Both versions stay, and readers of the old one are informed.
 
     The node's member must be the custodian of a version, or have the patient's consent (--action correct).
@@ -410,12 +440,12 @@ def amend(
     if path is None:
         if not topics or code or sensitivities or days:
             raise usage_error("name the corrected file", "FILE, or --not-about CODE alone")
-        deposited, _ = ask(session, REFILE, Refiling(record, not_about=topics, by=by))
+        deposited, _ = call_operation(session, REFILE, Refiling(record, not_about=topics, by=by))
     else:
         query = {
             "amends": record,
-            "category": category(code) if code else None,
-            "sensitivity": tuple(map(sensitivity, sensitivities)),
+            "category": parse_category(code) if code else None,
+            "sensitivity": tuple(map(parse_sensitivity, sensitivities)),
             "date": "/".join(dict.fromkeys(days)) if days else None,
             "not_about": topics,
             "by": by,
@@ -423,12 +453,14 @@ def amend(
         with path.open("rb") as file:
             deposited = upload(session, file, query)
     if not deposited.transaction:
-        return Answer({"record": record, "amends": None}, f"{record} does not have these labels, and will not get them")
-    amended = answer(
+        return CommandResult(
+            {"record": record, "amends": None}, f"{record} does not have these labels, and will not get them"
+        )
+    amended = await_commit_result(
         session,
         deposited.transaction,
         time.monotonic(),
-        lambda receipt: {"record": registered(receipt, deposited).id, "amends": record},
+        lambda receipt: {"record": new_record_from_receipt(receipt, deposited).id, "amends": record},
     )
     return replace(
         amended, note="\n".join(filter(None, (amended.note, *(f"guessed: {each}" for each in deposited.guesses))))
@@ -436,13 +468,13 @@ def amend(
 
 
 def _topic(code: str) -> str:
-    return code.lower() if code.lower() == "genetics" else sensitivity(code)
+    return code.lower() if code.lower() == "genetics" else parse_sensitivity(code)
 
 
 @record.command("hold", example="caretrace record hold r-mfrgg --node south")
 @click.argument("record_id", metavar="RECORD")
-@writing
-def hold(session: Session, record_id: str) -> Answer:
+@writing_command
+def hold(session: Session, record_id: str) -> CommandResult:
     """Store a copy of a record at the node's member, so that people can read it while its custodian is offline.
 
     The patient must permit it (consent grant --to MEMBER --action share). The ledger then lists the member as a holder
@@ -456,17 +488,19 @@ def hold(session: Session, record_id: str) -> Answer:
     known = fetch_record_metadata(session, record)
     if member not in known.holders or member in known.taken_back:
         arguments = HoldRecord(IdKind.RECORD.parse(record))
-        fields |= write(session, None, "record.hold", arguments, lambda _: {}, sponsored=True).fields
+        fields |= submit_payload(session, None, "record.hold", arguments, lambda _: {}, sponsored=True).fields
     fields |= fetch_copy(session.node, record, session.timeout_s)
-    return Answer(fields, facts(fields.items())).summarised(lambda: Summary(f"{member} has a copy of {short(record)}."))
+    return CommandResult(fields, format_fields(fields.items())).with_summary(
+        lambda: Summary(f"{member} has a copy of {short_id(record)}.")
+    )
 
 
 @record.command("take-back", example="caretrace record take-back r-mfrgg --from west --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--from", "member", metavar="MEMBER", required=True, help="The hospital that has the copy.")
 @click.option("--as", "who", metavar="NAME", help="The patient, or a delegate.  [the only key in the wallet]")
-@signing
-def take_back(session: Session, record_id: str, member: str, who: str | None) -> Answer:
+@signing_command
+def take_back(session: Session, record_id: str, member: str, who: str | None) -> CommandResult:
     """Take back a hospital's copy of a record, in all versions. The record stays at its custodian.
 
     The hospital serves the copy to nobody from now on. Its node destroys the copy and signs that it did, also if it is
@@ -491,16 +525,16 @@ def take_back(session: Session, record_id: str, member: str, who: str | None) ->
     ]
     text = "\n".join(f"{row['record']}  taken back from {member}; your trail will show its answer" for row in rows)
     note = f"{member} can fetch a new copy while a consent for share permits it; see: caretrace consent list"
-    return Answer({"records": rows, "member": member, "status": "ok"}, text, note=note).said(
-        f"{member} must destroy its copy of {short(record)}. Your trail will show its answer."
+    return CommandResult({"records": rows, "member": member, "status": "ok"}, text, note=note).with_sentence(
+        f"{member} must destroy its copy of {short_id(record)}. Your trail will show its answer."
     )
 
 
 @record.command("release", example="caretrace record release r-mfrgg --as cara --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--as", "who", metavar="NAME", help="Who signs: a clinician of the hospital.  [the only key]")
-@signing
-def release(session: Session, record_id: str, who: str | None) -> Answer:
+@signing_command
+def release(session: Session, record_id: str, who: str | None) -> CommandResult:
     """Let a patient read a record labelled TBOO, which a clinician has to explain first.
 
     Without a release the patient can read it 72 hours after it was registered. Clinicians can always read it as usual.
@@ -509,8 +543,8 @@ def release(session: Session, record_id: str, who: str | None) -> Answer:
     statement = release_preimage(session.genesis.chain_id, IdKind.RECORD.parse(record))
     signed = [key.signing_key, sign(session.open(key)["signing"], statement)]
     fields = session.node.post_msgpack(RELEASE_RECORD.path(record=record), signed, Json)
-    return Answer(fields, facts(fields.items())).summarised(
-        lambda: Summary(f"The patient can read {short(record)} now.")
+    return CommandResult(fields, format_fields(fields.items())).with_summary(
+        lambda: Summary(f"The patient can read {short_id(record)} now.")
     )
 
 
@@ -527,8 +561,8 @@ _CORRECTION_COLUMNS = ["RECORD", "STATUS", "CATEGORY", "PATIENT", "CUSTODIAN", "
 @click.argument("record_id", metavar="RECORD")
 @click.option("--reason", required=True, metavar="TEXT", help="What is wrong; only you and the hospital can read it.")
 @click.option("--as", "who", metavar="NAME", help="The patient, or a delegate who may read.  [the only key]")
-@writing
-def request_correction(session: Session, record_id: str, reason: str, who: str | None) -> Answer:
+@writing_command
+def request_correction(session: Session, record_id: str, reason: str, who: str | None) -> CommandResult:
     """Ask the hospital that keeps a record to correct it.
 
     The request appears in your trail and waits at the hospital. record correction shows the answer.
@@ -536,10 +570,10 @@ def request_correction(session: Session, record_id: str, reason: str, who: str |
     record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
     about = fetch_record_metadata(session, record)
     people = (about.patient, encode_did(key.did))
-    words = _seal_reason(session, reason, about, people, speaker=key.did)
+    words = _encrypt_reason(session, reason, about, people, speaker=key.did)
     arguments = RequestCorrection(IdKind.RECORD.parse(record), words)
     made = {"record": record, "custodian": about.custodian}
-    return write(session, key, "record.request_correction", arguments, lambda _: made)
+    return submit_payload(session, key, "record.request_correction", arguments, lambda _: made)
 
 
 @record.command(
@@ -548,32 +582,34 @@ def request_correction(session: Session, record_id: str, reason: str, who: str |
 )
 @click.argument("record_id", metavar="RECORD")
 @click.option("--reason", required=True, metavar="TEXT", help="Why; only the patient and your hospital can read it.")
-@writing
-def refuse_correction(session: Session, record_id: str, reason: str) -> Answer:
+@writing_command
+def refuse_correction(session: Session, record_id: str, reason: str) -> CommandResult:
     """Refuse to correct a record, for the member of the node, and tell the patient why.
 
     If the patient is right, correct the record instead: record amend answers the request as well.
     """
     record = find_id(session, IdKind.RECORD, record_id)
-    asked, _ = ask(session, CORRECTION, OneRecord(record))
+    asked, _ = call_operation(session, CORRECTION, OneRecord(record))
     speaker = _organisation(session, asked.custodian)
-    words = _seal_reason(session, reason, asked, (asked.patient, asked.requested_by), speaker=speaker)
+    words = _encrypt_reason(session, reason, asked, (asked.patient, asked.requested_by), speaker=speaker)
     arguments = RefuseCorrection(IdKind.RECORD.parse(record), words)
     made = {"record": record}
-    return write(session, None, "record.refuse_correction", arguments, lambda _: made, sponsored=True)
+    return submit_payload(session, None, "record.refuse_correction", arguments, lambda _: made, sponsored=True)
 
 
-def _seal_reason(
+def _encrypt_reason(
     session: Session, text: str, about: Record | Correction, people: tuple[str, ...], *, speaker: bytes
 ) -> tuple[SealedWords, ...]:
     """Encrypt a reason to the custodian of a record and to these people."""
     patient, members = parse_did(about.patient), (session.present_name(about.custodian),)
-    return seal_text(session, text, "--reason", patient=patient, speaker=speaker, people=people, members=members)
+    return encrypt_text_for_readers(
+        session, text, "--reason", patient=patient, speaker=speaker, people=people, members=members
+    )
 
 
 def _organisation(session: Session, member: str) -> bytes:
     """Return the organisation key of a member, which identifies it in an encrypted reason."""
-    return from_hex(member_named(session, member).organisation_key)
+    return from_hex(fetch_member(session, member).organisation_key)
 
 
 @record.command(
@@ -584,16 +620,16 @@ def _organisation(session: Session, member: str) -> bytes:
     "--patient", "who", metavar="PATIENT", help="Those that a patient asked for.  [those at the node's member]"
 )
 @click.option("--open", "is_open", is_flag=True, help="Only those that have no answer yet.")
-@reading
-@concerned
-def corrections(session: Session, who: str | None, is_open: bool) -> Answer:
+@reading_command
+@scoped_to_member
+def corrections(session: Session, who: str | None, is_open: bool) -> CommandResult:
     """List the corrections that patients have asked for, and the answers."""
     question = CorrectionsQuestion(patient=find_did(session, who) if who else None, open=is_open)
-    page, fields = ask(session, CORRECTIONS, question)
+    page, fields = call_operation(session, CORRECTIONS, question)
     rows = [_correction_row(session, each) for each in page.corrections]
-    return Answer(fields, table(_CORRECTION_COLUMNS, rows, "no requests", minor=("CUSTODIAN", "CATEGORY"))).listing(
-        rows, f"Found {counted(len(rows), 'request')} for a correction."
-    )
+    return CommandResult(
+        fields, format_table(_CORRECTION_COLUMNS, rows, "no requests", minor=("CUSTODIAN", "CATEGORY"))
+    ).listing(rows, f"Found {format_count(len(rows), 'request')} for a correction.")
 
 
 def _correction_row(session: Session, each: Correction) -> list[object]:
@@ -606,15 +642,15 @@ def _correction_row(session: Session, each: Correction) -> list[object]:
 @record.command("correction", example="caretrace record correction r-mfrgg --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the reasons.  [the node's member]")
-@signing
-def correction(session: Session, record_id: str, who: str | None) -> Answer:
+@signing_command
+def correction(session: Session, record_id: str, who: str | None) -> CommandResult:
     """Show what a patient wants corrected in a record, and what the hospital answered."""
-    asked, fields = ask(session, CORRECTION, OneRecord(find_id(session, IdKind.RECORD, record_id)))
+    asked, fields = call_operation(session, CORRECTION, OneRecord(find_id(session, IdKind.RECORD, record_id)))
     if who:
         # The node may have decrypted what this key cannot, such as the reason of another delegate.
         opened = _reasons(session, asked, who)
         fields |= {name: words for name, words in opened.items() if words is not None}
-        asked = as_answer(fields, Correction)
+        asked = convert_response(fields, Correction)
     about = {
         "asked by": session.wallet.shown(asked.requested_by),
         "what is wrong": asked.reason or None,
@@ -622,9 +658,14 @@ def correction(session: Session, record_id: str, who: str | None) -> Answer:
         "refused": asked.refused,
         "because": asked.refusal_reason or None,
     }
-    sentence = f"The request to correct {short(asked.record)} is {asked.status}."
-    return Answer(fields, facts(session.wallet.named(fields).items())).said(
-        sentence, asked.category, f"at {asked.custodian}", when(asked.time), body=facts(about.items()), mark=None
+    sentence = f"The request to correct {short_id(asked.record)} is {asked.status}."
+    return CommandResult(fields, format_fields(session.wallet.named(fields).items())).with_sentence(
+        sentence,
+        asked.category,
+        f"at {asked.custodian}",
+        format_local_time(asked.time),
+        body=format_fields(about.items()),
+        mark=None,
     )
 
 

@@ -16,37 +16,37 @@ import msgspec
 
 from caretrace.answers.record import FiledRecord, FiledRecords
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, response_field
 from caretrace.client.lookup import find_did, find_id
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations.record import FILE_RECORDS, PAIR_RECORDS
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
-from cli.command import Answer, Verb
-from cli.commands.patient.names import compare_patient
-from cli.commands.record.bundle_reader import PatientBundle, Resource, read_file
-from cli.commands.record.options import adding_again, again_query
-from cli.layout import is_brief, printable, table
-from cli.options import writing
+from cli.command import CliCommand, CommandResult
+from cli.commands.patient.names import verify_patient_identity
+from cli.commands.record.bundle_reader import ClassifiedResource, PatientBundle, read_patient_bundle
+from cli.commands.record.options import build_reingest_query, reingest_options
+from cli.layout import format_table, is_brief, printable
+from cli.options import writing_command
 from cli.progress import Progress
-from cli.summary import Mark, Summary, counted
+from cli.summary import StatusMark, Summary, format_count
 from node.formats.analysis.classification import (
     NO_CONTENT,
     NOT_COMPARED,
     UNREAD,
     Classification,
-    StatedFacts,
-    classify,
-    is_about_unread,
+    ClassificationHints,
+    classify_resource,
+    is_unread_content_warning,
 )
-from node.formats.analysis.contents import documents_in
+from node.formats.analysis.contents import embedded_documents_in
 from node.formats.analysis.identity_keys import (
-    referred_first,
+    dependency_order,
 )
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import (
-    resource_in_pieces,
+    read_stream_as_resource,
 )
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ T = TypeVar("T")
 # --- caretrace record import ------------------------------------------------------------------------------------------
 
 # A node reads a whole batch into memory.
-_PARCEL_BYTES_MAX = 8 << 20
+_BATCH_BYTES_MAX = 8 << 20
 _SINGLE_RECORDS_MAX = 16
 _AGAIN = "run the command again: it does not add a record twice"
 _NEW = "new"
@@ -75,7 +75,7 @@ class _Row(NamedTuple):
     """A Bundle entry with its position, and the node's ingest result."""
 
     entry: int
-    resource: Resource
+    resource: ClassifiedResource
     made: FiledRecord
 
     @property
@@ -117,7 +117,7 @@ class _Sending(NamedTuple):
 
 @click.command(
     "import",
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace record import bundle.json --patient pia --dry-run --node north\n"
     "caretrace record import bundle.json --patient pia --node north",
 )
@@ -127,8 +127,8 @@ class _Sending(NamedTuple):
 @click.option("--dry-run", is_flag=True, help="Show how each record would be classified; store nothing.")
 @click.option("--system", metavar="NAME", help="The system or program that made the file.  [import]")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: 7=r-… or 7=new.")
-@adding_again
-@writing
+@reingest_options
+@writing_command
 def import_bundle(
     session: Session,
     path: Path,
@@ -140,7 +140,7 @@ def import_bundle(
     again: tuple[str, ...],
     basis: str | None,
     by: str,
-) -> Answer:
+) -> CommandResult:
     """Add each clinical resource of a FHIR R4 file as a record, unless the hospital already has it.
 
     BUNDLE is a Bundle or a resource in JSON or XML, an NDJSON file, a CDA document, or a folder of them, about one
@@ -154,12 +154,12 @@ def import_bundle(
 
     The hospital remembers each patient's MRNs. It refuses a file with another patient's MRN.
     """
-    patient, bundle = find_did(session, who), read_file(path)
-    query: Json = {"patient": patient, "system": system, "by": by} | again_query(session, again, basis)
+    patient, bundle = find_did(session, who), read_patient_bundle(path)
+    query: Json = {"patient": patient, "system": system, "by": by} | build_reingest_query(session, again, basis)
     sending = _Sending(
         query, dict(_parse_answer(session, each, len(bundle.resources) + len(bundle.withdrawn)) for each in answers)
     )
-    compared = compare_patient(session, patient, who, bundle, confirm, keep=not dry_run)
+    compared = verify_patient_identity(session, patient, who, bundle, confirm, keep=not dry_run)
     query["number"] = compared.numbers
     notes = [*bundle.notes, *compared.notes]
     left_out = sorted({label for resource in bundle.resources for label in resource.left_out})
@@ -167,7 +167,7 @@ def import_bundle(
     if dry_run:
         records = [_filed_fields(resource) | {"record": None, "transaction": None} for resource in bundle.resources]
     else:
-        with _telling(rows), Progress("submitted", "entries") as progress:
+        with _reporting_sent_records(rows), Progress("submitted", "entries") as progress:
             _add(session, bundle, sending, rows, progress)
         records = [row.fields for row in rows]
     fields = {"patient": patient, "records": records, "labels_left_out": left_out, "dry_run": dry_run}
@@ -175,16 +175,20 @@ def import_bundle(
     fields["unconfirmed_person"] = bundle.person if compared.is_unconfirmed else None
     notes += _notes(bundle, left_out, is_planned=dry_run and is_brief())
     if dry_run:
-        plan = show_plan([(resource.title, resource.filed) for resource in bundle.resources])
-        sentence = f"Nothing is stored. An import would classify {counted(len(records), 'entry', 'entries')} like this."
-        return Answer(fields, plan, "\n".join(notes)).listing(records, sentence)
+        plan = format_classification_table([(resource.title, resource.filed) for resource in bundle.resources])
+        sentence = (
+            f"Nothing is stored. An import would classify {format_count(len(records), 'entry', 'entries')} like this."
+        )
+        return CommandResult(fields, plan, "\n".join(notes)).listing(records, sentence)
     shown = [[row.made.record, row.resource.filed.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
     notes += [f"{row.name}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row.made.guesses]
     notes += _open_points(rows, _import_command())
-    text = table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
-    done = Answer(fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK)
-    return done.summarised(lambda: _summary(session.wallet.shown(patient), rows))
+    text = format_table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
+    done = CommandResult(
+        fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK
+    )
+    return done.with_summary(lambda: _summary(session.wallet.shown(patient), rows))
 
 
 def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
@@ -193,9 +197,11 @@ def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
     counts, totals = Counter(zip((row.resource.category for row in rows), results, strict=True)), Counter(results)
     kinds, columns = sorted({kind for kind, _ in counts}), sorted(totals, key=lambda each: (each != "added", each))
     lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
-    sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} to {patient}'s chart."
-    mark = Mark.WARNING if not rows or any(row.made.answer in ("ask", "erased") for row in rows) else Mark.GOOD
-    return Summary(sentence, body=table(["CATEGORY", *map(str.upper, columns)], lines, ""), mark=mark)
+    sentence = f"Added {totals['added']:,} of {format_count(len(rows), 'entry', 'entries')} to {patient}'s chart."
+    mark = (
+        StatusMark.WARNING if not rows or any(row.made.answer in ("ask", "erased") for row in rows) else StatusMark.GOOD
+    )
+    return Summary(sentence, body=format_table(["CATEGORY", *map(str.upper, columns)], lines, ""), mark=mark)
 
 
 def _parse_answer(session: Session, text: str, count: int) -> tuple[int, str]:
@@ -220,7 +226,7 @@ def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[
         # Before protocol version 2 each record has its own transaction. Try one before the ledger refuses many.
         return REGISTERED_MAX if is_joint else _SINGLE_RECORDS_MAX if is_permitted else 1
 
-    for parcel in _parcels(resources, count_max):
+    for parcel in _batches(resources, count_max):
         stated = [_stated(resources[place], records, sending.answers.get(place + 1)) for place in parcel]
         sent = _send(
             session, [each | {"pairing": pairings[place]} for place, each in zip(parcel, stated, strict=True)], sending
@@ -241,28 +247,28 @@ def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[
             await_commit(session, transaction, time.monotonic())
 
 
-def _pairings(session: Session, resources: Sequence[Resource], sending: _Sending) -> list[dict[str, Any]]:
+def _pairings(session: Session, resources: Sequence[ClassifiedResource], sending: _Sending) -> list[dict[str, Any]]:
     """Let the node see the whole file first: entries that lie side by side are different records."""
     body = msgspec.msgpack.encode([msgspec.Raw(each.packed_facts) for each in resources])
     query = {name: sending.query[name] for name in ("patient", "system")}
     found = session.node.upload(PAIR_RECORDS.path(), BytesIO(body), len(body), Json, **query)
     # The command does not read them. It hands each one back with its entry.
-    return _for_each(part_of(found, "pairings", list[Json]), resources)
+    return _for_each(response_field(found, "pairings", list[Json]), resources)
 
 
-def _parcels(resources: Sequence[Resource], count_max: Callable[[], int]) -> Iterator[list[int]]:
+def _batches(resources: Sequence[ClassifiedResource], count_max: Callable[[], int]) -> Iterator[list[int]]:
     """Yield the positions of resources in batches, each resource after those that it refers to."""
     parcel, size_bytes = list[int](), 0
-    for place in referred_first(resources):
+    for place in dependency_order(resources):
         size_bytes += len(resources[place].content)
-        if parcel and (len(parcel) >= count_max() or size_bytes > _PARCEL_BYTES_MAX):
+        if parcel and (len(parcel) >= count_max() or size_bytes > _BATCH_BYTES_MAX):
             yield parcel
             parcel, size_bytes = [], len(resources[place].content)
         parcel.append(place)
     yield parcel
 
 
-def _stated(resource: Resource, records: dict[str, str], answer: str | None) -> dict[str, Any]:
+def _stated(resource: ClassifiedResource, records: dict[str, str], answer: str | None) -> dict[str, Any]:
     """Describe a resource as the node's ingest route requires. ``records`` are those of earlier entries."""
     filed = resource.filed
     stated = {"content": resource.content, "category": ",".join(filed.categories), "sensitivity": filed.labels}
@@ -273,7 +279,7 @@ def _stated(resource: Resource, records: dict[str, str], answer: str | None) -> 
 
 def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> list[FiledRecord]:
     content = stated[0]["content"]
-    if len(content) <= _PARCEL_BYTES_MAX:
+    if len(content) <= _BATCH_BYTES_MAX:
         body = msgspec.msgpack.encode(stated)
         query = sending.query | {"several": "true", "go_on": "true"}
         return _for_each(
@@ -325,10 +331,10 @@ def _open_points(rows: Sequence[_Row], command: str) -> list[str]:
     return notes + ([f"{len(questions)} question{'s' * (len(questions) > 1)}"] if questions else [])
 
 
-def _filed_fields(resource: Resource) -> Json:
+def _filed_fields(resource: ClassifiedResource) -> Json:
     about: Json = {"type": resource.type, "title": resource.title, "source": resource.source}
     about |= {"lacks_medicine": True} if resource.lacks_medicine else {}
-    return about | show_filed(resource.filed)
+    return about | classification_fields(resource.filed)
 
 
 def _notes(bundle: PatientBundle, left_out: Sequence[str], *, is_planned: bool) -> list[str]:
@@ -339,13 +345,15 @@ def _notes(bundle: PatientBundle, left_out: Sequence[str], *, is_planned: bool) 
         titles = ", ".join(resource.title for resource in bundle.withdrawn)
         notes.append(f"entered in error, so not added as new records: {titles}")
     for resource in bundle.resources:
-        notes += missing_in(resource.title, resource.filed)
+        notes += missing_attachment_notes(resource.title, resource.filed)
         if resource.lacks_medicine:
             name = resource.source or resource.type
             notes.append(
                 f"{name}: the file does not name the medicine; export its Medication too, unless it came before"
             )
-        notes += [f"{resource.title}: {printable(each)}" for each in resource.filed.guesses if is_about_unread(each)]
+        notes += [
+            f"{resource.title}: {printable(each)}" for each in resource.filed.guesses if is_unread_content_warning(each)
+        ]
     if not is_planned and (guessed := sum(bool(resource.filed.guesses) for resource in bundle.resources)):
         notes.append(f"{guessed} of {len(bundle.resources)} records were classified by a guess; --dry-run shows it")
     if any(resource.type == "Consent" for resource in bundle.resources):
@@ -354,7 +362,7 @@ def _notes(bundle: PatientBundle, left_out: Sequence[str], *, is_planned: bool) 
 
 
 @contextmanager
-def _telling(rows: Sequence[_Row]) -> Iterator[None]:
+def _reporting_sent_records(rows: Sequence[_Row]) -> Iterator[None]:
     """If the import is interrupted or refused, name the records that were sent before.
 
     Raises:
@@ -382,7 +390,7 @@ def _with_records(error: CareTraceError, rows: Sequence[_Row]) -> CareTraceError
 # --- Classifying one file ---------------------------------------------------------------------------------------------
 
 
-def filed_as(path: Path, stated: StatedFacts) -> Classification:
+def classify_file(path: Path, stated: ClassificationHints) -> Classification:
     """Determine a file's categories, dates and labels. For unreadable content, such as pictures, ``stated`` decides.
 
     Raises:
@@ -390,9 +398,9 @@ def filed_as(path: Path, stated: StatedFacts) -> Classification:
     """
     try:
         with path.open("rb") as file:
-            resource = resource_in_pieces(iter(partial(file.read, 1 << 20), b""))
+            resource = read_stream_as_resource(iter(partial(file.read, 1 << 20), b""))
         if resource is not None:
-            documents_in(resource)
+            embedded_documents_in(resource)
     except FhirError as error:
         raise CareTraceError(error.code, f"{path}: {printable(str(error))}") from None
     if resource is None:
@@ -400,10 +408,10 @@ def filed_as(path: Path, stated: StatedFacts) -> Classification:
         return Classification(
             categories=stated.categories, first_day=first, last_day=last, labels=stated.labels, guesses=(UNREAD,)
         )
-    return classify(resource, None, datetime.now(UTC).year + 1, stated)
+    return classify_resource(resource, None, datetime.now(UTC).year + 1, stated)
 
 
-def show_filed(filed: Classification) -> dict[str, Any]:
+def classification_fields(filed: Classification) -> dict[str, Any]:
     """Return a classification as output fields."""
     return {
         "category": filed.categories[0],
@@ -416,13 +424,13 @@ def show_filed(filed: Classification) -> dict[str, Any]:
     }
 
 
-def missing_in(name: str, filed: Classification) -> list[str]:
+def missing_attachment_notes(name: str, filed: Classification) -> list[str]:
     """List the documents that did not come with a record."""
     why = ("the file has " + each if each == NO_CONTENT else "the file only links to " + each for each in filed.missing)
     return [f"{name}: the document itself is missing, {printable(each)}" for each in why]
 
 
-def show_plan(records: Sequence[tuple[str, Classification]]) -> str:
+def format_classification_table(records: Sequence[tuple[str, Classification]]) -> str:
     """Format how records would be classified, as a table."""
     rows = [[name, filed.categories, filed.days, filed.labels, "; ".join(filed.guesses)] for name, filed in records]
-    return table(["WHAT", "CATEGORIES", "DAYS", "SENSITIVITY", "GUESSED"], rows, "no clinical resources")
+    return format_table(["WHAT", "CATEGORIES", "DAYS", "SENSITIVITY", "GUESSED"], rows, "no clinical resources")

@@ -14,8 +14,8 @@ from caretrace.answers.record import (
     UnreadableRecord,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import ask, find_id
-from caretrace.client.provisions import category
+from caretrace.client.lookup import call_operation, find_id
+from caretrace.client.provisions import parse_category
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations.operation import OfPatient
@@ -29,16 +29,16 @@ from caretrace.operations.record import (
     Refiling,
 )
 from caretrace.protocol.ids import IdKind
-from cli.command import Answer, Verb
-from cli.layout import table
-from cli.options import deciding, writing
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_table
+from cli.options import decided_by_option, writing_command
 from cli.progress import Progress
-from cli.summary import Mark, counted
+from cli.summary import StatusMark, format_count
 
 _DONE_MEANWHILE = ("record.amended_before", "record.erased")
 
 
-def _filing_words(filing: StoredFiling) -> str:
+def _format_classification(filing: StoredFiling) -> str:
     labels = filing.sensitivities if isinstance(filing, RightFiling) else ()
     return "; ".join(filter(None, (", ".join(filing.categories), filing.date, ", ".join(labels))))
 
@@ -79,7 +79,9 @@ def _mixup_advice(mixup: MixedUpRecord) -> str:
 
 
 @click.command(
-    "review", cls=Verb, example="caretrace record review --node north\ncaretrace record review --correct --node north"
+    "review",
+    cls=CliCommand,
+    example="caretrace record review --node north\ncaretrace record review --correct --node north",
 )
 @click.option("--correct", is_flag=True, help="Correct what is wrong; the patients' trails show it.")
 @click.option(
@@ -90,11 +92,11 @@ def _mixup_advice(mixup: MixedUpRecord) -> str:
 )
 @click.option("--join", metavar="RECORD", multiple=True, help="With --correct: confirm this possible duplicate.")
 @click.option("--split", metavar="RECORD", multiple=True, help="With --correct: split its versions into records.")
-@deciding
-@writing
+@decided_by_option
+@writing_command
 def review(
     session: Session, correct: bool, unstated: tuple[str, ...], join: tuple[str, ...], split: tuple[str, ...], by: str
-) -> Answer:
+) -> CommandResult:
     """Find records that are misclassified, duplicated, merged or wrongly replaced, or that lack labels.
 
     The node reads again every FHIR resource of which its member is the custodian. With --correct it registers
@@ -105,17 +107,17 @@ def review(
     if (join or split) and not correct:
         raise usage_error(f"{'--join' if join else '--split'} requires --correct")
     join, split = (tuple(find_id(session, IdKind.RECORD, each) for each in records) for records in (join, split))
-    unstated, patients = tuple(map(category, unstated)), set[str]()
+    unstated, patients = tuple(map(parse_category, unstated)), set[str]()
     if correct:
         session.require_same_network()
     found, unreadable, checked = list[_MisfiledRecord](), list[UnreadableRecord](), 0
     following: str | None = ""
     with Progress("checked", "records") as progress:
         while following is not None:
-            page, _ = ask(session, MISFILED_RECORDS, MisfiledQuestion(following, unstated))
+            page, _ = call_operation(session, MISFILED_RECORDS, MisfiledQuestion(following, unstated))
             records = msgspec.convert(page.records, list[_MisfiledRecord], from_attributes=True)
             if correct:
-                _refile(session, [each for each in records if each.wrong], unstated, by)
+                _reclassify(session, [each for each in records if each.wrong], unstated, by)
             found += records
             unreadable += page.unreadable
             checked += page.checked
@@ -131,27 +133,27 @@ def review(
     )
     notes = _review_notes(found, unreadable, correct, is_mixed_up=any(each.sure for each in mixups))
     text, count = _review_text(found, mixups), len(found) + len(mixups)
-    return Answer(fields, text, notes, Exit.ERROR if failed else Exit.OK).said(
-        f"Checked how {counted(checked, 'record is', 'records are')} classified. Findings: {count or 'none'}.",
+    return CommandResult(fields, text, notes, Exit.ERROR if failed else Exit.OK).with_sentence(
+        f"Checked how {format_count(checked, 'record is', 'records are')} classified. Findings: {count or 'none'}.",
         body=text if count else "",
-        mark=Mark.WARNING if notes else Mark.GOOD,
+        mark=StatusMark.WARNING if notes else StatusMark.GOOD,
     )
 
 
 def _mixups(session: Session, repair: MixupRepair, correct: bool) -> list[MixedUpRecord]:
     if correct:
-        return ask(session, REPAIR_MIXUPS, repair)[0].records
-    return ask(session, MIXED_UP_RECORDS, OfPatient(repair.patient))[0].records
+        return call_operation(session, REPAIR_MIXUPS, repair)[0].records
+    return call_operation(session, MIXED_UP_RECORDS, OfPatient(repair.patient))[0].records
 
 
-def _refile(session: Session, records: Sequence[_MisfiledRecord], unstated: tuple[str, ...], by: str) -> None:
+def _reclassify(session: Session, records: Sequence[_MisfiledRecord], unstated: tuple[str, ...], by: str) -> None:
     """Correct records, wait for the commits, and record each result."""
     transactions = []
     for each in records:
         try:
-            made, _ = ask(session, REFILE, Refiling(each.record, unstated, by=by))
+            made, _ = call_operation(session, REFILE, Refiling(each.record, unstated, by=by))
         except CareTraceError as error:
-            _note_failure(each, error)
+            _record_failure(each, error)
             continue
         each.corrected_by = made.record or None if made.transaction else None
         transactions.append((each, made.transaction or ""))
@@ -161,10 +163,10 @@ def _refile(session: Session, records: Sequence[_MisfiledRecord], unstated: tupl
                 await_commit(session, transaction, time.monotonic())
             except CareTraceError as error:
                 each.corrected_by = None
-                _note_failure(each, error)
+                _record_failure(each, error)
 
 
-def _note_failure(record: _MisfiledRecord, error: CareTraceError) -> None:
+def _record_failure(record: _MisfiledRecord, error: CareTraceError) -> None:
     """Record why a record could not be corrected, and continue with the others.
 
     Raises:
@@ -177,13 +179,14 @@ def _note_failure(record: _MisfiledRecord, error: CareTraceError) -> None:
 
 def _review_text(found: Sequence[_MisfiledRecord], mixups: Sequence[MixedUpRecord]) -> str:
     rows = [
-        [each.record, each.type, _filing_words(each.filed), _filing_words(each.right), each.standing] for each in found
+        [each.record, each.type, _format_classification(each.filed), _format_classification(each.right), each.standing]
+        for each in found
     ]
-    filed = table(
+    filed = format_table(
         ["RECORD", "TYPE", "CLASSIFIED AS", "SHOULD BE", "NOTE"], rows, "every record is classified correctly"
     )
     more = [[each.record, each.kind, each.other or each.labels, each.why, _mixup_advice(each)] for each in mixups]
-    mixed_up = table(["RECORD", "MIXUP", "WITH", "WHY", "NOTE"], more, "") if mixups else ""
+    mixed_up = format_table(["RECORD", "MIXUP", "WITH", "WHY", "NOTE"], more, "") if mixups else ""
     return "\n\n".join(filter(None, (filed if found or not mixups else "", mixed_up)))
 
 

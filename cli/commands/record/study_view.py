@@ -10,7 +10,7 @@ from typing import IO
 
 from caretrace.answers.access import StudyView
 from caretrace.client.errors import CareTraceError, Exit, hint_for
-from caretrace.client.fetching import asked_again
+from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
 from caretrace.client.reading import ContentDigest, StudyRead, Writable, decrypt_to
 from caretrace.client.receipts import Receipt
@@ -23,9 +23,9 @@ from caretrace.operations.access import STUDY_VIEW
 from caretrace.protocol.access import AccessPermitted, AccessServed
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_SINCE, Ticket
-from cli.encrypted_research import opening, proven_service_key, ticket_to_read
-from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, source_in, values_in
-from node.hospital.research.encrypted_extracts import SingleView, open_signed
+from cli.encrypted_research import fetch_ticket_for_read, proven_service_key, reporting_decryption_errors
+from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, parse_source_resource, values_at_paths
+from node.hospital.research.encrypted_extracts import RecordExtract, decrypt_and_verify
 
 _BUILT_HERE = (
     "warning: the custodian runs CareTrace 0.5.0 or older, and sent the whole record. This command has removed names, "
@@ -37,7 +37,7 @@ _WITH_NAMES = (
 
 
 @dataclass
-class Views:
+class StudyViewReader:
     """Reads a record for a study into ``out``. Then ``fields`` and ``warning`` say what the researcher got."""
 
     session: Session
@@ -48,7 +48,7 @@ class Views:
 
     def ticket(self, record: str, study: str) -> Ticket | None:
         """Return the ticket that the read needs, if it needs one."""
-        return ticket_to_read(self.session, self.key, record, study)
+        return fetch_ticket_for_read(self.session, self.key, record, study)
 
     def read(
         self,
@@ -93,7 +93,7 @@ def _fetch_view(
     """Have a holder serve a study's permit. Return the proof of that, and the view that the holder has signed."""
     path = STUDY_VIEW.path(access=IdKind.ACCESS.id(permitted.access))
     try:
-        handed = asked_again(lambda: session.node.post(path, {}, StudyView), session.timeout_s)
+        handed = retry_on_transient_errors(lambda: session.node.post(path, {}, StudyView), session.timeout_s)
     except CareTraceError as error:
         if error.code != "http.no_such_path":
             raise
@@ -102,9 +102,11 @@ def _fetch_view(
     served = await_commit(session, from_hex(handed.served).hex(), time.monotonic())
     event = served.event(AccessServed)
     signers = (proven_service_key(session, each) for each in dict.fromkeys((event.custodian, permitted.custodian)))
-    with opening():
+    with reporting_decryption_errors():
         sealed = from_hex(handed.sealed)
-        view = open_signed(secrets["sealing"], signers, session.genesis.chain_id, permitted.access, sealed, SingleView)
+        view = decrypt_and_verify(
+            secrets["sealing"], signers, session.genesis.chain_id, permitted.access, sealed, RecordExtract
+        )
     if (event.access, view.commitment) != (permitted.access, commitment):
         raise CareTraceError("node.bad_answer", "the custodian served another access", exit_code=Exit.UNVERIFIED)
     return served, view.content
@@ -116,10 +118,10 @@ def _build_view(ciphertext: IO[bytes], data_key: bytes, permitted: AccessPermitt
     sealed, source = ciphertext.read(RECORD_BYTES_MAX + 1), {}
     try:
         if len(sealed) <= RECORD_BYTES_MAX:
-            source = source_in(b"".join(decrypt_stream(data_key, [sealed], commitment)))
+            source = parse_source_resource(b"".join(decrypt_stream(data_key, [sealed], commitment)))
     except BlobError as error:
         raise CareTraceError(error.code, f"{error}; nothing was written", exit_code=Exit.UNVERIFIED) from None
-    numbers = map(str, values_in(source, "subject.identifier.value", "patient.identifier.value"))
+    numbers = map(str, values_at_paths(source, "subject.identifier.value", "patient.identifier.value"))
     deidentifier = Deidentifier(permitted.access, "year", datetime.now(UTC).date(), numbers)
     view = deidentifier.single_view(permitted.record, source)
     if view is None:

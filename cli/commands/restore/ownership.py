@@ -5,13 +5,13 @@ import os
 from node.home import Home
 
 
-def other_owner(home: Home) -> tuple[int, int] | None:
+def find_service_owner(home: Home) -> tuple[int, int] | None:
     """Return the user and the group of a home's folder, if root runs this command in the home of somebody else."""
     found = home.path.stat()
     return (found.st_uid, found.st_gid) if os.geteuid() == 0 and found.st_uid != 0 else None
 
 
-def give_home(home: Home, owner: tuple[int, int]) -> None:
+def chown_home(home: Home, owner: tuple[int, int]) -> None:
     """Change the owner and group of everything in a home. Symbolic links are not followed."""
     for _, _, files, folder in os.fwalk(home.path.resolve(), topdown=False):
         for name in files:

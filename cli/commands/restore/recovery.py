@@ -19,25 +19,25 @@ import msgspec
 from caretrace.answers.ledger import VaultReport
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node, as_answer, part_of
+from caretrace.client.http import Json, NodeClient, convert_response, response_field
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.node import STATUS
-from cli.commands.restore.ownership import give_home, other_owner
+from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.commands.status import LOSSES
-from cli.passphrases import Passphrases
-from cli.running import last_ending
+from cli.passphrases import CliPassphraseSource
+from cli.running import last_node_failure
 from node.home import Home, load_config
 
 REACH_S = 120.0
 """How long the node may reach too few members, or make no progress."""
-_LOOK_S = 0.25
+_POLL_INTERVAL_S = 0.25
 _SETTLE_S = 3.0
 """After it has caught up, the node needs this long to compare its files and its goods with the ledger."""
 _COMMAND = (sys.executable, "-P", "-m", "cli.main")
 
 
-class Begun(msgspec.Struct, frozen=True):
+class RestoreProgress(msgspec.Struct, frozen=True):
     """The state for resuming a restore: the backup set, its node key, and what was missing from it.
 
     ``owner`` has the user and the group of a home that root has borrowed from a service.
@@ -50,31 +50,31 @@ class Begun(msgspec.Struct, frozen=True):
     owner: tuple[int, int] | None = None
 
 
-class Recovered(NamedTuple):
+class RecoveryResult(NamedTuple):
     """The records that other members had, and what is lost: a name, and the reason or the advice."""
 
     fetched: list[str]
     lost: dict[str, str]
 
 
-def find_begun(home: Home) -> Begun | None:
+def load_restore_progress(home: Home) -> RestoreProgress | None:
     """Return the recovery that was interrupted in a home; None if there is none."""
     with suppress(FileNotFoundError, msgspec.DecodeError):
-        return msgspec.json.decode(_note_file(home).read_bytes(), type=Begun)
+        return msgspec.json.decode(_progress_file(home).read_bytes(), type=RestoreProgress)
     return None
 
 
-def begin(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> Begun:
+def begin_recovery(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> RestoreProgress:
     """Record that a home was just restored. Root borrows it, because it may run a node only in a home of its own."""
-    owner = other_owner(home)
-    begun = Begun(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing, owner)
-    write_private(_note_file(home), msgspec.json.encode(begun), replace=True)
+    owner = find_service_owner(home)
+    begun = RestoreProgress(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing, owner)
+    write_private(_progress_file(home), msgspec.json.encode(begun), replace=True)
     if owner:
         os.chown(home.path, 0, 0)
     return begun
 
 
-def _note_file(home: Home) -> Path:
+def _progress_file(home: Home) -> Path:
     return home.path / "recovering.json"
 
 
@@ -83,12 +83,14 @@ def _wallet_folder(home: Home) -> Path:
     return home.run_folder.absolute() / "recovery-wallet"
 
 
-def passphrase_of(files: Sequence[Path], name: str, source: Passphrases) -> bytes | None:
+def ask_key_passphrase(files: Sequence[Path], name: str, source: CliPassphraseSource) -> bytes | None:
     """Ask for the passphrase of key files and check it, so that a wrong one fails before the long steps."""
     return source.open_together([load_key_file(path) for path in files], name)[1]
 
 
-def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: bytes | None) -> Recovered:
+def recover_restored_node(
+    home: Home, begun: RestoreProgress, own: bytes | None, key: Path, of_key: bytes | None
+) -> RecoveryResult:
     """Run the node until it has new keys and has checked its records, and stop it again.
 
     ``own`` is the passphrase of the node's keys, and ``of_key`` that of the organisation's ``key``.
@@ -107,17 +109,17 @@ def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: byte
         report = _run(home, ("vault", "verify", "--fetch"), {})
         time.sleep(_SETTLE_S)
         status = node.get(STATUS.path(), Status)
-    checked = as_answer(report, VaultReport)
+    checked = convert_response(report, VaultReport)
     lost = {each.record: each.why for each in checked.damaged}
     for duty in status.duties or ():
         if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
             lost[duty.what] = duty.do
-    _note_file(home).unlink()
+    _progress_file(home).unlink()
     with suppress(FileNotFoundError):
         shutil.rmtree(_wallet_folder(home))
     if begun.owner:
-        give_home(home, begun.owner)
-    return Recovered(checked.restored, begun.missing | lost)
+        chown_home(home, begun.owner)
+    return RecoveryResult(checked.restored, begun.missing | lost)
 
 
 def _say(words: str) -> None:
@@ -157,7 +159,7 @@ def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> 
     except msgspec.DecodeError:
         answer = {"error": {"message": f"it has ended with exit code {process.returncode}"}}
     if "error" in answer:
-        error = part_of(answer, "error", dict[str, str])
+        error = response_field(answer, "error", dict[str, str])
         detail = f"{' '.join(words[:2])}: {error['message']}"
         hint = "; ".join(filter(None, (error.get("hint"), "then run this command again: it continues here")))
         code = Exit(process.returncode) if process.returncode in set(Exit) - {Exit.OK} else Exit.ERROR
@@ -166,7 +168,7 @@ def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> 
 
 
 @contextmanager
-def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
+def _running(home: Home, passphrase: bytes | None) -> Iterator[NodeClient]:
     """Run the node of a home, from the moment at which it has the other members' blocks."""
     config, log = load_config(home, os.environ), home.run_folder / "recovery.log"
     home.run_folder.mkdir(mode=0o700, exist_ok=True)
@@ -174,14 +176,14 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
         log.open("ab") as file,
         _started(home, ("start",), {"--passphrase-file": passphrase}, file.fileno(), file.fileno()) as process,
     ):
-        node = Node(config.name, home.socket(config), REACH_S)
+        node = NodeClient(config.name, home.socket(config), REACH_S)
         progress, deadline, why = None, 0.0, "it does not answer"
         while process.poll() is None:
             status: Status | None = None
             with suppress(CareTraceError):
                 status = node.get(STATUS.path(), Status)
                 why = "; ".join(status.why_not or ())
-            if status and _is_level(status):
+            if status and _is_caught_up(status):
                 yield node
                 return
             if progress != (progress := (status and status.height, why)):
@@ -189,13 +191,13 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
             if time.monotonic() > deadline:
                 hint = "see docs/operating/restore.md; then run this command again"
                 raise CareTraceError("node.behind", why, hint=hint, exit_code=Exit.UNREACHABLE)
-            time.sleep(_LOOK_S)
-        if ending := last_ending(home):
+            time.sleep(_POLL_INTERVAL_S)
+        if ending := last_node_failure(home):
             raise CareTraceError(ending.code, ending.message, hint=ending.hint)
         raise CareTraceError("node.not_running", f"the node has ended; {log} says why", exit_code=Exit.UNREACHABLE)
 
 
-def _is_level(status: Status) -> bool:
+def _is_caught_up(status: Status) -> bool:
     """Tell whether a node reaches a quorum, and has as many blocks as most of its peers."""
     heights = sorted(peer.height for peer in status.peers if peer.connected and peer.height is not None)
     has_quorum = status.quorum.have >= status.quorum.need

@@ -11,24 +11,24 @@ from pyrage.x25519 import Identity
 
 from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import write_private
-from cli.command import Answer, Verb
-from cli.commands.backup import answer_with_damage
-from cli.commands.restore.ownership import give_home, other_owner
+from cli.command import CliCommand, CommandResult
+from cli.commands.backup import build_damage_report
+from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.commands.vault.vault import SEND_AGAIN
 from cli.home import as_owner, home_option, running_pid
-from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
-from cli.passphrases import Passphrases
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
+from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import home_of
 from node.home import Home, load_config
 from node.hospital.backup.backups import TIME_FORMAT, RestoredHome, restore_file
-from node.hospital.backup.backups import restore as restore_set
-from node.hospital.backup.encryption import load_key
-from node.hospital.backup.sets import Backups, restored_file
+from node.hospital.backup.backups import restore_home as restore_set
+from node.hospital.backup.encryption import load_backup_key
+from node.hospital.backup.sets import BackupFolder, restore_marker_file
 
 
 @click.command(
-    cls=Verb,
+    cls=CliCommand,
     example="caretrace restore /backup/north --key north-backup.key --home /var/lib/caretrace\n"
     "caretrace restore /backup/north --key north-backup.key --organisation-key north-organisation.key",
 )
@@ -48,7 +48,7 @@ from node.hospital.backup.sets import Backups, restored_file
 )
 @click.option("--organisation-passphrase-file", "of_cold", metavar="FILE", type=FILE, help="File with its passphrase.")
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with the node's passphrase.")
-@passphrase
+@passphrase_option
 def restore(
     folder: Path,
     key_file: Path,
@@ -58,8 +58,8 @@ def restore(
     cold: Path | None,
     of_cold: Path | None,
     own: Path | None,
-    passphrases: Passphrases,
-) -> Answer:
+    passphrases: CliPassphraseSource,
+) -> CommandResult:
     """Restore a node's home from a backup.
 
     When you start the node, it fetches the ledger from the other members, destroys records that were erased since, and
@@ -68,21 +68,24 @@ def restore(
 
     If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
     """
-    place, backups = home_of(home), Backups(folder)
+    place, backups = home_of(home), BackupFolder(folder)
     if cold and file:
         raise usage_error("choose --file or --organisation-key")
     if (of_cold or own) and not cold:
         raise usage_error("the passphrases of the organisation and the node require --organisation-key FILE")
     chosen = name or backups.newest()
-    identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+    identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
     if file:
         return _restore_file(backups, chosen, identities, place, file)
     if cold:
-        sources = Passphrases(of_cold, "--organisation-passphrase-file"), Passphrases(own, "--node-passphrase-file")
+        sources = (
+            CliPassphraseSource(of_cold, "--organisation-passphrase-file"),
+            CliPassphraseSource(own, "--node-passphrase-file"),
+        )
         return _recover(backups, chosen, identities, place, cold, *sources)
     restored = _restore_home(backups, chosen, identities, place)
-    if owner := other_owner(place):
-        give_home(place, owner)
+    if owner := find_service_owner(place):
+        chown_home(place, owner)
     rekey = f"caretrace members rekey {home_option(place.path)} --key {restored.member}-organisation.key"
     next_steps = {"start": _start_command(place), "rekey": rekey}
     fields = {
@@ -100,39 +103,41 @@ def restore(
     if missing:
         mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
-    return answer_with_damage("The home is restored.", fields, missing | restored.missing_files, words)
+    return build_damage_report("The home is restored.", fields, missing | restored.missing_files, words)
 
 
 def _start_command(home: Home) -> str:
-    return "systemctl enable --now caretrace" if other_owner(home) else f"caretrace start {home_option(home.path)}"
+    return (
+        "systemctl enable --now caretrace" if find_service_owner(home) else f"caretrace start {home_option(home.path)}"
+    )
 
 
-def _restore_home(backups: Backups, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
+def _restore_home(backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
     with Progress("restored", "records") as progress:
         restored = restore_set(backups, name, identities, home, progress.tell)
-    write_private(restored_file(home), f"{name}\n".encode(), replace=True)
+    write_private(restore_marker_file(home), f"{name}\n".encode(), replace=True)
     return restored
 
 
 def _recover(
-    backups: Backups,
+    backups: BackupFolder,
     name: str,
     identities: Sequence[Identity],
     home: Home,
     cold: Path,
-    of_cold: Passphrases,
-    of_node: Passphrases,
-) -> Answer:
+    of_cold: CliPassphraseSource,
+    of_node: CliPassphraseSource,
+) -> CommandResult:
     # Imported late: it loads the commands that run a node.
     from cli.commands.restore import recovery
 
-    cold_passphrase = recovery.passphrase_of([cold], cold.name, of_cold)
-    if (begun := recovery.find_begun(home)) is None:
+    cold_passphrase = recovery.ask_key_passphrase([cold], cold.name, of_cold)
+    if (begun := recovery.load_restore_progress(home)) is None:
         restored = _restore_home(backups, name, identities, home)
-        begun = recovery.begin(home, name, restored.blobs, restored.missing | restored.missing_files)
+        begun = recovery.begin_recovery(home, name, restored.blobs, restored.missing | restored.missing_files)
     member = load_config(home, os.environ).name
-    own = recovery.passphrase_of([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
-    fetched, lost = recovery.recover(home, begun, own, cold, cold_passphrase)
+    own = recovery.ask_key_passphrase([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
+    fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase)
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
     since = datetime.strptime(begun.backup, TIME_FORMAT).replace(tzinfo=UTC)
@@ -143,7 +148,7 @@ def _recover(
     )
     if lost:
         words = f"{SEND_AGAIN}\n{words}"
-    return answer_with_damage(
+    return build_damage_report(
         "The node is restored, with new keys.",
         fields | {"fetched": len(fetched), "next": {"start": start}},
         lost,
@@ -151,7 +156,9 @@ def _recover(
     )
 
 
-def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity], home: Home, name: str) -> Answer:
+def _restore_file(
+    backups: BackupFolder, newest: str, identities: Sequence[Identity], home: Home, name: str
+) -> CommandResult:
     config = load_config(home, os.environ)
     if running_pid(home):
         raise usage_error(f"a node runs in {home.path}", f"caretrace stop {home_option(home.path)}")
@@ -161,4 +168,4 @@ def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity],
     words = f"{name} lacks what came after that backup. Start the node, and run: caretrace health"
     if aside:
         words += f"\nThe file that was there is now {aside}. It may have personal data: remove it soon."
-    return answer_with_damage("The file is restored.", fields, missing, words)
+    return build_damage_report("The file is restored.", fields, missing, words)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
-from cli.service import GATEWAY, Background, Service, installed
+from cli.service import GATEWAY, BackgroundProcess, SystemdService, find_installed_service
 from node.config import parse_host_port
 from node.home import Home
 
@@ -22,15 +22,15 @@ _FIRST_FREE_PORT = 1024
 class GatewayCommand:
     """The options of ``caretrace gateway`` on this machine."""
 
-    def __init__(self, home: Home, node: Service | None, node_socket: Path) -> None:
+    def __init__(self, home: Home, node: SystemdService | None, node_socket: Path) -> None:
         """Read the current options. ``node`` is the service of the node, if it has one."""
-        self.service = installed(GATEWAY) if node else None
+        self.service = find_installed_service(GATEWAY) if node else None
         if node and not self.service:
             hint = "install it as the comments in caretrace-gateway.service say"
             raise CareTraceError("service.not_found", f"the service {GATEWAY} is not installed", hint=hint)
         self.folder = node.passphrase_file.parent if node else home.path.with_name(f"{home.path.name}.gateway")
         self.script = self.folder / "start.sh"
-        self.background = Background(self.folder / "gateway.pid", self.folder / "gateway.log")
+        self.background = BackgroundProcess(self.folder / "gateway.pid", self.folder / "gateway.log")
         line = shlex.join(["--socket", str(node_socket), "--data", str(self.folder / "data")])
         if self.service:
             line = self.service.setting("ExecStart=")
@@ -51,7 +51,7 @@ class GatewayCommand:
         """Give an option one value, or remove it."""
         self._options = [each for each in self._options if each[0] != option] + [[option, str(value)]] * bool(value)
 
-    def keep(self, name: str, content: bytes, *, is_secret: bool, reader: Service | None = None) -> Path:
+    def store_file(self, name: str, content: bytes, *, is_secret: bool, reader: SystemdService | None = None) -> Path:
         """Store a file where both services can read it. A secret is only for the gateway, or for another ``reader``."""
         self.folder.mkdir(exist_ok=True)
         self.folder.chmod(0o755 if self.service else 0o700)
@@ -59,7 +59,7 @@ class GatewayCommand:
         if not is_secret:
             file.chmod(0o644)
         elif self.service:
-            (reader or self.service).share(file)
+            (reader or self.service).grant_read_access(file)
         return file
 
     def restart(self) -> None:
@@ -73,7 +73,7 @@ class GatewayCommand:
         """Write the command where it is started from."""
         command = " \\\n    ".join(["caretrace gateway", *map(shlex.join, self._options)])
         if self.service is None:
-            self.keep(self.script.name, f"{_NOTE}exec {command}\n".encode(), is_secret=True)
+            self.store_file(self.script.name, f"{_NOTE}exec {command}\n".encode(), is_secret=True)
             return
         lines = ["[Service]", "ExecStart=", f"ExecStart={command}"]
         if self.service.setting("IPAddressAllow=") in ("localhost", "any"):

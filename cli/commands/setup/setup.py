@@ -12,19 +12,30 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
-from cli.command import Answer, Verb
-from cli.commands.doctor import Finding, dials, examine
-from cli.commands.setup.steps import Setup, set_address, set_audit, set_ehr, set_login
-from cli.founding.new_member import await_readiness, session_with
+from cli.command import CliCommand, CommandResult
+from cli.commands.doctor import DoctorFinding, diagnose_node, is_port_open
+from cli.commands.setup.steps import (
+    SetupWizard,
+    configure_atna_sender,
+    configure_ehr,
+    configure_gateway_address,
+    configure_sso,
+)
+from cli.founding.new_member import await_readiness, session_for_home
 from cli.home import home_option
 from cli.layout import is_terminal
 from cli.options import FOLDER, Function, with_options
-from cli.questions import say
-from cli.service import Background, home_and_service
-from cli.summary import Mark, Summary
+from cli.prompts import print_status
+from cli.service import BackgroundProcess, home_and_service
+from cli.summary import StatusMark, Summary
 from node.config import ConfigError, parse_host_port
 
-_PARTS = {"address": set_address, "login": set_login, "ehr": set_ehr, "audit": set_audit}
+_PARTS = {
+    "address": configure_gateway_address,
+    "login": configure_sso,
+    "ehr": configure_ehr,
+    "audit": configure_atna_sender,
+}
 _USUAL = ("address", "login", "ehr")
 _OPTIONS = {
     "address": (
@@ -60,7 +71,7 @@ _OPTIONS = {
         ("--atna", "HOST:PORT", "Where the gateway receives them.  [all addresses, port 6514]"),
     ),
 }
-_START_S, _LOOK_S = 60.0, 0.25
+_START_S, _POLL_INTERVAL_S = 60.0, 0.25
 
 
 def _answers(function: Function) -> Function:
@@ -68,11 +79,11 @@ def _answers(function: Function) -> Function:
     return with_options(function, *(click.option(name, metavar=kind, help=text) for name, kind, text in options))
 
 
-@click.command(cls=Verb, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
+@click.command(cls=CliCommand, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
 @click.argument("part", metavar="[address|login|ehr|audit]", type=click.Choice(list(_PARTS)), required=False)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @_answers
-def setup(part: str | None, home: Path | None, **options: str | None) -> Answer:
+def setup(part: str | None, home: Path | None, **options: str | None) -> CommandResult:
     """Set up the gateway's address, the logins and the EHR; with audit, a system that reports its accesses.
 
     The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
@@ -82,18 +93,18 @@ def setup(part: str | None, home: Path | None, **options: str | None) -> Answer:
     for other in _PARTS.keys() - parts:
         if given := [name for name, _, _ in _OPTIONS[other] if options[name[2:].replace("-", "_")] is not None]:
             raise usage_error(f"{given[0]} belongs to another part", f"caretrace setup {other}")
-    run = Setup(*home_and_service(home), options)
+    run = SetupWizard(*home_and_service(home), options)
     try:
         for name in parts:
-            say(f"✓ {_until_it_works(_PARTS[name], run)}\n")
+            print_status(f"✓ {_until_it_works(_PARTS[name], run)}\n")
     except (CareTraceError, ConfigError, OSError, KeyboardInterrupt, click.Abort):
         if run.has_saved:
-            say("The parts with a ✓ are saved. They take effect when caretrace setup has finished.")
+            print_status("The parts with a ✓ are saved. They take effect when caretrace setup has finished.")
         raise
     return _apply(run)
 
 
-def _until_it_works(part: Callable[[Setup], str], run: Setup) -> str:
+def _until_it_works(part: Callable[[SetupWizard], str], run: SetupWizard) -> str:
     while True:
         try:
             return part(run)
@@ -101,14 +112,16 @@ def _until_it_works(part: Callable[[Setup], str], run: Setup) -> str:
             if not sys.stdin.isatty() or getattr(error, "code", "") in ("setup.no_address", "service.failed"):
                 raise usage_error(str(error)) if isinstance(error, CertificateError) else error from None
             hint = getattr(error, "hint", None)
-            say(f"✗ {error}" + (f"\n  try: {hint}" if hint else "") + "\n  Enter keeps an answer; Ctrl-C ends.\n")
+            print_status(
+                f"✗ {error}" + (f"\n  try: {hint}" if hint else "") + "\n  Enter keeps an answer; Ctrl-C ends.\n"
+            )
 
 
-def _apply(run: Setup) -> Answer:
+def _apply(run: SetupWizard) -> CommandResult:
     """Restart node and gateway, and check them. If the operator runs the node in another way, say what to start."""
     home, name, url = run.home, run.config.name, run.config.gateway.url
-    node = Background.of_node(home)
-    restarts = bool(run.service or node.words())
+    node = BackgroundProcess.of_node(home)
+    restarts = bool(run.service or node.running_arguments())
     fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": restarts}
     if not restarts:
         stop = f"caretrace stop {home_option(home.path)}"
@@ -119,36 +132,41 @@ def _apply(run: Setup) -> Answer:
             else f"Restart the node: {stop}, then start it again."
         ]
         steps += [f"Start the gateway: sh {run.gateway.script}"] if url else []
-        return Answer(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
-    say("Restarting node and gateway.")
+        return CommandResult(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
+    print_status("Restarting node and gateway.")
     if run.service:
         run.service.restart()
     else:
-        node.restart(node.words())
+        node.restart(node.running_arguments())
     await_readiness(home, _START_S)
-    findings = [*_start_gateway(run), *examine(home, lambda: session_with(home).node.get(STATUS.path(), Json))]
+    findings = [
+        *_start_gateway(run),
+        *diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json)),
+    ]
     is_well = all(each.state != "bad" for each in findings)
     found = "\n".join(
         f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"
     )
     sentence = f"{name} runs, and its staff work at {url}." if url else f"{name} runs."
-    summary = Summary(sentence, body=found) if is_well else Summary(f"{name} has a problem.", body=found, mark=Mark.BAD)
+    summary = (
+        Summary(sentence, body=found) if is_well else Summary(f"{name} has a problem.", body=found, mark=StatusMark.BAD)
+    )
     fields["findings"] = [*map(asdict, findings)]
-    return Answer(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
+    return CommandResult(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
 
 
-def _start_gateway(run: Setup) -> list[Finding]:
+def _start_gateway(run: SetupWizard) -> list[DoctorFinding]:
     gateway, place = run.gateway, parse_host_port(run.gateway.get("--listen"))
     if not (place and run.config.gateway.url):
         return []
     gateway.restart()
     deadline = time.monotonic() + _START_S
-    while not dials(*place):
+    while not is_port_open(*place):
         if time.monotonic() > deadline:
             log = f"journalctl -u {gateway.service.name}" if gateway.service else f"tail {gateway.background.log}"
-            return [Finding("gateway", "bad", f"nothing answers on port {place[1]}", log)]
-        time.sleep(_LOOK_S)
+            return [DoctorFinding("gateway", "bad", f"nothing answers on port {place[1]}", log)]
+        time.sleep(_POLL_INTERVAL_S)
     if not gateway.service:
-        say(f"The gateway runs in the background. To stop it: kill $(cat {gateway.background.pid_file})")
-        say(f"After a reboot: sh {gateway.script}")
+        print_status(f"The gateway runs in the background. To stop it: kill $(cat {gateway.background.pid_file})")
+        print_status(f"After a reboot: sh {gateway.script}")
     return []

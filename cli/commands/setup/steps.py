@@ -16,15 +16,15 @@ from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
-from cli.commands.doctor import dials
-from cli.commands.login import read_client_secret, visit
+from cli.commands.doctor import is_port_open
+from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.setup.gateway_command import BEHIND_PROXY, GatewayCommand
-from cli.commands.source import source_keys, try_searches
+from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
 from cli.home import as_owner
-from cli.passphrases import Passphrases
-from cli.questions import agrees, ask, say
-from cli.service import Service
-from cli.settings_file import Place, with_settings
+from cli.passphrases import CliPassphraseSource
+from cli.prompts import ask_yes_or_no, print_status, prompt_user
+from cli.service import SystemdService
+from cli.settings_file import SettingPath, with_settings
 from node.config import Config, GatewaySettings, parse_config, parse_host_port, without_default_port
 from node.home import Home, load_config
 
@@ -37,13 +37,13 @@ _ALL_ADDRESSES = "0.0.0.0"  # noqa: S104 - the gateway serves the hospital's net
 _ATNA_PORT = 6514
 _STAFF = {"physician": "physicians", "nurse": "nurses", "desk": "the registration desk", "officer": "privacy officers"}
 
-Changes = dict[Place, object]
+Changes = dict[SettingPath, object]
 
 
-class Setup:
+class SetupWizard:
     """One run of ``setup``: the home, its gateway, and the answers that options have given."""
 
-    def __init__(self, home: Home, service: Service | None, options: Mapping[str, str | None]) -> None:
+    def __init__(self, home: Home, service: SystemdService | None, options: Mapping[str, str | None]) -> None:
         """Read the current settings."""
         self.home, self.service, self.config = home, service, load_config(home, os.environ)
         self.gateway = GatewayCommand(home, service, home.gateway_socket(self.config))
@@ -59,7 +59,7 @@ class Setup:
         """Return the secret in an option's file the first time, and else ask. Enter keeps the previous one."""
         given, kept = self._options.pop(option, None), self._earlier.get(option, kept)
         if given is None:
-            answer = ask(f"{question} (Enter: {'keep it' if kept else NONE})", option, kept, is_secret=True)
+            answer = prompt_user(f"{question} (Enter: {'keep it' if kept else NONE})", option, kept, is_secret=True)
         else:
             answer = given if given == NONE else read(Path(given))
         self._earlier[option] = "" if answer == NONE else answer
@@ -68,7 +68,7 @@ class Setup:
     def ask(self, question: str, option: str, default: str | None = None) -> str:
         """Return an option's value the first time, and else ask. The answer ``none`` is returned as empty."""
         given = self._options.pop(option, None)
-        answer = ask(question, option, self._earlier.get(option, default)) if given is None else given
+        answer = prompt_user(question, option, self._earlier.get(option, default)) if given is None else given
         self._earlier[option] = answer
         return "" if answer.lower() == NONE else answer
 
@@ -80,9 +80,9 @@ class Setup:
 
     def keep_authority(self, name: str, file: str) -> str:
         """Copy an authority's certificate to where the services can read it."""
-        return file and str(self.gateway.keep(name, read_certificates(Path(file)).encode(), is_secret=False))
+        return file and str(self.gateway.store_file(name, read_certificates(Path(file)).encode(), is_secret=False))
 
-    def tried(self, changes: Changes) -> Config:
+    def preview_config(self, changes: Changes) -> Config:
         """Return the settings as they would be.
 
         Raises:
@@ -92,7 +92,7 @@ class Setup:
 
     def save(self, changes: Changes) -> None:
         """Write changed settings, and the gateway's command."""
-        config, text = self.tried(changes), self._text(changes)
+        config, text = self.preview_config(changes), self._text(changes)
         with as_owner(self.home.path):
             write_private(self.home.config_file, text, replace=True)
         self.config, self.has_saved = config, True
@@ -100,7 +100,7 @@ class Setup:
             self.gateway.save()
 
     def _text(self, changes: Changes) -> bytes:
-        def current(place: Place) -> object:
+        def current(place: SettingPath) -> object:
             found: Any = self.config
             for name in place:
                 found = found.get(name) if isinstance(found, dict) else getattr(found, name, None)
@@ -123,30 +123,30 @@ def _report(checks: Iterable[Sequence[str]]) -> None:
     found = [each for each in checks if each[1] != "good"]
     first_bad = next((each for each in found if each[1] == "bad"), None)
     for subject, state, detail, remedy in (each for each in found if each is not first_bad):
-        say(f"{'✗' if state == 'bad' else '!'} {subject}: {detail}\n  try: {remedy}")
+        print_status(f"{'✗' if state == 'bad' else '!'} {subject}: {detail}\n  try: {remedy}")
     if first_bad:
         subject, _, detail, remedy = first_bad
         raise CareTraceError("setup.failed", f"{subject}: {detail}", exit_code=Exit.UNHEALTHY, hint=remedy)
 
 
-def _require_address(setup: Setup) -> None:
+def _require_address(setup: SetupWizard) -> None:
     if not setup.config.gateway.url:
         raise CareTraceError("setup.no_address", "the gateway has no address yet", hint="caretrace setup address")
 
 
-def _require_free(setup: Setup, option: str, listen: str) -> None:
+def _require_free(setup: SetupWizard, option: str, listen: str) -> None:
     """Refuse a new port on which another program answers. It would later pass for the gateway."""
     place, own = parse_host_port(listen), parse_host_port(setup.gateway.get(option))
     if place is None:
         raise usage_error(f"{option} {listen} is not of the form HOST:PORT")
-    if not (own and own[1] == place[1]) and dials(*place):
+    if not (own and own[1] == place[1]) and is_port_open(*place):
         raise usage_error(f"another program listens on port {place[1]}", f"stop it, or give {option} HOST:PORT")
 
 
 # --- The address and its certificate ----------------------------------------------------------------------------------
 
 
-def set_address(setup: Setup) -> str:
+def configure_gateway_address(setup: SetupWizard) -> str:
     """Set where staff reach the gateway, and the certificate that it shows them."""
     gateway = setup.gateway
     typed = setup.ask(
@@ -154,7 +154,7 @@ def set_address(setup: Setup) -> str:
     )
     url = without_default_port((typed if "://" in typed else f"https://{typed}").lower().rstrip("/"))
     changes = _in("gateway", url=url) | (_in("gateway", socket=gateway.get("--socket")) if gateway.service else {})
-    setup.tried(changes)
+    setup.preview_config(changes)
     parts, had_certificate = urlsplit(url), bool(gateway.get("--certificate"))
     question = f"Its certificate, as PEM or PFX ({NONE} if a proxy on this machine serves TLS)"
     usual = gateway.get("--certificate") or (NONE if setup.config.gateway.url else None)
@@ -169,13 +169,13 @@ def set_address(setup: Setup) -> str:
     listen = setup.option("--listen") or (is_same and gateway.get("--listen")) or listen
     _require_free(setup, "--listen", listen)
     gateway.set("--listen", listen)
-    gateway.set("--certificate", gateway.keep("gateway-tls.pem", pem, is_secret=True) if file else None)
+    gateway.set("--certificate", gateway.store_file("gateway-tls.pem", pem, is_secret=True) if file else None)
     gateway.set("--key", None)
     setup.save(changes)
     return f"Staff reach the gateway at {url}. It listens on {listen}{found}."
 
 
-def _certificate(setup: Setup, file: Path, host: str | None) -> tuple[bytes, str]:
+def _certificate(setup: SetupWizard, file: Path, host: str | None) -> tuple[bytes, str]:
     """Return a certificate with its chain and key as PEM, and what was found about it."""
     pem = read_with_key(
         file,
@@ -192,9 +192,9 @@ def _certificate(setup: Setup, file: Path, host: str | None) -> tuple[bytes, str
     return pem, detail.replace(str(trial), ", with a certificate that") if state == "good" else ""
 
 
-def _password(setup: Setup, file: Path) -> bytes:
+def _password(setup: SetupWizard, file: Path) -> bytes:
     def read(given: Path) -> str:
-        return os.fsdecode(Passphrases(given).of(str(file)))
+        return os.fsdecode(CliPassphraseSource(given).of(str(file)))
 
     return os.fsencode(setup.ask_secret(f"Password for the key of {file.name}", "--key-password-file", read))
 
@@ -202,7 +202,7 @@ def _password(setup: Setup, file: Path) -> bytes:
 # --- Logins -----------------------------------------------------------------------------------------------------------
 
 
-def set_login(setup: Setup) -> str:
+def configure_sso(setup: SetupWizard) -> str:
     """Connect the OpenID provider, with one real login."""
     _require_address(setup)
     # Imported late: it loads the library that reads tokens.
@@ -210,7 +210,7 @@ def set_login(setup: Setup) -> str:
 
     old = setup.config.gateway
     changes = _provider(setup, login_checks.check_issuer)
-    say(f"The provider needs a client with the redirect address {old.url}/login/back")
+    print_status(f"The provider needs a client with the redirect address {old.url}/login/back")
     changes |= _in("gateway", client_id=setup.ask("Client id", "--client-id", old.client_id or None))
     stored = Path(setup.gateway.get("--client-secret"))
     kept = read_client_secret(stored if stored.is_file() else None)
@@ -220,51 +220,61 @@ def set_login(setup: Setup) -> str:
         nonlocal uses_secret
         uses_secret = sample.uses_secret
         changes.update(_from_login(setup, sample))
-        return setup.tried(changes).gateway
+        return setup.preview_config(changes).gateway
 
-    say("Log in once, as a physician.")
-    report = login_checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
+    print_status("Log in once, as a physician.")
+    report = login_checks.check_pages_login(
+        setup.home, setup.preview_config(changes).gateway, secret, prompt_browser_login, complete
+    )
     if secret and report.is_client_refused:
         other = "client_secret_basic" if old.client_auth == "client_secret_post" else "client_secret_post"
-        say(f"The provider has refused the client. Log in once more, to try {other}.")
+        print_status(f"The provider has refused the client. Log in once more, to try {other}.")
         changes |= _in("gateway", client_auth=other)
-        report = login_checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
+        report = login_checks.check_pages_login(
+            setup.home, setup.preview_config(changes).gateway, secret, prompt_browser_login, complete
+        )
     _report(report.checks)
-    keep = partial(setup.gateway.keep, content=f"{secret}\n".encode(), is_secret=True)
+    keep = partial(setup.gateway.store_file, content=f"{secret}\n".encode(), is_secret=True)
     setup.gateway.set("--client-secret", keep("client-secret") if secret else None)
     if uses_secret:
-        say("The provider signs with the client's secret, so the node gets a copy. A signing key there is safer.")
+        print_status(
+            "The provider signs with the client's secret, so the node gets a copy. A signing key there is safer."
+        )
         changes |= _in("gateway", id_token_secret=str(keep("id-token-secret", reader=setup.service)))
     setup.save(changes | _in("gateway", ca=setup.keep_authority("login-ca.pem", str(changes["gateway", "ca"]))))
     return f"Staff log in at {setup.config.gateway.issuer}"
 
 
-def _provider(setup: Setup, check_issuer: Callable[[Home, GatewaySettings], Sequence[str]]) -> Changes:
+def _provider(setup: SetupWizard, check_issuer: Callable[[Home, GatewaySettings], Sequence[str]]) -> Changes:
     """Ask where the provider is, and check that it answers."""
     old = setup.config.gateway
     typed = setup.ask("Address (issuer) of the login provider", "--issuer", old.issuer or None).removesuffix(_DISCOVERY)
     ca = setup.ask_authority("the provider", "--issuer-ca", old.ca)
     changes = _in("gateway", issuer=typed if "://" in typed else f"https://{typed}", ca=ca, id_token_secret="")
-    _report([found := check_issuer(setup.home, setup.tried(changes | _in("gateway", preset="")).gateway)])
+    _report([found := check_issuer(setup.home, setup.preview_config(changes | _in("gateway", preset="")).gateway)])
     _, _, issuer, _ = found
     if old.issuer and issuer != old.issuer:
-        say("! With another provider, each person gets a new key. Consents that name them stay with the old one.")
+        print_status(
+            "! With another provider, each person gets a new key. Consents that name them stay with the old one."
+        )
     preset = next((name for part, name in _PROVIDERS.items() if part in issuer), "")
     changes |= _in("gateway", issuer=issuer, preset=old.preset if issuer == old.issuer else preset)
     return changes | ({} if old.issuer else _in("gateway", names=True))
 
 
-def _from_login(setup: Setup, sample: Any) -> Changes:
+def _from_login(setup: SetupWizard, sample: Any) -> Changes:
     """Return the settings that a login shows to be necessary, and ask what its roles mean."""
     old, changes = setup.config.gateway, _in("gateway", role_claim=sample.role_claim) if sample.role_claim else {}
     if 0 < sample.token_minutes <= _TOKEN_MINUTES_MAX:
-        say(f"The provider's tokens last {sample.token_minutes} minutes.")
+        print_status(f"The provider's tokens last {sample.token_minutes} minutes.")
         changes |= _in("gateway", token_minutes=sample.token_minutes)
     if not sample.roles:
         return changes
     if sample.is_by_person:
-        say("The provider states no roles. Let it send the claim groups, and begin again. Or name each person here.")
-    say(f"Your {'user name' if sample.is_by_person else 'roles'}: {', '.join(sample.roles)}")
+        print_status(
+            "The provider states no roles. Let it send the claim groups, and begin again. Or name each person here."
+        )
+    print_status(f"Your {'user name' if sample.is_by_person else 'roles'}: {', '.join(sample.roles)}")
     # Names from another claim mean nothing here: a user could be called like a group.
     roles, offices = (old.roles, old.offices) if sample.role_claim in ("", old.role_claim) else ({}, {})
     assign = partial(_assign_people if sample.is_by_person else _assign_role, setup)
@@ -278,7 +288,7 @@ def _from_login(setup: Setup, sample: Any) -> Changes:
     return changes | _in("gateway", roles=roles, offices=offices)
 
 
-def _assign_role(setup: Setup, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
+def _assign_role(setup: SetupWizard, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
     """Ask for the provider's name of a role. It replaces the name that was offered; further ones stay."""
     offered = next((name for name, each in old.items() if each == meaning), None)
     name = setup.ask(f"Role of {_STAFF[meaning]}", f"--{meaning}", offered or default)
@@ -286,7 +296,7 @@ def _assign_role(setup: Setup, old: Mapping[str, str], meaning: str, default: st
     return _with_names(kept, [name] if name else [], meaning)
 
 
-def _assign_people(setup: Setup, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
+def _assign_people(setup: SetupWizard, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
     """Ask for all people who have a role."""
     offered = ", ".join(name for name, each in old.items() if each == meaning)
     names = setup.ask(f"User names of {_STAFF[meaning]}", f"--{meaning}", offered or default)
@@ -305,7 +315,7 @@ def _with_names(table: dict[str, str], names: Sequence[str], meaning: str) -> di
 # --- The EHR ----------------------------------------------------------------------------------------------------------
 
 
-def set_ehr(setup: Setup) -> str:
+def configure_ehr(setup: SetupWizard) -> str:
     """Connect the EHR, and search it for a test patient."""
     config, old = setup.config, setup.config.source
     fhir = setup.ask("FHIR address of the EHR", "--ehr", old.fhir or NONE).rstrip("/")
@@ -319,19 +329,27 @@ def set_ehr(setup: Setup) -> str:
     ca = setup.ask_authority("the EHR", "--ehr-ca", old.ca)
     question = "Identifier system of your MRNs, such as urn:oid:2.999.1"
     changes["patient_number_system",] = setup.ask(question, "--number-system", config.patient_number_system or None)
-    setup.tried(changes)
-    write_private(_KEYS_FILE, json.dumps(source_keys(setup.home)[0], indent=2).encode() + b"\n", replace=True)
-    say(f"Register a client with the public keys in {_KEYS_FILE} at the EHR.")
+    setup.preview_config(changes)
+    write_private(
+        _KEYS_FILE, json.dumps(ensure_ehr_client_keys(setup.home)[0], indent=2).encode() + b"\n", replace=True
+    )
+    print_status(f"Register a client with the public keys in {_KEYS_FILE} at the EHR.")
     changes |= _in("source", ca=ca, client_id=setup.ask("Its client id", "--ehr-client-id", old.client_id or NONE))
-    say("Emergencies can find patients who never registered. Settle the legal ground first: patients-without-a-key.md")
+    print_status(
+        "Emergencies can find patients who never registered. Settle the legal ground first: patients-without-a-key.md"
+    )
     question = "Register patients without a key (yes or no)"
     without_key = setup.ask(question, "--without-key", "yes" if config.register_without_key else "no").lower()
     if without_key not in ("y", "yes", "n", "no"):
         raise usage_error(f"{without_key!r} is neither yes nor no")
     changes["register_without_key",] = without_key.startswith("y")
-    tested = try_searches(setup.home, setup.tried(changes), setup.ask("MRN of a test patient", "--test-patient"))
-    say("\n".join(filter(None, (tested.text, tested.note))))
-    if tested.exit_code and not (sys.stdin.isatty() and agrees("Save this anyway? Readers are told of the gaps", "")):
+    tested = check_ehr_searches(
+        setup.home, setup.preview_config(changes), setup.ask("MRN of a test patient", "--test-patient")
+    )
+    print_status("\n".join(filter(None, (tested.text, tested.note))))
+    if tested.exit_code and not (
+        sys.stdin.isatty() and ask_yes_or_no("Save this anyway? Readers are told of the gaps", "")
+    ):
         raise CareTraceError("setup.failed", "some searches of the EHR fail", exit_code=Exit.UNHEALTHY)
     setup.save(changes | _in("source", ca=setup.keep_authority("ehr-ca.pem", ca)))
     return f"The node reads the EHR at {fhir}."
@@ -340,7 +358,7 @@ def set_ehr(setup: Setup) -> str:
 # --- Audit messages ---------------------------------------------------------------------------------------------------
 
 
-def set_audit(setup: Setup) -> str:
+def configure_atna_sender(setup: SetupWizard) -> str:
     """Receive the ATNA messages of one more system."""
     _require_address(setup)
     gateway = setup.gateway
@@ -351,7 +369,7 @@ def set_audit(setup: Setup) -> str:
     name = name or sender.partition(".")[0]
     name = sender if name in setup.config.log_sources and setup.config.log_sources[name].client != sender else name
     changes: Changes = {("log_sources", name, "client"): sender}
-    setup.tried(changes)
+    setup.preview_config(changes)
     file = setup.ask(
         "File of the authorities that certify all senders", "--sender-ca", gateway.get("--atna-clients") or None
     )

@@ -23,9 +23,9 @@ import msgspec
 from caretrace.answers.gaps import RecordGap
 from caretrace.answers.study import ExportHospitals, SealedExportStep
 from caretrace.client.errors import CareTraceError, Exit, hint_for
-from caretrace.client.fetching import asked_again
+from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import call_operation
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -35,28 +35,28 @@ from caretrace.keys.private_file import write_private
 from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDY, OneStudy
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
-from cli.command import Answer
-from cli.commands.study.tables import NOTICE, DataSet
-from cli.encrypted_research import opening, proven_service_key
-from cli.layout import facts, printable, short
+from cli.command import CommandResult
+from cli.commands.study.tables import NOTICE, StudyExportFolder
+from cli.encrypted_research import proven_service_key, reporting_decryption_errors
+from cli.layout import format_fields, printable, short_id
 from cli.progress import Progress
-from cli.summary import Mark, counted
+from cli.summary import StatusMark, format_count
 from node.hospital.research.encrypted_extracts import (
-    LinesWritten,
-    LockedViews,
-    Part,
-    PatientViews,
-    Roll,
-    open_signed,
-    unlock_views,
+    EncryptedExtracts,
+    ExportAuditProgress,
+    ExportChunk,
+    ParticipantRoster,
+    PatientExtracts,
+    decrypt_and_verify,
+    decrypt_extracts,
 )
 
 T = TypeVar("T")
-M = TypeVar("M", LinesWritten, Roll, Part)
+M = TypeVar("M", ExportAuditProgress, ParticipantRoster, ExportChunk)
 
 RESUME_MS = 11 * 3600 * 1000
 """Older chunks are fetched again, because patients get new trail entries after 12 hours."""
-_STEPS = {LinesWritten: "lines", Roll: "roll", Part: "part"}
+_STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", ExportChunk: "part"}
 
 
 class _Run(msgspec.Struct):
@@ -67,7 +67,7 @@ class _Run(msgspec.Struct):
     lines: dict[str, int]
 
 
-class _Members:
+class _ExportClient:
     """Asks the members through the researcher's node, and verifies their responses."""
 
     def __init__(self, session: Session, secrets: Mapping[str, bytes], study: str) -> None:
@@ -83,13 +83,13 @@ class _Members:
     def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
         question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
         ask = partial(self._session.node.post, EXPORT_STEP.path(study=self._study), question, SealedExportStep)
-        return from_hex(asked_again(ask, self._session.timeout_s).sealed)
+        return from_hex(retry_on_transient_errors(ask, self._session.timeout_s).sealed)
 
     def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:
         about = (self._session.genesis.chain_id, IdKind.STUDY.parse(self._study))
-        with opening():
-            message = open_signed(self._sealing, [self._key_of(member)], *about, sealed, form)
-        if isinstance(message, Part):
+        with reporting_decryption_errors():
+            message = decrypt_and_verify(self._sealing, [self._key_of(member)], *about, sealed, form)
+        if isinstance(message, ExportChunk):
             is_asked = message.after == place and (message.next is None or message.next > message.after)
         else:
             is_asked = message.start == place and (message.next is None or message.next > message.start)
@@ -112,16 +112,16 @@ class _Members:
     def roll(self, hospitals: list[str]) -> tuple[dict[str, int | None], list[str]]:
         """Return the time of each pseudonym's trail entry, and the members that have records."""
         lines, custodians = dict[str, int | None](), set[str]()
-        for page in (page for hospital in hospitals for page in self.pages(hospital, Roll)):
+        for page in (page for hospital in hospitals for page in self.pages(hospital, ParticipantRoster)):
             lines |= {line.pseudonym: line.line_ms for line in page.lines}
             custodians.update(page.custodians)
         return lines, sorted(custodians)
 
 
-class _Parts:
+class _ChunkStore:
     """The encrypted chunks of one export, in a folder."""
 
-    def __init__(self, members: _Members, folder: Path, lines: dict[str, int], time_ms: int) -> None:
+    def __init__(self, members: _ExportClient, folder: Path, lines: dict[str, int], time_ms: int) -> None:
         """Continue the export in the folder, if it is recent and its chunks cover all these trail entries."""
         self._members, self._folder = members, folder
         self.counts, self.names = Counter(fetched=0, kept=0), dict[str, str]()
@@ -163,33 +163,33 @@ class _Parts:
             for (member, cause, *types), count in sorted(self._gaps.items())
         ]
 
-    def patients(self, custodians: list[str]) -> Iterator[tuple[str, dict[str, LockedViews]]]:
+    def patients(self, custodians: list[str]) -> Iterator[tuple[str, dict[str, EncryptedExtracts]]]:
         """Yield each pseudonym with what the custodians have. Only one chunk of each custodian is in memory."""
 
-        def of(member: str) -> Iterator[tuple[str, str, LockedViews]]:
+        def of(member: str) -> Iterator[tuple[str, str, EncryptedExtracts]]:
             return ((each.pseudonym, member, each) for part in self._of(member, Counter()) for each in part.patients)
 
         merged = merge(*map(of, custodians), key=lambda each: each[0])
         for pseudonym, group in groupby(merged, key=lambda each: each[0]):
             yield pseudonym, {member: locked for _, member, locked in group}
 
-    def _of(self, member: str, counts: Counter[str]) -> Iterator[Part]:
+    def _of(self, member: str, counts: Counter[str]) -> Iterator[ExportChunk]:
         after: str | None = ""
         while after is not None:
             path, part = self._folder / f"{member}-{after}", None
             # A chunk that was damaged on this disk is fetched again.
             with suppress(FileNotFoundError, CareTraceError):
-                part = self._members.open(member, path.read_bytes(), Part, self._nonce, after)
+                part = self._members.open(member, path.read_bytes(), ExportChunk, self._nonce, after)
             counts["fetched" if part is None else "kept"] += 1
             if part is None:
-                sealed = self._members.fetch(member, Part, self._nonce, after=after or None)
-                part = self._members.open(member, sealed, Part, self._nonce, after)
+                sealed = self._members.fetch(member, ExportChunk, self._nonce, after=after or None)
+                part = self._members.open(member, sealed, ExportChunk, self._nonce, after)
                 write_private(path, sealed, replace=True, is_durable=False)
             yield part
             after = part.next
 
 
-def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawals: bool) -> Answer:
+def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, only_withdrawals: bool) -> CommandResult:
     """Export a study's data set to a folder, or update an earlier export there.
 
     Raises:
@@ -197,9 +197,9 @@ def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawal
     """
     require_protocol(session, EXPORT_SINCE)
     secrets = session.open(key)
-    members = _Members(session, secrets, study)
+    members = _ExportClient(session, secrets, study)
     with _own_folder(out):
-        data = DataSet(out, study)
+        data = StudyExportFolder(out, study)
         if only_withdrawals:
             data.require_tables()
             lines, _ = members.roll(members.hospitals(is_new=False))
@@ -213,17 +213,21 @@ def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawal
                 raise
     shown = ("study", "permitting", "patients", "records", "withdrawn_now")
     left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
-    gaps = [*_gap_words(fields.get("incomplete", [])), *left_out]
+    gaps = [*_format_gaps(fields.get("incomplete", [])), *left_out]
     note = "\n".join([*gaps, NOTICE])
-    sentence = f"{out} has {counted(fields['records'], 'record')} of {counted(fields['patients'], 'patient')}."
-    details = short(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"
-    return Answer(fields | {"folder": str(out)}, facts((name, fields[name]) for name in shown), note).said(
-        sentence, *details, mark=Mark.WARNING if gaps else Mark.GOOD
+    sentence = (
+        f"{out} has {format_count(fields['records'], 'record')} of {format_count(fields['patients'], 'patient')}."
     )
+    details = short_id(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"
+    return CommandResult(
+        fields | {"folder": str(out)}, format_fields((name, fields[name]) for name in shown), note
+    ).with_sentence(sentence, *details, mark=StatusMark.WARNING if gaps else StatusMark.GOOD)
 
 
-def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _Members, data: DataSet) -> Json:
-    newest, _ = ask(session, STUDY, OneStudy(data.study))
+def _fetch(
+    session: Session, key: Key, secrets: Mapping[str, bytes], members: _ExportClient, data: StudyExportFolder
+) -> Json:
+    newest, _ = call_operation(session, STUDY, OneStudy(data.study))
     data.require_version(newest.version)
     asked = commit(session, key, secrets, "study.pull", PullCohort(IdKind.STUDY.parse(data.study), EXPORT_PAGE))
     if asked.event(CohortPulled).version != newest.version:
@@ -231,13 +235,13 @@ def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _M
     hospitals = members.hospitals(is_new=True)
     for hospital in hospitals:
         with Progress(f"{hospital} has checked", "patients") as progress:
-            for page in members.pages(hospital, LinesWritten):
+            for page in members.pages(hospital, ExportAuditProgress):
                 progress.tell(page.next or page.count, page.count)
     roll, custodians = members.roll(hospitals)
     first = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
     if not all(first.values()):
         raise _changed()
-    parts = _Parts(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
+    parts = _ChunkStore(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
     parts.fetch(custodians, sorted(first))
     # Ask last who still takes part, because a chunk may be hours old.
     last = {
@@ -260,8 +264,8 @@ def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _M
 
 
 def _unlocked(
-    patients: Iterator[tuple[str, dict[str, LockedViews]]], awaited: set[str], criteria: int
-) -> Iterator[tuple[str, dict[str, PatientViews]]]:
+    patients: Iterator[tuple[str, dict[str, EncryptedExtracts]]], awaited: set[str], criteria: int
+) -> Iterator[tuple[str, dict[str, PatientExtracts]]]:
     """Yield the participants who meet the criteria. Fail at the end if a participant was in no chunk."""
     count = len(awaited)
     with Progress("written", "patients") as progress:
@@ -269,25 +273,25 @@ def _unlocked(
             if pseudonym in awaited:
                 awaited.remove(pseudonym)
                 progress.tell(count - len(awaited), count)
-                with opening():
-                    views = unlock_views(locked, criteria)
+                with reporting_decryption_errors():
+                    views = decrypt_extracts(locked, criteria)
                 if views is not None:
                     yield pseudonym, views
     if awaited:
         raise _changed()
 
 
-def _at_least(least: int, patients: Iterator[T], parts: _Parts) -> Iterator[T]:
+def _at_least(least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator[T]:
     """Yield the patients only if there are enough. The error does not say how many, or whether there are any."""
     first = list(islice(patients, least))
     if len(first) < least:
         parts.remove()
-        detail = " ".join([f"fewer than {least} participants meet the criteria.", *_gap_words(parts.incomplete)])
+        detail = " ".join([f"fewer than {least} participants meet the criteria.", *_format_gaps(parts.incomplete)])
         raise CareTraceError("study.too_few", detail, hint="register a new version with wider criteria, or wait")
     yield from chain(first, patients)
 
 
-def _gap_words(incomplete: list[Json]) -> list[str]:
+def _format_gaps(incomplete: list[Json]) -> list[str]:
     gaps = ((each["patients"], msgspec.convert(each, RecordGap)) for each in incomplete)
     return [printable(f"Incomplete for {count} of the participants: {gap.words()}.") for count, gap in gaps]
 

@@ -15,9 +15,9 @@ import msgspec
 
 from caretrace.answers.study import Participation, Study, StudyPlan, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Json, as_answer, from_hex, part_of
-from caretrace.client.lookup import ask, entries_of, find_did, find_id, person_of
-from caretrace.client.provisions import category
+from caretrace.client.http import Json, convert_response, from_hex, response_field
+from caretrace.client.lookup import call_operation, fetch_person, find_did, find_id, iter_list_entries
+from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -64,23 +64,31 @@ from caretrace.protocol.study import (
     WithdrawSealed,
     approval_digest,
 )
-from cli.command import Answer, Noun
-from cli.commands.study.terms import duo_cell, duo_options, duo_term, duo_words, mondo_term
+from cli.command import CommandGroup, CommandResult
+from cli.commands.study.terms import describe_duo_term, duo_options, format_duo_cell, parse_duo_term, parse_mondo_term
 from cli.encrypted_research import (
-    closed_note,
-    fetch_standing,
-    fetch_with_study,
-    is_sealing,
-    opening,
-    seal_withdrawal,
-    ticket_in,
-    view_of,
+    decrypt_participation_ticket,
+    decrypt_research_choices,
+    encrypt_study_withdrawal,
+    fetch_choices_and_study,
+    fetch_participation,
+    reporting_decryption_errors,
+    supports_encrypted_rules,
+    undecryptable_rule_message,
 )
-from cli.layout import facts, short, table
-from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
-from cli.summary import Mark, Summary, counted, when
+from cli.layout import format_fields, format_table, short_id
+from cli.options import (
+    FILE,
+    SinglePatientOption,
+    reading_command,
+    revoking_command,
+    scoped_to_member,
+    signing_command,
+    writing_command,
+)
+from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import END, MOMENT
-from cli.writing import reworded, write
+from cli.writing import submit_payload, with_summary_sentence
 
 
 def _digest_of(path: Path) -> bytes:
@@ -96,7 +104,7 @@ def _digest_of(path: Path) -> bytes:
 # --- caretrace study --------------------------------------------------------------------------------------------------
 
 
-_NOT_SEALED = (
+_NOT_ENCRYPTED = (
     "note: without a node, a withdrawal cannot be encrypted, so the ledger will show the study. "
     "To avoid that, first run caretrace outbox drop with the transaction below. Then withdraw at another node"
 )
@@ -111,7 +119,7 @@ signer_option = click.option("--as", "who", metavar="NAME", help="Who signs.  [t
 patient_option = click.option("--patient", metavar="PATIENT", help="The patient.  [the signer]")
 
 
-@click.group(cls=Noun)
+@click.group(cls=CommandGroup)
 def study() -> None:
     """Studies, approved by an ethics board. The ledger enrols the participants."""
 
@@ -150,7 +158,7 @@ def study() -> None:
 @click.option(
     "--with-names", is_flag=True, help="Read stored records of those patients who agree to that for this study."
 )
-@writing
+@writing_command
 def register(
     session: Session,
     who: str | None,
@@ -165,7 +173,7 @@ def register(
     criteria: tuple[str, ...],
     dates: Dates,
     with_names: bool,
-) -> Answer:
+) -> CommandResult:
     """Register a study as its researcher.
 
     A new version (--of) starts without participants. It needs a new approval, and patients have to set their research
@@ -174,10 +182,10 @@ def register(
     if not categories:
         raise usage_error("a study requires --category", "--category laboratory")
     terms = StudyTerms(
-        permission=duo_term(permission),
-        diseases=tuple(map(mondo_term, diseases)),
-        modifiers=tuple(map(duo_term, modifiers)),
-        categories=tuple(map(category, categories)),
+        permission=parse_duo_term(permission),
+        diseases=tuple(map(parse_mondo_term, diseases)),
+        modifiers=tuple(map(parse_duo_term, modifiers)),
+        categories=tuple(map(parse_category, categories)),
         start_s=from_s,
         end_s=until_s,
         protocol=_digest_of(protocol),
@@ -190,9 +198,11 @@ def register(
 
     plan = Plan(_criteria(criteria, terms.categories), dates, with_names)
     if plan == PLAIN_PLAN:
-        done = write(session, session.only_key(who), "study.register", RegisterStudy(before, terms), made)
+        done = submit_payload(session, session.only_key(who), "study.register", RegisterStudy(before, terms), made)
     else:
-        done = write(session, session.only_key(who), "study.register/2", RegisterWithPlan(before, terms, plan), made)
+        done = submit_payload(
+            session, session.only_key(who), "study.register/2", RegisterWithPlan(before, terms, plan), made
+        )
     note = "Tell participants what the study is about and whom to ask: caretrace study describe"
     return replace(done, note=f"{done.note}\n{note}".strip())
 
@@ -227,8 +237,8 @@ def _criteria(typed: Sequence[str], categories: Sequence[str]) -> tuple[tuple[st
 @click.option("--title", metavar="TEXT", help="The study's name.")
 @click.option("--summary", metavar="TEXT", help="What it wants to find out, in words that patients understand.")
 @click.option("--contact", metavar="TEXT", help="Whom participants ask.  [the hospital's contact]")
-@reading
-def describe(session: Session, study_id: str, **given: str | None) -> Answer:
+@reading_command
+def describe(session: Session, study_id: str, **given: str | None) -> CommandResult:
     """Tell participants what a study is about and whom to ask. Use the node of the member that leads it.
 
     The member signs the texts and sends them to all nodes; they are not on the ledger. Each has at most 200 characters.
@@ -241,10 +251,10 @@ def describe(session: Session, study_id: str, **given: str | None) -> Answer:
         if len(text) > _TEXT_LENGTH_MAX:
             raise usage_error(f"--{name} has {len(text)} characters", f"at most {_TEXT_LENGTH_MAX}")
     found = find_id(session, IdKind.STUDY, study_id)
-    saved, fields = ask(session, DESCRIBE_STUDY.at(study=found), StudyDescription(**texts))
+    saved, fields = call_operation(session, DESCRIBE_STUDY.at(study=found), StudyDescription(**texts))
     now = {"study": saved.study, "title": saved.title, "summary": saved.summary, "contact": saved.contact}
-    text = facts((name, now[name]) for name in ("study", *given))
-    return Answer(fields, text).said("The description is saved.", body=text)
+    text = format_fields((name, now[name]) for name in ("study", *given))
+    return CommandResult(fields, text).with_sentence("The description is saved.", body=text)
 
 
 @study.command("approve", example="caretrace study approve s-mfrgg --protocol protocol.pdf --as board --node east")
@@ -252,15 +262,15 @@ def describe(session: Session, study_id: str, **given: str | None) -> Answer:
 @click.option("--protocol", metavar="FILE", type=FILE, required=True, help="The protocol that the board has approved.")
 @click.option("--with-names", is_flag=True, help="Also approve that the study reads stored records, with names.")
 @signer_option
-@writing
-def approve(session: Session, study_id: str, protocol: Path, with_names: bool, who: str | None) -> Answer:
+@writing_command
+def approve(session: Session, study_id: str, protocol: Path, with_names: bool, who: str | None) -> CommandResult:
     """Approve a study's newest version, as an ethics board.
 
     The approval covers the study's plan: its criteria, dates and names. `study show` has it. The ledger then enrols all
     patients whose research rule matches.
     """
     found = find_id(session, IdKind.STUDY, study_id)
-    newest, _ = ask(session, STUDY, OneStudy(found))
+    newest, _ = call_operation(session, STUDY, OneStudy(found))
     digest = _digest_of(protocol)
     if digest.hex() != newest.protocol:
         detail = (
@@ -269,28 +279,28 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
         raise CareTraceError("study.other_version", detail, hint="ask the researcher for the newest protocol")
     asked = newest.plan or PLAIN_PLAN
     shown = msgspec.structs.asdict(asked)
-    plan = part_of({"plan": [asked.include, asked.dates, asked.names]}, "plan", Plan)
+    plan = response_field({"plan": [asked.include, asked.dates, asked.names]}, "plan", Plan)
     if plan.names and not with_names:
         raise usage_error("this study asks for records with names", "if the board has approved that, add --with-names")
-    done = write(
+    done = submit_payload(
         session,
         session.only_key(who),
         "study.approve",
         ApproveStudy(IdKind.STUDY.parse(found), newest.version, approval_digest(digest, plan)),
         lambda committed: {"study": found, "version": committed.event(StudyApproved).version, "plan": shown},
     )
-    gets = f" It gets {_plan_words(newest.plan)}." if newest.plan else ""
-    return reworded(done, lambda: f"Version {newest.version} of the study is approved.{gets}")
+    gets = f" It gets {_format_plan(newest.plan)}." if newest.plan else ""
+    return with_summary_sentence(done, lambda: f"Version {newest.version} of the study is approved.{gets}")
 
 
 @study.command("stop", example="caretrace study stop s-mfrgg --as board --node east")
 @click.argument("study_id", metavar="STUDY")
 @signer_option
-@restricting
-def stop(session: Session, study_id: str, who: str | None) -> Answer:
+@revoking_command
+def stop(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Stop a study permanently, as an ethics board or its researcher. This also ends its permits."""
     found = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id))
-    return write(
+    return submit_payload(
         session,
         session.only_key(who),
         "study.stop",
@@ -303,28 +313,28 @@ def stop(session: Session, study_id: str, who: str | None) -> Answer:
 @click.argument("study_id", metavar="STUDY")
 @patient_option
 @signer_option
-@restricting
-def withdraw(session: Session, study_id: str, patient: str | None, who: str | None) -> Answer:
+@revoking_command
+def withdraw(session: Session, study_id: str, patient: str | None, who: str | None) -> CommandResult:
     """Withdraw from all versions of a study, as a patient.
 
     If your rule is encrypted and the study has not read your records, the ledger does not show which study you leave.
     A guardian or delegate gives --patient and --as. That excludes the study, and the ledger shows which one it is.
     """
     key, sealed = session.only_key(who or patient), None
-    if ward := ward_of(session, key, patient, who):
+    if ward := find_represented_patient(session, key, patient, who):
         return exclude_research(session, key, ward, IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id)))
-    if is_sealing(session):
+    if supports_encrypted_rules(session):
         try:
-            sealed = _sealed_withdrawal(session, key, study_id)
+            sealed = _encrypted_withdrawal(session, key, study_id)
         except CareTraceError as error:
-            if not session.note_unreachable(error):
+            if not session.mark_if_unreachable(error):
                 raise
-            click.echo(_NOT_SEALED, err=True)
+            click.echo(_NOT_ENCRYPTED, err=True)
     if sealed:
         left, call = sealed
-        return write(session, key, "study.withdraw/2", call, lambda _: {"study": left})
+        return submit_payload(session, key, "study.withdraw/2", call, lambda _: {"study": left})
     found = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id))
-    return write(
+    return submit_payload(
         session,
         key,
         "study.withdraw",
@@ -333,7 +343,7 @@ def withdraw(session: Session, study_id: str, patient: str | None, who: str | No
     )
 
 
-def ward_of(session: Session, key: Key, patient: str | None, who: str | None) -> bytes | None:
+def find_represented_patient(session: Session, key: Key, patient: str | None, who: str | None) -> bytes | None:
     """Return the patient whom a command names, if that is not its signer."""
     if patient is None or who in (None, patient):
         return None
@@ -341,10 +351,10 @@ def ward_of(session: Session, key: Key, patient: str | None, who: str | None) ->
     return None if did == key.did else did
 
 
-def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -> Answer:
+def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -> CommandResult:
     """Exclude a ward's chart from some studies, or from all. Only the patient can sign a rule or a withdrawal."""
     provision = Provision(effect="deny", studies=studies, purposes=("HRESCH",))
-    done = write(
+    done = submit_payload(
         session,
         key,
         "consent.exclude",
@@ -355,14 +365,14 @@ def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -
     return replace(done, note=f"{done.note}\n{note}".strip())
 
 
-def _sealed_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, WithdrawSealed] | None:
+def _encrypted_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, WithdrawSealed] | None:
     """Return the study and the payload; None if the withdrawal must name the study, or has nothing to hide."""
     session.require_node()
-    file, filed = fetch_with_study(session, key.did, study_id)
+    file, filed = fetch_choices_and_study(session, key.did, study_id)
     if file.rule is None or filed.is_named:
         return None
     # A new key decrypts nothing here. A second withdrawal does no harm, but waiting for the hospital would.
-    choices = file.open([session.open(key)["sealing"]], session.genesis.chain_id)
+    choices = file.decrypt_choices([session.open(key)["sealing"]], session.genesis.chain_id)
     earlier = choices.withdrawn if choices else {}
     if filed.study in earlier:
         code = "study.already_withdrawn"
@@ -374,47 +384,47 @@ def _sealed_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, 
             f"note: only {WITHDRAWALS_MAX} withdrawals can be encrypted. The ledger will show the study", err=True
         )
         return None
-    return IdKind.STUDY.id(filed.study), WithdrawSealed(seal_withdrawal(session, key, filed.study, earlier))
+    return IdKind.STUDY.id(filed.study), WithdrawSealed(encrypt_study_withdrawal(session, key, filed.study, earlier))
 
 
 @study.command("list", example="caretrace study list --node north")
 @click.option(
     "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
-@reading
-def list_studies(session: Session, limit: int) -> Answer:
+@reading_command
+def list_studies(session: Session, limit: int) -> CommandResult:
     """List studies, the newest first."""
     found = list(islice(all_studies(session), limit))
     rows = [
         [
             *(each.study, each.status, each.member, each.version),
-            *(duo_cell(each.permission), each.categories, each.end, each.title),
+            *(format_duo_cell(each.permission), each.categories, each.end, each.title),
         ]
         for each, _ in found
     ]
     columns = ["STUDY", "STATUS", "MEMBER", "VERSION", "PERMISSION", "CATEGORIES", "END", "TITLE"]
     # Without a title, only the permission says what a study is about.
     minor = ["VERSION", "CATEGORIES", *["PERMISSION"] * any(each.title for each, _ in found)]
-    return Answer(
+    return CommandResult(
         {"studies": [fields for _, fields in found]},
-        table(columns, rows, "no studies", minor=minor),
-    ).listing(rows, f"Found {counted(len(rows), 'study', 'studies')}.")
+        format_table(columns, rows, "no studies", minor=minor),
+    ).listing(rows, f"Found {format_count(len(rows), 'study', 'studies')}.")
 
 
 @study.command("show", example="caretrace study show s-mfrgg --node north")
 @click.argument("study_id", metavar="STUDY")
-@reading
-def show(session: Session, study_id: str) -> Answer:
+@reading_command
+def show(session: Session, study_id: str) -> CommandResult:
     """Show the newest version of a study."""
-    found, fields = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
-    shown = Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "")
-    return shown.summarised(lambda: _summary(session, found))
+    found, fields = call_operation(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
+    shown = CommandResult(fields, format_fields(fields.items()), _ESTIMATED if found.participants_estimated else "")
+    return shown.with_summary(lambda: _summary(session, found))
 
 
 _DATES = {"shifted": "shifted dates", "year": "years instead of dates", "exact": "exact dates"}
 
 
-def _plan_words(plan: StudyPlan) -> str:
+def _format_plan(plan: StudyPlan) -> str:
     criteria = "; and ".join(" or ".join(terms) for terms in plan.include)
     words = f"records {'WITH' if plan.names else 'without'} names, and with {_DATES.get(plan.dates, plan.dates)}"
     return f"{words}, of patients with {criteria}" if criteria else words
@@ -429,45 +439,56 @@ def _summary(session: Session, found: Study) -> Summary:
         "purpose": found.terms or [found.permission, *found.modifiers],
         "diseases": found.diseases,
         "categories": found.categories,
-        "gets": _plan_words(found.plan) if found.plan else None,
-        "approved": found.approved and f"{when(found.approved)}, by {shown(found.board or '')}",
-        "stopped": found.stopped and when(found.stopped),
+        "gets": _format_plan(found.plan) if found.plan else None,
+        "approved": found.approved and f"{format_local_time(found.approved)}, by {shown(found.board or '')}",
+        "stopped": found.stopped and format_local_time(found.stopped),
         "participants": f"fewer than {found.participants_below}" if found.participants_below else count,
         "enrolling": bool(found.enrolling),
         "exported": found.exported,
         "protocol": found.protocol,
     }
-    body = facts((name, value or None) for name, value in about.items())
+    body = format_fields((name, value or None) for name, value in about.items())
     name = f'The study "{found.title}"' if found.title else "The study"
-    details = [short(found.study), f"version {found.version}", f"{when(found.start)} to {when(found.end)}"]
-    return Summary(f"{name} is {found.status}.", details, body, Mark.GOOD if found.status == "open" else None)
+    details = [
+        short_id(found.study),
+        f"version {found.version}",
+        f"{format_local_time(found.start)} to {format_local_time(found.end)}",
+    ]
+    return Summary(f"{name} is {found.status}.", details, body, StatusMark.GOOD if found.status == "open" else None)
 
 
 @study.command("enrolled", example="caretrace study enrolled s-mfrgg --patient pia --node north")
 @click.argument("study_id", metavar="STUDY")
 @click.option(
-    "--patient", "--as", "who", cls=OnePerson, metavar="PATIENT", help="Show whether this patient takes part, and why."
+    "--patient",
+    "--as",
+    "who",
+    cls=SinglePatientOption,
+    metavar="PATIENT",
+    help="Show whether this patient takes part, and why.",
 )
-@signing
-@concerned
-def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
+@signing_command
+@scoped_to_member
+def enrolled(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Show the number of participants and the progress of the enrolment, or why one patient takes part or not.
 
     Small numbers are not shown. Hospitals count patients with encrypted rules in groups, so that number is an estimate.
     """
     if who:
         fields = _participation(session, study_id, find_did(session, who))
-        part = as_answer(fields, Participation)
+        part = convert_response(fields, Participation)
         verb = "takes" if part.takes_part else "does not take"
         about = {
             "since": part.time,
-            "the rule permits": part.reason and duo_words(part.reason.permission),
+            "the rule permits": part.reason and describe_duo_term(part.reason.permission),
             "ended": part.ended,
             "because": part.ending,
         }
-        sentence = f"{session.wallet.shown(part.patient)} {verb} part in {short(part.study)}."
-        return Answer(fields, facts(fields.items())).said(sentence, body=facts(about.items()), mark=None)
-    found, _ = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
+        sentence = f"{session.wallet.shown(part.patient)} {verb} part in {short_id(part.study)}."
+        return CommandResult(fields, format_fields(fields.items())).with_sentence(
+            sentence, body=format_fields(about.items()), mark=None
+        )
+    found, _ = call_operation(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
     fields = {
         "study": found.study,
         "version": found.version,
@@ -479,33 +500,33 @@ def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
     }
     count = f"fewer than {found.participants_below}" if found.participants_below else found.participants or 0
     details = found.status, f"version {found.version}", "still enrolling" if found.enrolling else ""
-    return Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "").said(
-        f"{short(found.study)} has {count} participants.", *details, mark=None
-    )
+    return CommandResult(
+        fields, format_fields(fields.items()), _ESTIMATED if found.participants_estimated else ""
+    ).with_sentence(f"{short_id(found.study)} has {count} participants.", *details, mark=None)
 
 
 def _participation(session: Session, study_id: str, patient: str) -> Json:
     """Ask the node. If it cannot decrypt the patient's encrypted rule, do it with the wallet."""
-    if is_sealing(session):
-        file, filed = fetch_with_study(session, parse_did(patient), study_id)
+    if supports_encrypted_rules(session):
+        file, filed = fetch_choices_and_study(session, parse_did(patient), study_id)
         if file.rule is not None and file.member != session.status.member and not filed.is_admitted:
-            view = view_of(session, file, may_ask=True)
-            if (part := view.show_part(filed)) and (part.takes_part or not filed.is_named):
+            view = decrypt_research_choices(session, file, may_ask=True)
+            if (part := view.show_participation(filed)) and (part.takes_part or not filed.is_named):
                 return dict(msgspec.to_builtins(part))
             if not view.is_opened and not filed.is_named:
-                raise CareTraceError("seal.cannot_open", closed_note(file.member))
-    return ask(session, PARTICIPATION, OneParticipant(find_id(session, IdKind.STUDY, study_id), patient))[1]
+                raise CareTraceError("seal.cannot_open", undecryptable_rule_message(file.member))
+    return call_operation(session, PARTICIPATION, OneParticipant(find_id(session, IdKind.STUDY, study_id), patient))[1]
 
 
 @study.command("boards", example="caretrace study boards --node north")
-@reading
-def boards(session: Session) -> Answer:
+@reading_command
+def boards(session: Session) -> CommandResult:
     """List the ethics boards."""
-    found, fields = ask(session, ETHICS_BOARDS, NoQuestion())
+    found, fields = call_operation(session, ETHICS_BOARDS, NoQuestion())
     rows = [[session.wallet.shown(did)] for did in found.ethics_boards]
-    text = table(["ETHICS BOARD"], rows, "")
-    return Answer(fields, text or "there are none").said(
-        f"The network has {counted(len(rows), 'ethics board')}.", body=text, mark=None
+    text = format_table(["ETHICS BOARD"], rows, "")
+    return CommandResult(fields, text or "there are none").with_sentence(
+        f"The network has {format_count(len(rows), 'ethics board')}.", body=text, mark=None
     )
 
 
@@ -545,8 +566,8 @@ class _Cohort(NamedTuple):
 @study.command("pull", example="caretrace study pull s-mfrgg --as ren --node south")
 @click.argument("study_id", metavar="STUDY")
 @_researcher
-@signing
-def pull(session: Session, study_id: str, who: str | None) -> Answer:
+@signing_command
+def pull(session: Session, study_id: str, who: str | None) -> CommandResult:
     """List the current participants by pseudonym. Each can see that you did.
 
     Read single records with `record get --study`. For a data set, use `study export` instead.
@@ -563,10 +584,10 @@ def pull(session: Session, study_id: str, who: str | None) -> Answer:
         "height": pages[-1].proven.header.height,
         "status": "ok",
     }
-    text = table(["PATIENT"], [[patient] for patient in patients], "nobody")
-    pulled = Answer(fields, text, cohort.note, cohort.exit_code)
-    return pulled.said(
-        f"Found {counted(len(patients), 'participant')} of {short(found)}.", body=text if patients else ""
+    text = format_table(["PATIENT"], [[patient] for patient in patients], "nobody")
+    pulled = CommandResult(fields, text, cohort.note, cohort.exit_code)
+    return pulled.with_sentence(
+        f"Found {format_count(len(patients), 'participant')} of {short_id(found)}.", body=text if patients else ""
     )
 
 
@@ -581,32 +602,36 @@ def pull(session: Session, study_id: str, who: str | None) -> Answer:
 )
 @click.option("--only-withdrawals", is_flag=True, help="Only remove patients who have left. Works after the end too.")
 @_researcher
-@signing
-def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bool, who: str | None) -> Answer:
+@signing_command
+def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bool, who: str | None) -> CommandResult:
     """Fetch the study's data set as CSV and NDJSON, without names. It needs protocol version 4.
 
     Each participant gets one entry in their trail. Run the command again to continue after an interruption, or to bring
     the folder up to date. The tables change only when all hospitals have answered.
     """
-    from cli.commands.study.export import export
+    from cli.commands.study.export import export_study_dataset
 
     found = find_id(session, IdKind.STUDY, study_id)
-    return export(session, session.only_key(who), found, out, only_withdrawals=only_withdrawals)
+    return export_study_dataset(session, session.only_key(who), found, out, only_withdrawals=only_withdrawals)
 
 
 def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -> _Cohort:
-    from node.hospital.research.encrypted_rules import open_list
+    from node.hospital.research.encrypted_rules import decrypt_participant_list
 
     study = IdKind.STUDY.parse(found)
     first = commit_each(session, key, opened, "study.pull", [PullCohort(study, 0)])
     more = [PullCohort(study, page) for page in range(1, first[0].event(CohortPulled).pages)]
     pages = first + commit_each(session, key, opened, "study.pull", more)
     named = [patient for page in pages for patient in page.event(CohortPulled).patients]
-    if not is_sealing(session):
+    if not supports_encrypted_rules(session):
         return _Cohort(pages, named, {}, [])
-    lists, _ = ask(session, COHORT, OneStudy(found))
-    with opening():
-        listed = [each for sealed in lists.sealed for each in open_list(opened["sealing"], from_hex(sealed), study)]
+    lists, _ = call_operation(session, COHORT, OneStudy(found))
+    with reporting_decryption_errors():
+        listed = [
+            each
+            for sealed in lists.sealed
+            for each in decrypt_participant_list(opened["sealing"], from_hex(sealed), study)
+        ]
     # A patient may have encrypted their rule between the pull and their hospital's answer.
     named = list(dict.fromkeys([*named, *(each.patient for each in listed if each.is_named)]))
     return _Cohort(
@@ -625,10 +650,10 @@ def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -
     "--to", "to", metavar="WHO", multiple=True, help="Only these participants.  [all, as study pull lists them]"
 )
 @_researcher
-@signing
+@signing_command
 def return_results(
     session: Session, study_id: str, path: Path, place: str, to: tuple[str, ...], who: str | None
-) -> Answer:
+) -> CommandResult:
     """Return results to participants.
 
     The ledger stores the file's SHA-256 and its location, encrypted to each participant. It does not name participants
@@ -659,9 +684,9 @@ def return_results(
         "transactions": [each.proven.transaction.id.hex() for each in done],
         "status": "ok",
     }
-    text = facts([("returned to", f"{len(cohort.patients)} participants"), ("sha256", digest.hex())])
-    return Answer(fields, text, cohort.note, cohort.exit_code).said(
-        f"The results are returned to {counted(len(cohort.patients), 'participant')}.", short(found)
+    text = format_fields([("returned to", f"{len(cohort.patients)} participants"), ("sha256", digest.hex())])
+    return CommandResult(fields, text, cohort.note, cohort.exit_code).with_sentence(
+        f"The results are returned to {format_count(len(cohort.patients), 'participant')}.", short_id(found)
     )
 
 
@@ -670,10 +695,10 @@ def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) 
     cohort = _Cohort([], [], {}, [])
     for did in (find_did(session, each) for each in to):
         patient = parse_did(did)
-        standing = fetch_standing(session, study, did) if is_sealing(session) else None
+        standing = fetch_participation(session, study, did) if supports_encrypted_rules(session) else None
         if standing is None or standing.is_named:
             cohort.named.append(patient)
-        elif ticket_in(session, key, standing, study, did) is not None:
+        elif decrypt_participation_ticket(session, key, standing, study, did) is not None:
             cohort.unnamed[patient] = _sealing_key(session, patient)
         else:
             code = "study.not_participant"
@@ -682,7 +707,7 @@ def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) 
 
 
 def _sealing_key(session: Session, patient: bytes) -> bytes:
-    return from_hex(person_of(session, encode_did(patient)).sealing_key)
+    return from_hex(fetch_person(session, encode_did(patient)).sealing_key)
 
 
 def _without_names(keys: Mapping[bytes, bytes], place: bytes, study: bytes, digest: bytes) -> list[ReturnSealedResults]:
@@ -701,14 +726,14 @@ def _without_names(keys: Mapping[bytes, bytes], place: bytes, study: bytes, dige
 @study.command("results", example="caretrace study results s-mfrgg --as pia --node north")
 @click.argument("study_id", metavar="STUDY")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
-@signing
-def results(session: Session, study_id: str, who: str | None) -> Answer:
+@signing_command
+def results(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Show where to find the newest results that a study returned to you, and their SHA-256."""
     from caretrace.keys.encryption import SealError, open_results
 
     found, key = find_id(session, IdKind.STUDY, study_id), session.only_key(who)
 
-    def shown(returned: StudyResult) -> Answer:
+    def shown(returned: StudyResult) -> CommandResult:
         digest, pointer = from_hex(returned.sha256), from_hex(returned.pointer)
         place = open_results(session.open(key)["sealing"], pointer, IdKind.STUDY.parse(found), key.did, digest)
         fields: dict[str, Any] = {
@@ -717,8 +742,10 @@ def results(session: Session, study_id: str, who: str | None) -> Answer:
             "sha256": returned.sha256,
             "time": returned.time,
         }
-        sentence = f"The results of {short(found)} are at {fields['place']}"
-        return Answer(fields, facts(fields.items())).said(sentence, when(returned.time), f"SHA-256 {returned.sha256}")
+        sentence = f"The results of {short_id(found)} are at {fields['place']}"
+        return CommandResult(fields, format_fields(fields.items())).with_sentence(
+            sentence, format_local_time(returned.time), f"SHA-256 {returned.sha256}"
+        )
 
     named, is_participant = _named_results(session, found, key)
     has_others = False
@@ -745,7 +772,7 @@ def results(session: Session, study_id: str, who: str | None) -> Answer:
 def _named_results(session: Session, study: str, key: Key) -> tuple[StudyResult | None, bool]:
     """Return the last results that name the patient, and whether the node knows the patient as a participant."""
     try:
-        return ask(session, PARTICIPATION, OneParticipant(study, encode_did(key.did)))[0].results, True
+        return call_operation(session, PARTICIPATION, OneParticipant(study, encode_did(key.did)))[0].results, True
     except CareTraceError as error:
         if error.code != "study.not_participant":
             raise
@@ -754,15 +781,18 @@ def _named_results(session: Session, study: str, key: Key) -> tuple[StudyResult 
 
 def _unnamed_results(session: Session, study: str) -> Iterator[StudyResult]:
     """Yield the results for all participants whom the ledger does not name, the newest first."""
-    if is_sealing(session):
-        yield from (each for each, _ in entries_of(session, RESULTS, OneStudy(study), StudyResult))
+    if supports_encrypted_rules(session):
+        yield from (each for each, _ in iter_list_entries(session, RESULTS, OneStudy(study), StudyResult))
 
 
 def _takes_part_sealed(session: Session, study: str, key: Key) -> bool:
-    if not is_sealing(session):
+    if not supports_encrypted_rules(session):
         return False
-    file, filed = fetch_with_study(session, key.did, study)
-    return file.rule is not None and view_of(session, file, may_ask=True).show_part(filed) is not None
+    file, filed = fetch_choices_and_study(session, key.did, study)
+    return (
+        file.rule is not None
+        and decrypt_research_choices(session, file, may_ask=True).show_participation(filed) is not None
+    )
 
 
 # --- caretrace consent research ---------------------------------------------------------------------------------------
@@ -770,4 +800,4 @@ def _takes_part_sealed(session: Session, study: str, key: Key) -> bool:
 
 def all_studies(session: Session) -> Iterator[tuple[Study, Json]]:
     """Yield all studies, the newest first."""
-    return entries_of(session, STUDIES, NoQuestion(), Study)
+    return iter_list_entries(session, STUDIES, NoQuestion(), Study)

@@ -17,9 +17,17 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
 from caretrace.keys.private_file import write_private
 from cli.layout import printable
-from node.hospital.research.code_names import credits_for, name_of
-from node.hospital.research.deidentify import TYPES, UNIT_PREFIX, Resource, codes_of, terms_at, to_json, values_in
-from node.hospital.research.encrypted_extracts import PatientViews
+from node.hospital.research.code_names import code_display_name, code_table_credits
+from node.hospital.research.deidentify import (
+    TYPES,
+    UNIT_PREFIX,
+    Resource,
+    codes_at_paths,
+    codes_of,
+    to_json,
+    values_at_paths,
+)
+from node.hospital.research.encrypted_extracts import PatientExtracts
 
 NOTICE = (
     "These are personal data under pseudonyms. Somebody who knows a patient's history, or who can read the ledger, "
@@ -71,7 +79,7 @@ class _ExportState(msgspec.Struct):
     manifest: Json = {}
 
 
-class DataSet:
+class StudyExportFolder:
     """The files of one version of a study. New ones are written beside them, and replace them only when complete."""
 
     def __init__(self, folder: Path, study: str) -> None:
@@ -119,7 +127,7 @@ class DataSet:
         return self._work
 
     def replace(
-        self, patients: Iterable[tuple[str, Mapping[str, PatientViews]]], names: Mapping[str, str], about: Json
+        self, patients: Iterable[tuple[str, Mapping[str, PatientExtracts]]], names: Mapping[str, str], about: Json
     ) -> Json:
         """Replace the tables, and return the manifest. ``names`` are the hospitals' names for codes."""
         new, left_out, pseudonyms = self._new_folder(), Counter[str](), list[str]()
@@ -135,9 +143,11 @@ class DataSet:
             # They may have rows of a patient who withdraws before the next attempt.
             shutil.rmtree(new)
             raise
-        named = [(code, *(name_of(code) or _hospitals_name(names.get(code)))) for code in sorted(tables.codes)]
+        named = [
+            (code, *(code_display_name(code) or _hospitals_name(names.get(code)))) for code in sorted(tables.codes)
+        ]
         _write_csv(new / "codes.csv", COLUMNS["codes"], named)
-        about |= {"left_out": dict(left_out), "credits": credits_for({source for *_, source in named})}
+        about |= {"left_out": dict(left_out), "credits": code_table_credits({source for *_, source in named})}
         about["unknown_units"] = sorted(
             name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
         )
@@ -240,7 +250,7 @@ class _Tables:
         self.codes = set[str]()
         self._of("Patient")
 
-    def add(self, pseudonym: str, by_hospital: Mapping[str, PatientViews]) -> None:
+    def add(self, pseudonym: str, by_hospital: Mapping[str, PatientExtracts]) -> None:
         age, sex = (
             _agreed(each.age for each in by_hospital.values()),
             _agreed(each.sex for each in by_hospital.values()),
@@ -280,12 +290,12 @@ def _agreed(values: Iterable[str]) -> str:
 
 
 def _first(view: Resource, *paths: str) -> Any:
-    return next(values_in(view, *paths), "")
+    return next(values_at_paths(view, *paths), "")
 
 
 def _rows(view: Resource, patient: str, hospital: str) -> Iterator[Json]:
     """Yield one row, or one for each part of a measurement."""
-    statuses = [view.get("status"), *terms_at(view, "clinicalStatus", "verificationStatus", "class")]
+    statuses = [view.get("status"), *codes_at_paths(view, "clinicalStatus", "verificationStatus", "class")]
     statuses += ["do-not-perform"] if view.get("doNotPerform") else []
     visit = _first(view, "encounter.reference", "context.reference").rpartition("/")[2]
     common = {
@@ -301,7 +311,7 @@ def _rows(view: Resource, patient: str, hospital: str) -> Iterator[Json]:
     is_only_a_panel = components and not any(name.startswith("value") for name in view)
     for each in components if is_only_a_panel else [view, *components]:
         code, *others = codes = codes_of(each) or [""]
-        results = terms_at(each, "valueCodeableConcept", "conclusionCode")
+        results = codes_at_paths(each, "valueCodeableConcept", "conclusionCode")
         row = common | {"code": code, "other_codes": "|".join(others), "value_code": "|".join(results)}
         row["codes"] = [term for term in (*codes, *results) if ":" in term]
         yield row | _result(each) if view["resourceType"] == "Observation" else row
@@ -313,7 +323,7 @@ def _result(result: Resource) -> Json:
     row = {
         "comparator": quantity.get("comparator", ""),
         "unit": unit,
-        "flag": "|".join(terms_at(result, "interpretation")),
+        "flag": "|".join(codes_at_paths(result, "interpretation")),
     }
     row["value"] = quantity.get("value", result.get("valueInteger", ""))
     for end in ("low", "high"):

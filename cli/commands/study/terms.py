@@ -40,7 +40,7 @@ def duo_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return with_options(function, _permission_option, _disease_option, _modifier_option, _category_option)
 
 
-def duo_term(text: str) -> str:
+def parse_duo_term(text: str) -> str:
     """Return the DUO code for a code or a short form; the ledger decides whether it is allowed here.
 
     Raises:
@@ -53,18 +53,18 @@ def duo_term(text: str) -> str:
     return code
 
 
-def duo_words(term: str) -> str:
+def describe_duo_term(term: str) -> str:
     """Return what a DUO term means. It begins with its code, as in ``DUO:0000006 HMB``; an unknown one stays."""
     known = TERMS.get(term.partition(" ")[0])
     return known[1] if known else term
 
 
-def duo_cell(term: str) -> str:
+def format_duo_cell(term: str) -> str:
     """Return a DUO term for a table that pipes get too: in words only if ``is_brief``."""
-    return duo_words(term) if is_brief() else term
+    return describe_duo_term(term) if is_brief() else term
 
 
-def mondo_term(text: str) -> str:
+def parse_mondo_term(text: str) -> str:
     """Check the form of a MONDO term.
 
     Raises:

@@ -7,31 +7,33 @@ from pathlib import Path
 import click
 
 from caretrace.keys.keyfile import KeyFile, load_key_file
-from cli.command import Answer, Verb
-from cli.commands.backup import answer_with_damage
+from cli.command import CliCommand, CommandResult
+from cli.commands.backup import build_damage_report
 from cli.home import as_owner, load_genesis
-from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
-from cli.passphrases import Passphrases
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
+from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import home_of
 from node.config import Config
 from node.home import Home, load_config
-from node.hospital.backup.backups import adopt as adopt_set
-from node.hospital.backup.encryption import load_key
-from node.hospital.backup.sets import Backups
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.mounts import mounts_of
+from node.hospital.backup.backups import adopt_backup as adopt_set
+from node.hospital.backup.encryption import load_backup_key
+from node.hospital.backup.sets import BackupFolder
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.mounts import mount_guards
 from node.hospital.vault.vault import Vault
 
 
-@click.command(cls=Verb, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace")
+@click.command(
+    cls=CliCommand, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace"
+)
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
 @click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that decrypts the backup.")
 @click.option("--set", "name", metavar="NAME", help="The backup to adopt.  [the newest]")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the successor's node.")
 @click.option("--old-passphrase-file", "old", metavar="FILE", type=FILE, help="File with the old node's passphrase.")
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with this node's passphrase.")
-@passphrase
+@passphrase_option
 def adopt(
     folder: Path,
     key_file: Path,
@@ -39,8 +41,8 @@ def adopt(
     home: Path | None,
     old: Path | None,
     own: Path | None,
-    passphrases: Passphrases,
-) -> Answer:
+    passphrases: CliPassphraseSource,
+) -> CommandResult:
     """Take over the records, patients, staff, goods and access log in another member's backup.
 
     The node may keep running; restart it once afterwards. It uses nothing of the backup until the members have voted
@@ -49,18 +51,20 @@ def adopt(
     You can run the command again, after an interruption or with a newer backup. If the backup is incomplete, it shows
     what is missing, with exit code 6.
     """
-    place, backups = home_of(home), Backups(folder)
+    place, backups = home_of(home), BackupFolder(folder)
     config, chosen = load_config(place, os.environ), name or backups.newest()
-    identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+    identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
     own_keys = [load_key_file(place.key_file)]
-    _, own_passphrase = Passphrases(own, "--node-passphrase-file").open_together(own_keys, f"the node {config.name}")
+    _, own_passphrase = CliPassphraseSource(own, "--node-passphrase-file").open_together(
+        own_keys, f"the node {config.name}"
+    )
     # Only root may read the passphrase of a service, so read it before the command acts as the home's owner.
-    old_passphrase = Passphrases(old).of("the old node") if old else None
+    old_passphrase = CliPassphraseSource(old).of("the old node") if old else None
 
     def open_keys(files: Sequence[KeyFile]) -> list[bytes]:
         if old:
             return [file.open_secrets(old_passphrase if file.is_sealed else None)["encryption"] for file in files]
-        opened, _ = Passphrases(None, "--old-passphrase-file").open_together(files, "the old node")
+        opened, _ = CliPassphraseSource(None, "--old-passphrase-file").open_together(files, "the old node")
         return [each["encryption"] for each in opened]
 
     with as_owner(place.path), Progress("copied", "records") as progress:
@@ -85,7 +89,7 @@ def adopt(
         missing["all ciphertext"] = f"it is in {adopted.bucket}, not in the backup"
         words += "\nCopy the objects of that bucket to a folder, and add to the check: --backup FOLDER"
     fields = {"backup": chosen, "member": adopted.member, "successor": config.name, "ciphertexts": adopted.blobs}
-    return answer_with_damage(f"The backup of {adopted.member} waits for the node.", fields, missing, words)
+    return build_damage_report(f"The backup of {adopted.member} waits for the node.", fields, missing, words)
 
 
 def _vault_of(home: Home, config: Config) -> Vault:
@@ -94,7 +98,7 @@ def _vault_of(home: Home, config: Config) -> Vault:
         from node.runtime import vaults
 
         return Vault(vaults.open_bucket(home, config.vault, os.environ))
-    mount = mounts_of(home, config)["vault"]
+    mount = mount_guards(home, config)["vault"]
     mount.require()
     mount.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-    return Vault(BlobFolder(Folder.of_others(mount.path)))
+    return Vault(BlobFolder(PrivateFolder.open_read_only(mount.path)))

@@ -12,20 +12,20 @@ import msgspec
 from caretrace.answers.ledger import RecordDamage, StoppedJob, VaultReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import fetch_copy
-from caretrace.client.http import as_answer, report_of
-from caretrace.client.lookup import ask
+from caretrace.client.http import convert_response, run_node_job
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.keys.keyfile import KeyFile, WrongPassphraseError, load_key_file, seal_anew
 from caretrace.keys.private_file import write_private
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.record import DISCARD_REFUSED, REFUSED_REGISTRATIONS, RETRY_REFUSED, VERIFY_VAULT
-from cli.command import Answer, Noun
+from cli.command import CommandGroup, CommandResult
 from cli.home import as_owner, home_option, running_pid
-from cli.layout import facts, short, table
-from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase, reading
-from cli.passphrases import Passphrases
+from cli.layout import format_fields, format_table, short_id
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option, reading_command
+from cli.passphrases import CliPassphraseSource
 from cli.session import home_of
-from cli.summary import Mark, counted
+from cli.summary import StatusMark, format_count
 from node.home import Home
 
 SEND_AGAIN = (
@@ -36,7 +36,7 @@ SEND_AGAIN = (
 # --- Checking ---------------------------------------------------------------------------------------------------------
 
 
-@click.group(cls=Noun, elsewhere={"adopt": "cli.commands.vault.adopt:adopt"})
+@click.group(cls=CommandGroup, elsewhere={"adopt": "cli.commands.vault.adopt:adopt"})
 def vault() -> None:
     """The vault, where a node stores its encrypted records."""
 
@@ -60,8 +60,8 @@ def vault() -> None:
     help="Destroy the keys and remains of damaged records that were sent again, or that you have listed in "
     "lost-records.txt. New backups then no longer name them. This cannot be undone.",
 )
-@reading
-def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bool) -> Answer:
+@reading_command
+def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bool) -> CommandResult:
     """Decrypt every record that this node should have, and check it against the ledger.
 
     The command reads and decrypts each record completely, without storing the content. Exit code 6 if any is damaged or
@@ -71,10 +71,12 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bo
     if discard and (backup or fetch):
         raise usage_error("use --discard alone, after --backup and --fetch have restored what they can")
     query = f"?backup={quote(str(backup.resolve()))}" if backup else "?discard=true" if discard else ""
-    report = report_of(session.node, VERIFY_VAULT.path() + query, "verified", "records")
+    report = run_node_job(session.node, VERIFY_VAULT.path() + query, "verified", "records")
     if "stopped" in report:
-        raise CareTraceError("vault.unreachable", f"the vault cannot be used: {as_answer(report, StoppedJob).stopped}")
-    found = as_answer(report, VaultReport)
+        raise CareTraceError(
+            "vault.unreachable", f"the vault cannot be used: {convert_response(report, StoppedJob).stopped}"
+        )
+    found = convert_response(report, VaultReport)
     damaged, restored = found.damaged, found.restored
     if fetch:
         damaged, fetched = _fetch(session, damaged)
@@ -82,15 +84,17 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bo
         report |= {"ok": not damaged, "damaged": msgspec.to_builtins(damaged), "restored": restored}
     rows = [[each.record, each.code, each.why] for each in damaged]
     done, changed = ("discarded", found.discarded or []) if discard else ("restored", restored)
-    text = facts([("ok", not damaged), ("records", found.records), (done, ", ".join(changed) or None)])
-    sentence = f"Checked {counted(found.records, 'record')}. Damaged: {len(damaged) or 'none'}."
-    details = f"{done}: {', '.join(map(short, changed))}" if changed else ""
-    checked = Answer(report, text).said(sentence, details, mark=Mark.BAD if damaged else Mark.GOOD)
+    text = format_fields([("ok", not damaged), ("records", found.records), (done, ", ".join(changed) or None)])
+    sentence = f"Checked {format_count(found.records, 'record')}. Damaged: {len(damaged) or 'none'}."
+    details = f"{done}: {', '.join(map(short_id, changed))}" if changed else ""
+    checked = CommandResult(report, text).with_sentence(
+        sentence, details, mark=StatusMark.BAD if damaged else StatusMark.GOOD
+    )
     if damaged:
         advice = (
             SEND_AGAIN if fetch else "to fetch records that other members also have: caretrace vault verify --fetch"
         )
-        text += f"\n\n{table(['DAMAGED', 'CODE', 'WHY'], rows, '')}\n\n{advice}"
+        text += f"\n\n{format_table(['DAMAGED', 'CODE', 'WHY'], rows, '')}\n\n{advice}"
     return replace(checked, text=text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
 
 
@@ -113,8 +117,8 @@ def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDa
 @vault.command("refused", example="caretrace vault refused --node north\ncaretrace vault refused --retry --node north")
 @click.option("--retry", is_flag=True, help="Ask the ledger again about all of them.")
 @click.option("--discard", is_flag=True, help="Destroy all of them now.")
-@reading
-def refused(session: Session, retry: bool, discard: bool) -> Answer:
+@reading_command
+def refused(session: Session, retry: bool, discard: bool) -> CommandResult:
     """List accepted records that the ledger has refused after their sender had stopped waiting.
 
     That can happen after an outage, for example if a consent has ended meanwhile. The node keeps them for 30 days.
@@ -123,15 +127,17 @@ def refused(session: Session, retry: bool, discard: bool) -> Answer:
     if retry and discard:
         raise usage_error("choose --retry or --discard")
     operation = RETRY_REFUSED if retry else DISCARD_REFUSED if discard else REFUSED_REGISTRATIONS
-    found, fields = ask(session, operation, NoQuestion())
+    found, fields = call_operation(session, operation, NoQuestion())
     rows = [[each.record, each.patient, each.accepted, each.why] for each in found.records]
     empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"
-    listed = Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty))
+    listed = CommandResult(fields, format_table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty))
     if retry and not rows:
         later = "to see whether the ledger refuses them again: caretrace vault refused"
-        return listed.said("The node resubmits any records that were refused.", later, mark=None)
+        return listed.with_sentence("The node resubmits any records that were refused.", later, mark=None)
     return listed.listing(
-        rows, f"The ledger has refused {counted(len(rows), 'record')} that this node had accepted.", Mark.WARNING
+        rows,
+        f"The ledger has refused {format_count(len(rows), 'record')} that this node had accepted.",
+        StatusMark.WARNING,
     )
 
 
@@ -140,8 +146,8 @@ def refused(session: Session, retry: bool, discard: bool) -> Answer:
 
 @vault.command("unpack", example="caretrace vault unpack --home /var/lib/caretrace")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-@passphrase
-def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
+@passphrase_option
+def unpack(home: Path | None, passphrases: CliPassphraseSource) -> CommandResult:
     """Turn the store of a stopped node into files, so that release 0.5.0 or older can use the home again.
 
     The files need about six times the space of the store. The ledger must have registered all records that the node has
@@ -155,18 +161,20 @@ def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
     # Imported late: a command does not load the node's components unless it needs them.
     from node.runtime import vaults
 
-    keys = [*map(load_key_file, (place.key_file, *place.retired_key_files))] if vaults.needs_keys(place) else []
+    keys = (
+        [*map(load_key_file, (place.key_file, *place.retired_key_files))] if vaults.decryption_needs_keys(place) else []
+    )
     # Only root may read the passphrase of a service.
     opened = tuple(each["encryption"] for each in passphrases.open_together(keys, "the node")[0])
     try:
         with as_owner(place.path):
-            files: int = vaults.unpack_store(place, os.environ, opened)
-    except vaults.RecordsOwedError as error:
+            files: int = vaults.downgrade_store_to_files(place, os.environ, opened)
+    except vaults.RegistrationsPendingError as error:
         hint = "start the node, and wait until the network has a quorum; see also caretrace vault refused"
         raise CareTraceError(error.code, str(error), hint=hint) from None
     fields = {"home": str(place.path), "files": files}
-    done = Answer(fields, facts(fields.items())).said(
-        f"Unpacked the store of {place.path} into {counted(files, 'file')}."
+    done = CommandResult(fields, format_fields(fields.items())).with_sentence(
+        f"Unpacked the store of {place.path} into {format_count(files, 'file')}."
     )
     return done.followed_by("\n\nInstall the older release now. Give its backups a new folder.")
 
@@ -184,8 +192,8 @@ _KEY_BYTES = 32
 )
 @click.option("--key", "key", metavar="FILE", type=FILE, required=True, help="Where to write the new key.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-@passphrase
-def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
+@passphrase_option
+def seal(key: Path, home: Path | None, passphrases: CliPassphraseSource) -> CommandResult:
     """Encrypt a node's keys with a random key that is stored on another device.
 
     Without this file nobody can decrypt the node's keys, or any record on its disks. The node needs it at each start:
@@ -200,12 +208,12 @@ def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
             f"{key} is on the same disk as the node's keys: a thief could decrypt them", "use another device"
         )
     if key.exists():
-        fresh = Passphrases(key).of("the node")
+        fresh = CliPassphraseSource(key).of("the node")
     else:
         fresh = secrets.token_urlsafe(_KEY_BYTES).encode()
         write_private(key, fresh + b"\n", replace=False)
     for file in files:
-        _seal(place, file, fresh, passphrases)
+        _encrypt_key_file(place, file, fresh, passphrases)
     fields: dict[str, object] = {"home": str(place.path), "key": str(key), "sealed": [file.path.name for file in files]}
     fields["backup_needed"] = True
     runs = "The running node is not affected. " if running_pid(place) else ""
@@ -214,13 +222,13 @@ def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
     after += "\nMAKE A BACKUP NOW: caretrace backup create. Older backups open only with the old passphrase."
     after += "\nKeep the old passphrase in a safe until they have expired."
     return (
-        Answer(fields, facts(fields.items()))
-        .said(f"The node's keys now open only with {key}.")
+        CommandResult(fields, format_fields(fields.items()))
+        .with_sentence(f"The node's keys now open only with {key}.")
         .followed_by(f"\n\n{after}")
     )
 
 
-def _seal(home: Home, file: KeyFile, fresh: bytes, passphrases: Passphrases) -> None:
+def _encrypt_key_file(home: Home, file: KeyFile, fresh: bytes, passphrases: CliPassphraseSource) -> None:
     """Encrypt one file, unless an interrupted command has already done it."""
     if file.is_sealed:
         try:

@@ -17,16 +17,16 @@ from node.formats.analysis.identity_keys import (
     INSERTED_FOR,
     Json,
     NamedResource,
-    addresses_in,
-    identifiers_in,
-    short_name,
-    with_addresses,
+    format_identifier_queries,
+    references_and_urls_in,
+    replace_references,
+    to_relative_reference,
     without_version,
 )
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import is_markup
 
-PART_TYPES = frozenset({"Binary", "Medication"})
+INLINED_TYPES = frozenset({"Binary", "Medication"})
 INSERTED_BYTES_MAX = 256 << 20
 """Attack: thousands of small resources refer to one large Binary."""
 _MEDICINES_MAX = 256
@@ -42,21 +42,21 @@ class BundleEntry(NamedTuple):
     name: str
 
 
-class Insertion(NamedTuple):
+class InlinedResources(NamedTuple):
     """The new ``contents`` of resources, and a parent (``wholes``) for each inlined resource. Both are by position."""
 
     contents: dict[int, bytes]
     wholes: dict[int, int]
 
 
-def bundle_labels(meta: Any, resources: Iterable[Json]) -> list[str]:
+def bundle_level_labels(meta: Any, resources: Iterable[Json]) -> list[str]:
     """Return the labels of a Bundle that none of its resources has. They may apply to any of them."""
     stated = security_labels({"meta": meta})
     carried = {label for each in resources for label in security_labels(each)} if stated else set()
     return [label for label in stated if label not in carried]
 
 
-def insert_parts(entries: Sequence[NamedResource]) -> Insertion:
+def inline_binaries_and_medications(entries: Sequence[NamedResource]) -> InlinedResources:
     """Insert each Binary and Medication into the resources that refer to it, in whatever order they are listed.
 
     Only JSON is changed. Numbers keep their digits. References to an inserted Binary lead to its letter.
@@ -64,9 +64,9 @@ def insert_parts(entries: Sequence[NamedResource]) -> Insertion:
     Raises:
         FhirError: the resources would become too large.
     """
-    parts, done, added_bytes = _Parts(entries), Insertion({}, {}), 0
+    parts, done, added_bytes = _Parts(entries), InlinedResources({}, {}), 0
     for place, entry in enumerate(entries if parts.places else ()):
-        if entry.type in PART_TYPES or is_markup(entry.content) or not parts.may_be_named_in(entry):
+        if entry.type in INLINED_TYPES or is_markup(entry.content) or not parts.may_be_named_in(entry):
             continue
         resource = _read(entry.content)
         used = [*parts.insert_medicines(resource, entry), *parts.insert_files(resource, entry)]
@@ -79,7 +79,7 @@ def insert_parts(entries: Sequence[NamedResource]) -> Insertion:
             done.wholes.update(dict.fromkeys(used, place))
     for place, entry in enumerate(entries if done.wholes else ()):
         # Earlier versions of a part go with it.
-        if entry.type in PART_TYPES and (newest := parts.places.get(entry.source or entry.name)) in done.wholes:
+        if entry.type in INLINED_TYPES and (newest := parts.places.get(entry.source or entry.name)) in done.wholes:
             done.wholes.setdefault(place, done.wholes[newest])
     letters = {
         name: letter
@@ -90,12 +90,12 @@ def insert_parts(entries: Sequence[NamedResource]) -> Insertion:
     }
     for place, entry in enumerate(entries if letters else ()):
         content = done.contents.get(place, entry.content)
-        if place not in done.wholes and (linked := with_addresses(content, letters)) != content:
+        if place not in done.wholes and (linked := replace_references(content, letters)) != content:
             done.contents[place] = linked
     return done
 
 
-def inserted_medicine(content: bytes, reference: str) -> bytes | None:
+def find_inlined_medication(content: bytes, reference: str) -> bytes | None:
     """Return the Medication that was inserted for a reference; None if there is none, or it needs its ingredients."""
     for each in values_at(_read(content), "contained"):
         if isinstance(each, dict) and _tag_of(reference) in values_at(each, "meta.tag"):
@@ -108,7 +108,7 @@ class _Parts:
 
     def __init__(self, entries: Sequence[NamedResource]) -> None:
         self._entries = entries
-        listed = ((place, each) for place, each in enumerate(entries) if each.type in PART_TYPES)
+        listed = ((place, each) for place, each in enumerate(entries) if each.type in INLINED_TYPES)
         read = {place: _read(each.content) for place, each in listed if not is_markup(each.content)}
         self._resources = {
             place: each for place, each in read.items() if entries[place].type != "Binary" or "data" in each
@@ -118,13 +118,17 @@ class _Parts:
             self._resources, key=lambda each: str([*values_at(read[each], "meta.lastUpdated")][:1] or "")
         ):
             entry = entries[place]
-            names = (entry.source, entry.name, *identifiers_in(entry.type, values_at(read[place], "identifier")))
+            names = (
+                entry.source,
+                entry.name,
+                *format_identifier_queries(entry.type, values_at(read[place], "identifier")),
+            )
             self.places |= dict.fromkeys(filter(None, names), place)
         self._contexts = {name: each for each in entries for name in (each.name, each.source) if name}
 
     def may_be_named_in(self, entry: NamedResource) -> bool:
         """Tell without parsing whether a resource may refer to a part."""
-        is_named = any(self._find(each, entry) is not None for each in addresses_in(entry.content))
+        is_named = any(self._find(each, entry) is not None for each in references_and_urls_in(entry.content))
         return is_named or b'"medicationReference"' in entry.content
 
     def insert_medicines(self, resource: Json, entry: NamedResource) -> list[int]:
@@ -178,7 +182,7 @@ class _Parts:
         if (place := self.places.get(f"{server}/{name}", self.places.get(name))) is not None:
             return place
         # Exports without a ``fullUrl`` still refer by the whole address. The same id at another server is not meant.
-        place = self.places.get(short_name(name))
+        place = self.places.get(to_relative_reference(name))
         return None if place is None or (self._entries[place].source or "").startswith("http") else place
 
 
@@ -188,7 +192,9 @@ def _references(resource: Json) -> Iterator[tuple[Json, str]]:
         if isinstance(each.get("reference"), str):
             yield each, each["reference"]
         if isinstance(medicine := each.get("medicationReference"), dict) and "reference" not in medicine:
-            yield from ((medicine, name) for name in identifiers_in("Medication", [medicine.get("identifier")]))
+            yield from (
+                (medicine, name) for name in format_identifier_queries("Medication", [medicine.get("identifier")])
+            )
 
 
 def _as_contained(medicine: Json, own_id: str, reference: str) -> Json:

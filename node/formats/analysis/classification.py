@@ -21,12 +21,17 @@ from caretrace.protocol.codes import (
     sensitivities_of,
 )
 from caretrace.protocol.record import YEAR_MIN
-from node.formats.analysis.contents import Contents, contents_of
-from node.formats.analysis.sensitive_topics import GENETICS, statements_of, topics_of
-from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, objects_of, values_at
-from node.formats.fhir.file_formats import UNREADABLE, in_r4
-from node.formats.fhir.patient_matching import PatientNames, contained_in, patient_numbers, require_subject
-from node.formats.text_extraction import text_in
+from node.formats.analysis.contents import EmbeddedContents, extract_contents
+from node.formats.analysis.sensitive_topics import GENETICS, collect_text_and_codes, find_sensitive_topics
+from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, values_at, walk_objects
+from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
+from node.formats.fhir.patient_matching import (
+    PatientReferenceMatcher,
+    contained_in,
+    require_subject,
+    subject_identifier_sets,
+)
+from node.formats.text_extraction import extract_text
 
 # --- Classification ---------------------------------------------------------------------------------------------------
 
@@ -49,7 +54,7 @@ LABEL_GUESSES = {
 }
 """The message about a guessed label."""
 UNREAD = "not all of it is text that can be read, as in a scan: label it yourself if it is sensitive"
-SHUT = "a document in it cannot be read ({}), so it is filed so that every exclusion applies"
+UNREADABLE_DOCUMENT = "a document in it cannot be read ({}), so it is filed so that every exclusion applies"
 NOT_COMPARED = (
     "the patient in the document was not compared, because this hospital knows neither the MRN nor a name or birth "
     "date to compare with: check it yourself"
@@ -91,7 +96,7 @@ class Classification:
 
 
 @dataclass(frozen=True, slots=True)
-class StatedFacts:
+class ClassificationHints:
     """Metadata that a user or the enclosing Bundle states for a record, in addition to the record's own.
 
     ``not_about`` are topics, by their labels or ``genetics``, that a person has denied: they are not guessed.
@@ -103,12 +108,15 @@ class StatedFacts:
     not_about: tuple[str, ...] = ()
 
 
-NOTHING_STATED = StatedFacts()
+NOTHING_STATED = ClassificationHints()
 _Objects = Iterable[tuple[str, dict[str, Any]]]
 
 
-def classify(
-    resource: dict[str, Any], patient: PatientNames | None, year_max: int, stated: StatedFacts = NOTHING_STATED
+def classify_resource(
+    resource: dict[str, Any],
+    patient: PatientReferenceMatcher | None,
+    year_max: int,
+    stated: ClassificationHints = NOTHING_STATED,
 ) -> Classification:
     """Return the categories, clinical dates and labels of a patient's resource.
 
@@ -118,20 +126,20 @@ def classify(
     Raises:
         FhirError: ``fhir.other_patient``, unless it is provably about this patient.
     """
-    resource = in_r4(resource)
+    resource = convert_to_r4(resource)
     contained = contained_in(resource)
     if patient and resource.get("resourceType") == "Bundle":
         patient = patient.within(resource)
     guesses = [require_subject(resource, patient, contained)] if patient else []
-    contents = contents_of(resource)
-    documents = [in_r4(each) for each in contents.documents]
-    days, (names, category_guess, is_default) = days_of(resource, year_max), _categories_of(resource)
+    contents = extract_contents(resource)
+    documents = [convert_to_r4(each) for each in contents.documents]
+    days, (names, category_guess, is_default) = clinical_dates_of(resource, year_max), _categories_of(resource)
     within, attached = _clinical(contents.own[1:]), _clinical(contents.attached)
     if not days.first and documents and not contents.has_loose_files:
-        days = _days_of_all([days_of(each, year_max) for each in documents])
-    days = spanning(days, [days_of(each, year_max) for each in (*within, *attached)])
+        days = _days_of_all([clinical_dates_of(each, year_max) for each in documents])
+    days = extend_date_range(days, [clinical_dates_of(each, year_max) for each in (*within, *attached)])
     if stated.days:
-        days = joined(days, stated.days)
+        days = merge_date_ranges(days, stated.days)
     if stated.categories:
         names, category_guess = (stated.categories, "") if is_default else (stated.categories + names, category_guess)
     for each in within:
@@ -141,7 +149,7 @@ def classify(
     for found in map(_categories_of, attached):
         names += () if found.is_default and stated.categories else found.names
     if patient:
-        _require_numbers(documents, patient)
+        _require_same_mrn(documents, patient)
     topics, is_whole = _topics_in(contents)
     topics -= {*stated.not_about}
     is_genetics_guessed = GENETICS in topics and "genetics" not in names
@@ -149,27 +157,27 @@ def classify(
         names, category_guess = (*names, "genetics"), "its words or codes are those of a genetic test"
     labels = tuple(dict.fromkeys((*_labels_of(contents.own + contents.attached), *stated.labels)))
     if contents.faults:
-        names, days = (*names, *_categories_of(UNREADABLE).names), Days(FIRST_DAY, LAST_DAY)
+        names, days = (*names, *_categories_of(UNREADABLE).names), ClinicalDateRange(FIRST_DAY, LAST_DAY)
         strictest = security_labels(UNREADABLE)
         labels = (*strictest, *_missing_labels({*labels} - {*CONFIDENTIALITY}, strictest))
-        guesses.append(SHUT.format(contents.faults[0]))
+        guesses.append(UNREADABLE_DOCUMENT.format(contents.faults[0]))
     guessed = _missing_labels(topics - {GENETICS}, labels)
     guesses += [category_guess, days.guess, *map(LABEL_GUESSES.__getitem__, guessed)]
     guesses += [] if is_whole else [UNREAD]
     return Classification(
-        categories=in_order(names),
+        categories=sort_strictest_first(names),
         first_day=days.first,
         last_day=days.last,
         labels=(*(label for label in labels if label in SENSITIVITIES), *guessed),
         guessed_labels=(*guessed, GENETICS) if is_genetics_guessed else guessed,
         labels_left_out=tuple(label for label in labels if label not in SENSITIVITIES),
-        is_withdrawn=is_withdrawn(resource),
+        is_withdrawn=is_entered_in_error(resource),
         missing=tuple(url for url in _missing_attachments(contents) if patient is None or not patient.has_entry(url)),
         guesses=tuple(dict.fromkeys(guess for guess in guesses if guess)),
     )
 
 
-def holds_nothing(resource: dict[str, Any]) -> bool:
+def has_no_embedded_content(resource: dict[str, Any]) -> bool:
     """Tell whether a resource has no attachment and no nested resource. Its ingest then gives no warning."""
     return not any(
         place in _ATTACHMENTS
@@ -177,45 +185,47 @@ def holds_nothing(resource: dict[str, Any]) -> bool:
         or "data" in each
         or str(each.get("url")).startswith("data:")
         or (each is not resource and "resourceType" in each)
-        for place, each in objects_of(resource)
+        for place, each in walk_objects(resource)
     )
 
 
-def _topics_in(contents: Contents) -> tuple[set[str], bool]:
+def _topics_in(contents: EmbeddedContents) -> tuple[set[str], bool]:
     """Return the sensitive topics of a resource's contents, and whether all of them could be inspected."""
-    letters = [text_in(each) for each in contents.files]
-    said = statements_of(contents.own + contents.attached, (*contents.texts, *(each.words for each in letters)))
-    topics = topics_of(said.text, said.codes) | ({GENETICS} if _names_genetic_test(said.names) else set())
+    letters = [extract_text(each) for each in contents.files]
+    said = collect_text_and_codes(
+        contents.own + contents.attached, (*contents.texts, *(each.words for each in letters))
+    )
+    topics = find_sensitive_topics(said.text, said.codes) | ({GENETICS} if _names_genetic_test(said.names) else set())
     return topics, not contents.is_partial and all(each.is_whole for each in letters)
 
 
-def is_about_unread(guess: str) -> bool:
+def is_unread_content_warning(guess: str) -> bool:
     """Tell whether a guess says that some content was not inspected."""
-    return guess == UNREAD or guess.startswith(SHUT.partition("{")[0])
+    return guess == UNREAD or guess.startswith(UNREADABLE_DOCUMENT.partition("{")[0])
 
 
 def _clinical(objects: _Objects) -> list[dict[str, Any]]:
     """Return the resources among objects that have categories and days of their own."""
-    resources = (in_r4(each) for _, each in objects if isinstance(each.get("resourceType"), str))
+    resources = (convert_to_r4(each) for _, each in objects if isinstance(each.get("resourceType"), str))
     return [each for each in resources if each["resourceType"] not in _BESIDE | PEOPLE_AND_PLACES]
 
 
-def _days_of_all(found: Sequence["Days"]) -> "Days":
+def _days_of_all(found: Sequence["ClinicalDateRange"]) -> "ClinicalDateRange":
     """Return the days of a file that consists of documents. It has none if one of them has none."""
     if not all(each.first for each in found):
         return UNDATED
     guess = next((each.guess for each in found if each.guess), "")
-    return Days(min(each.first for each in found), max(each.last for each in found), guess)
+    return ClinicalDateRange(min(each.first for each in found), max(each.last for each in found), guess)
 
 
-def _require_numbers(documents: Iterable[dict[str, Any]], patient: PatientNames) -> None:
+def _require_same_mrn(documents: Iterable[dict[str, Any]], patient: PatientReferenceMatcher) -> None:
     """Refuse an attached document that has a different MRN in one of the patient's identifier systems.
 
     Raises:
         FhirError: ``fhir.other_patient``.
     """
     systems = {system for system, _ in patient.identifiers if system}
-    for numbers in (each for document in documents for each in patient_numbers(document)):
+    for numbers in (each for document in documents for each in subject_identifier_sets(document)):
         others = sorted(value for system, value in numbers if system in systems)
         if others and numbers.isdisjoint(patient.identifiers):
             detail = f"the attached document is about the patient {others[0][:64]}"
@@ -239,12 +249,12 @@ def security_labels(resource: dict[str, Any]) -> tuple[str, ...]:
 
     A label for a law counts as its topics. A label without a code is returned as its text, so that the user is told.
     """
-    return _labels_of(objects_of(resource))
+    return _labels_of(walk_objects(resource))
 
 
-def stated_labels(resource: dict[str, Any]) -> tuple[str, ...]:
+def labels_with_attachments(resource: dict[str, Any]) -> tuple[str, ...]:
     """Return the labels of a resource, as ``security_labels`` does, and those of the documents attached to it."""
-    contents = contents_of(in_r4(resource))
+    contents = extract_contents(convert_to_r4(resource))
     return _labels_of(contents.own + contents.attached)
 
 
@@ -276,7 +286,7 @@ def _label(coding: Any) -> str:
     return str(coding.get("code") or coding.get("display") or coding.get("text") or "").strip()
 
 
-def is_withdrawn(resource: dict[str, Any]) -> bool:
+def is_entered_in_error(resource: dict[str, Any]) -> bool:
     """Tell whether a resource says that it was entered in error."""
     # A code, or a concept with codes and words.
     paths = (name + rest for name in _STATUSES for rest in ("", ".coding.code", ".text"))
@@ -284,7 +294,7 @@ def is_withdrawn(resource: dict[str, Any]) -> bool:
     return any(value.casefold().replace(" ", "-") == "entered-in-error" for value in stated)
 
 
-def _missing_attachments(contents: Contents) -> Iterator[str]:
+def _missing_attachments(contents: EmbeddedContents) -> Iterator[str]:
     """Yield the addresses of attachments whose content the resource does not hold."""
     for place, each in contents.own:
         # The ``content`` of a DocumentReference is no attachment, but has one.
@@ -304,7 +314,7 @@ def _missing_attachments(contents: Contents) -> Iterator[str]:
 _NO_DATES = ("Age", "Range", "String")
 
 
-class Days(NamedTuple):
+class ClinicalDateRange(NamedTuple):
     """Two days as YYYY-MM-DD, and how they were found: ``guess`` is empty if the resource says it itself."""
 
     first: str
@@ -312,12 +322,12 @@ class Days(NamedTuple):
     guess: str = ""
 
 
-UNDATED = Days("", "", "it has no clinical date")
+UNDATED = ClinicalDateRange("", "", "it has no clinical date")
 WRITTEN = "dated by when it was written"
 BEGUN = "it does not say on which day it began, so it may be any before its other date"
 
 
-def days_of(resource: dict[str, Any], year_max: int) -> Days:
+def clinical_dates_of(resource: dict[str, Any], year_max: int) -> ClinicalDateRange:
     """Return the days that a resource is about; the date on which it was written counts only if there is no other.
 
     Years after ``year_max`` count as unknown: 9999 is what systems write when they know no date.
@@ -332,11 +342,11 @@ def days_of(resource: dict[str, Any], year_max: int) -> Days:
     if found is None:
         return UNDATED
     if any(_is_told_without_date(resource, path) for path in known.happened[:1]):
-        return Days(FIRST_DAY, found[1], BEGUN)
-    return Days(*found, guess)
+        return ClinicalDateRange(FIRST_DAY, found[1], BEGUN)
+    return ClinicalDateRange(*found, guess)
 
 
-def is_dated(resource: dict[str, Any], day: str) -> bool:
+def has_date(resource: dict[str, Any], day: str) -> bool:
     """Tell whether one of a resource's dates is exactly this day (YYYY-MM-DD), be it the clinical one or another."""
     known = R4_TYPES.get(str(resource.get("resourceType")))
     paths = (*known.happened, *known.written) if known else ()
@@ -344,7 +354,7 @@ def is_dated(resource: dict[str, Any], day: str) -> bool:
     return any((day, day) in _spans(value, int(day[:4])) for value in values)
 
 
-def spanning(days: Days, within: Iterable[Days]) -> Days:
+def extend_date_range(days: ClinicalDateRange, within: Iterable[ClinicalDateRange]) -> ClinicalDateRange:
     """Extend a resource's date range to the dates of its nested resources: a report may repeat old results.
 
     An undated resource stays undated, because it may hold other content of unknown date.
@@ -357,14 +367,14 @@ def spanning(days: Days, within: Iterable[Days]) -> Days:
     )
 
 
-def joined(found: Days, stated: tuple[str, str]) -> Days:
+def merge_date_ranges(found: ClinicalDateRange, stated: tuple[str, str]) -> ClinicalDateRange:
     """Return the range that covers both the resource's own dates and those that a user has stated."""
     if found.guess:
-        return Days(*stated)
+        return ClinicalDateRange(*stated)
     if (found.first, found.last) == stated:
         return found
     guess = f"it says {found.first} to {found.last} itself, so both dates count"
-    return Days(min(found.first, stated[0]), max(found.last, stated[1]), guess)
+    return ClinicalDateRange(min(found.first, stated[0]), max(found.last, stated[1]), guess)
 
 
 def _is_told_without_date(resource: dict[str, Any], path: str) -> bool:
@@ -524,8 +534,10 @@ def _categories_of(resource: dict[str, Any]) -> _Categories:
     found |= {name for code in _measured(resource, _SECTIONS) if (name := _BY_LOINC.get(code))}
     if (guess or found == {"document"}) and any(_IMAGING_WORDS.search(words) for words in _names(resource)):
         # A document stays one, for patients who exclude documents.
-        return _Categories(in_order({"imaging"} | (found & {"document"})), "its name is that of an imaging study")
-    return _Categories(in_order(found), guess, is_default=bool(guess))
+        return _Categories(
+            sort_strictest_first({"imaging"} | (found & {"document"})), "its name is that of an imaging study"
+        )
+    return _Categories(sort_strictest_first(found), guess, is_default=bool(guess))
 
 
 def _names_genetic_test(names: Iterable[str]) -> bool:
@@ -554,7 +566,7 @@ def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
     return {default}, f"{kind} without a known category counts as {default}"
 
 
-def in_order(names: Iterable[str]) -> tuple[str, ...]:
+def sort_strictest_first(names: Iterable[str]) -> tuple[str, ...]:
     """Return categories once each, the strictest first."""
     return tuple(sorted(set(names), key=STRICTEST_FIRST.index))
 

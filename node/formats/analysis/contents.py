@@ -19,9 +19,17 @@ from typing import Any, NamedTuple, cast
 from urllib.parse import unquote_to_bytes
 from zipfile import ZIP_DEFLATED, ZIP_STORED, BadZipFile, ZipFile, ZipInfo
 
-from node.formats.fhir.elements import INVALID, FhirError, objects_of, once_each
+from node.formats.fhir.elements import INVALID, FhirError, reject_duplicate_keys, walk_objects
 from node.formats.fhir.file_formats import GZIP, PARTIAL, documents_in_xml, is_dicom
-from node.formats.text_extraction import PDF, TEXT_BYTES_MAX, ZIP, decode_text, from_base64, is_plain, join_words
+from node.formats.text_extraction import (
+    PDF,
+    TEXT_BYTES_MAX,
+    ZIP,
+    decode_text,
+    from_base64,
+    is_plain_text,
+    strip_inline_markup,
+)
 
 LEVELS_MAX = 8
 """How deep files may be nested."""
@@ -34,7 +42,7 @@ UNPACKED_BYTES_MAX = 256 << 20
 _CLINICAL = re.compile(
     r"""<(?:[\w.-]{1,40}:)?ClinicalDocument[\s>]|=\s{0,9}["']http://hl7\.org/fhir["']|"resourceType\\?"\s{0,9}:"""
 )
-_JSON = json.JSONDecoder(parse_float=str, parse_constant=str, object_pairs_hook=once_each)
+_JSON = json.JSONDecoder(parse_float=str, parse_constant=str, object_pairs_hook=reject_duplicate_keys)
 _VALUE = re.compile(r"\S")
 _HL7 = re.compile(r"[\s\x0b]*(?:MSH|FHS|BHS)[^\w\s]{4}")
 _HL7_WITHIN = re.compile(r"MSH\|\^~\\")
@@ -53,7 +61,7 @@ Json = dict[str, Any]
 
 
 @dataclass(slots=True, kw_only=True)
-class Contents:
+class EmbeddedContents:
     """The objects, documents and files that are embedded in a resource.
 
     Attributes:
@@ -79,18 +87,18 @@ class Contents:
     has_loose_files: bool = False
 
 
-def contents_of(resource: Json) -> Contents:
+def extract_contents(resource: Json) -> EmbeddedContents:
     """Extract everything embedded in a resource. Pass any other file as a Binary whose ``data`` are its bytes."""
     return _Reader(resource).read()
 
 
-def documents_in(resource: Json) -> list[Json]:
+def embedded_documents_in(resource: Json) -> list[Json]:
     """Return the documents in a new resource, so that the caller can check their patients.
 
     Raises:
         FhirError: it is a file that looks like FHIR or CDA, and cannot be parsed.
     """
-    contents = contents_of(resource)
+    contents = extract_contents(resource)
     if contents.refusal:
         detail = f"it looks like FHIR or CDA, but cannot be read: {contents.refusal}. Correct it, or export it again"
         raise FhirError(INVALID, "content", detail)
@@ -115,12 +123,12 @@ class _LimitError(Exception):
 
 class _Reader:
     def __init__(self, resource: Json) -> None:
-        self._found = Contents(own=list(objects_of(resource)), is_partial=PARTIAL in resource)
+        self._found = EmbeddedContents(own=list(walk_objects(resource)), is_partial=PARTIAL in resource)
         self._is_whole_file = isinstance(resource.get("data"), bytes) and PARTIAL not in resource
         self._waiting = deque[tuple[bytes, _Place]]()
         self._files_left, self._pdfs_left, self._bytes_left = FILES_MAX, PDFS_MAX, UNPACKED_BYTES_MAX
 
-    def read(self) -> Contents:
+    def read(self) -> EmbeddedContents:
         try:
             self._add_attachments(self._found.own, _Place(0, is_in_document=False))
             while self._waiting:
@@ -152,7 +160,7 @@ class _Reader:
                 self._add(from_base64(plain.decode("latin-1")) if kind.endswith(";base64") else plain, place)
 
     def _add_document(self, document: Json, place: _Place) -> None:
-        objects = list(objects_of(document))
+        objects = list(walk_objects(document))
         self._found.documents.append(document)
         self._found.attached += objects
         self._found.is_partial |= PARTIAL in document
@@ -163,7 +171,7 @@ class _Reader:
             self._open_dicom(content, place)
         elif content.startswith((ZIP, GZIP)):
             self._open_archive(content, place)
-        elif is_plain(content):
+        elif is_plain_text(content):
             self._open_text(content, place)
         else:
             self._keep(content, place)
@@ -177,10 +185,10 @@ class _Reader:
 
     def _open_dicom(self, content: bytes, place: _Place) -> None:
         # Imported late: the library takes a third of a second to load.
-        from node.formats.dicom import resource_in_dicom
+        from node.formats.dicom import dicom_to_resource
 
         try:
-            self._add_document(resource_in_dicom(content), place)
+            self._add_document(dicom_to_resource(content), place)
         except ValueError as error:
             self._found.faults.append(f"DICOM: {error}")
 
@@ -221,7 +229,7 @@ class _Reader:
             self._keep(content, place)
         elif not _HL7.match(text):
             # An envelope may say more than the documents in it.
-            self._found.texts.append(join_words(text[:TEXT_BYTES_MAX]))
+            self._found.texts.append(strip_inline_markup(text[:TEXT_BYTES_MAX]))
         if files_left != self._files_left:
             return  # The base64 in it is that of these attachments.
         for run in _ENCODED.finditer(text):
@@ -236,9 +244,9 @@ def _documents(content: bytes, text: str) -> list[Json]:
     """
     if _HL7.match(text):
         # Imported late: few records need the library.
-        from node.formats.hl7v2.parser import resources_in_hl7
+        from node.formats.hl7v2.parser import hl7_to_resources
 
-        return resources_in_hl7(text)
+        return hl7_to_resources(text)
     if text.startswith("<"):
         found = documents_in_xml(content)
     elif text.startswith(("{", "[")):

@@ -27,12 +27,12 @@ from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import (
     PEOPLE_AND_PLACES,
     Classification,
-    in_order,
-    is_about_unread,
-    is_withdrawn,
+    is_entered_in_error,
+    is_unread_content_warning,
+    sort_strictest_first,
 )
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import is_markup, parse_resource, resource_in_xml
+from node.formats.fhir.file_formats import is_markup, parse_resource, xml_to_resource
 
 # --- References between records ---------------------------------------------------------------------------------------
 
@@ -67,27 +67,27 @@ def without_version(reference: str) -> str:
     return reference.partition("/_history/")[0]
 
 
-def may_be_entry(reference: str) -> bool:
+def may_be_entry_reference(reference: str) -> bool:
     """Tell whether a reference or an address may name another entry of the same file."""
     return _MAY_BE_ENTRY.fullmatch(reference) is not None
 
 
-def links_in(content: bytes) -> tuple[str, ...]:
+def entry_references_in(content: bytes) -> tuple[str, ...]:
     """Return each reference of a resource that may name another entry of its file, once and without its version."""
-    return tuple(link for link in addresses_in(content) if may_be_entry(link))
+    return tuple(link for link in references_and_urls_in(content) if may_be_entry_reference(link))
 
 
-def addresses_in(content: bytes) -> Iterable[str]:
+def references_and_urls_in(content: bytes) -> Iterable[str]:
     """Return each ``reference`` and ``url`` of a resource in JSON, once and without its version."""
     return dict.fromkeys(_reference_in(link[1]) for link in _LINK.finditer(content))
 
 
-def with_records(content: bytes, records: Mapping[str, str]) -> bytes:
+def replace_references_with_records(content: bytes, records: Mapping[str, str]) -> bytes:
     """Replace references by the ids of the records that they name; every other byte stays as it is."""
-    return with_addresses(content, {name: RECORD_URN + record for name, record in records.items()})
+    return replace_references(content, {name: RECORD_URN + record for name, record in records.items()})
 
 
-def with_addresses(content: bytes, addresses: Mapping[str, str]) -> bytes:
+def replace_references(content: bytes, addresses: Mapping[str, str]) -> bytes:
     """Replace references by others."""
 
     def replaced(link: re.Match[bytes]) -> bytes:
@@ -97,7 +97,7 @@ def with_addresses(content: bytes, addresses: Mapping[str, str]) -> bytes:
     return _LINK.sub(replaced, content) if addresses else content
 
 
-def with_names(content: bytes, names: Mapping[str, str]) -> bytes:
+def add_display_names(content: bytes, names: Mapping[str, str]) -> bytes:
     """Add the names of people to references that have none, because people do not become records."""
 
     def named(link: re.Match[bytes]) -> bytes:
@@ -168,7 +168,7 @@ class NamedResource(Protocol):
         """Its type and id; empty without an id."""
 
 
-class FiledResource(NamedResource, Protocol):
+class ClassifiedResource(NamedResource, Protocol):
     """A resource of a file, with its own classification."""
 
     @property
@@ -178,10 +178,10 @@ class FiledResource(NamedResource, Protocol):
 
 def refers_to(content: bytes, names: Container[str]) -> bool:
     """Tell whether a resource refers to one of some entries, also by a whole address that ends with its name."""
-    return any(each in names or "/".join(each.split("/")[-2:]) in names for each in addresses_in(content))
+    return any(each in names or "/".join(each.split("/")[-2:]) in names for each in references_and_urls_in(content))
 
 
-def file_parts(resources: Sequence[FiledResource]) -> list[Classification]:
+def inherit_classifications(resources: Sequence[ClassifiedResource]) -> list[Classification]:
     """Return the classification of each resource, including what it inherits from those that it is a part of.
 
     Every part takes over the labels, and the results of a genetic report or panel take over that category. A Binary
@@ -221,7 +221,7 @@ def _as_part_of(part: Classification, whole: Classification, whole_type: str, pa
         return part
     return replace(
         part,
-        categories=in_order((*part.categories, *categories)),
+        categories=sort_strictest_first((*part.categories, *categories)),
         labels=tuple(labels),
         guesses=tuple(dict.fromkeys((*part.guesses, _GUESS))),
     )
@@ -236,11 +236,11 @@ def _binary(part: Classification, wholes: Sequence[Classification]) -> Classific
         first_day=min(each.first_day for each in wholes) if is_dated else "",
         last_day=max(each.last_day for each in wholes) if is_dated else "",
         is_withdrawn=all(each.is_withdrawn for each in wholes),
-        guesses=(_GUESS, *filter(is_about_unread, part.guesses)),
+        guesses=(_GUESS, *filter(is_unread_content_warning, part.guesses)),
     )
 
 
-def _wholes(resources: Sequence[FiledResource]) -> dict[int, set[int]]:
+def _wholes(resources: Sequence[ClassifiedResource]) -> dict[int, set[int]]:
     """Return the places of the resources that each part belongs to, by the part's place."""
     places = {name: place for place, each in enumerate(resources) for name in (each.name, each.source) if name}
     found: dict[int, set[int]] = {}
@@ -253,10 +253,10 @@ def _wholes(resources: Sequence[FiledResource]) -> dict[int, set[int]]:
     return found
 
 
-def _places_named(resource: FiledResource, paths: Sequence[str], places: dict[str, int]) -> Iterator[int]:
+def _places_named(resource: ClassifiedResource, paths: Sequence[str], places: dict[str, int]) -> Iterator[int]:
     """Yield the place of each entry that a resource names at one of these paths."""
     paths = [path for path in paths if path.partition(".")[0].encode() in resource.content]
-    read = resource_in_xml if is_markup(resource.content) else parse_resource
+    read = xml_to_resource if is_markup(resource.content) else parse_resource
     content = (read(resource.content) if paths else None) or {}
     for path in paths:
         for reference in values_at(content, path):
@@ -270,13 +270,13 @@ def _places_named(resource: FiledResource, paths: Sequence[str], places: dict[st
 # --- The order of entries ---------------------------------------------------------------------------------------------
 
 
-def referred_first(resources: Sequence[NamedResource]) -> Iterator[int]:
+def dependency_order(resources: Sequence[NamedResource]) -> Iterator[int]:
     """Yield the position of each resource after those that it refers to.
 
     If two refer to each other, the first one in the file names the other's record.
     """
     places = {name: place for place, each in enumerate(resources) for name in (each.name, each.source) if name}
-    links = [links_in(each.content) for each in resources]
+    links = [entry_references_in(each.content) for each in resources]
     done = set[int]()
     for first in range(len(resources)):
         if first in done:
@@ -336,7 +336,7 @@ _EXACT = Context(prec=MAX_PREC)
 _FILES = ("data", "content.attachment.data", "content.data", "presentedForm.data")
 
 
-class Address(msgspec.Struct, frozen=True, array_like=True):
+class ResourceOrigin(msgspec.Struct, frozen=True, array_like=True):
     """Where a resource came from.
 
     Attributes:
@@ -350,7 +350,7 @@ class Address(msgspec.Struct, frozen=True, array_like=True):
     system: str = ""
 
 
-class Facts(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+class IdentityKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The values by which ingest recognises duplicates and new versions. Stored: do not rename fields.
 
     Attributes:
@@ -386,8 +386,8 @@ class Facts(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     type: str = ""
     holds: frozenset[str] = frozenset()
     links: frozenset[str] = frozenset()
-    address: Address = Address()
-    aliases: tuple[Address, ...] = ()
+    address: ResourceOrigin = ResourceOrigin()
+    aliases: tuple[ResourceOrigin, ...] = ()
     numbers: frozenset[str] = frozenset()
     names: frozenset[str] = frozenset()
     claims: frozenset[str] = frozenset()
@@ -419,35 +419,39 @@ class Facts(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     medicine: str = ""
 
 
-NO_FACTS = Facts(content="")
+NO_IDENTITY_KEYS = IdentityKeys(content="")
 
 
-def begin_digest(content: bytes = b"") -> blake2b:
+def new_content_hasher(content: bytes = b"") -> blake2b:
     """Begin the digest by which contents are compared byte for byte."""
     return blake2b(content, digest_size=32)
 
 
-def facts_in(content: bytes, resource: Json | None, system: str = "", url: str = "") -> Facts:
+def identity_keys_of_content(content: bytes, resource: Json | None, system: str = "", url: str = "") -> IdentityKeys:
     """Return the identity keys of a content. ``resource`` is what it holds, and ``url`` its ``fullUrl``."""
     if resource is None or "resourceType" not in resource or isinstance(resource.get("data"), bytes):
-        return Facts(content=begin_digest(content).hexdigest(), address=Address(system=system), names=_set(url))
-    facts = facts_of(resource, system, url)
+        return IdentityKeys(
+            content=new_content_hasher(content).hexdigest(), address=ResourceOrigin(system=system), names=_set(url)
+        )
+    facts = identity_keys_of(resource, system, url)
     # A Composition that was converted from XML, above all from CDA, does not have everything that the document says.
     is_converted = facts.type == "Composition" and is_markup(content)
-    return structs.replace(facts, content=begin_digest(content).hexdigest()) if is_converted else facts
+    return structs.replace(facts, content=new_content_hasher(content).hexdigest()) if is_converted else facts
 
 
-def facts_of(resource: Json, system: str = "", url: str = "") -> Facts:
+def identity_keys_of(resource: Json, system: str = "", url: str = "") -> IdentityKeys:
     """Return the identity keys of a resource, whatever its elements contain."""
     kind, meta = str(resource["resourceType"]), _object(resource.get("meta"))
     own_id = resource["id"] if isinstance(resource.get("id"), str) else ""
-    address = Address(f"{kind}/{own_id}" if own_id else "", _server(kind, own_id, url), system)
+    address = ResourceOrigin(f"{kind}/{own_id}" if own_id else "", _server(kind, own_id, url), system)
     content, references = _digest(_content(resource))
     values = {name: each for name, each in resource.items() if _VALUE.match(name)}
     details = {name: resource[name] for name in _DETAILS if name in resource}
-    listed, master = (identifiers_in(kind, values_at(resource, name)) for name in ("identifier", "masterIdentifier"))
+    listed, master = (
+        format_identifier_queries(kind, values_at(resource, name)) for name in ("identifier", "masterIdentifier")
+    )
     claims = _set(*(RECORD_URN + each.rpartition("|")[2] for each in listed if f"={RECORD_SYSTEM}|" in each))
-    statuses, withdrawn, number = _statuses(resource), is_withdrawn(resource), str(meta.get("versionId", ""))
+    statuses, withdrawn, number = _statuses(resource), is_entered_in_error(resource), str(meta.get("versionId", ""))
     updated, time = _moment(meta.get("lastUpdated")), _time(resource)
     concept, medicine = _concept(resource)
     inserted = next(_inserted_for(_contained_medicine(resource)), "")
@@ -455,7 +459,7 @@ def facts_of(resource: Json, system: str = "", url: str = "") -> Facts:
     coded = [(str(each.get("system", "")), each["code"]) for each in codings if each.get("code")]
     words = (concept.get("text"), *(each.get("display") for each in codings))
     specimen, site, method = (_place(next(values_at(resource, name), None)) for name in _PLACES)
-    return Facts(
+    return IdentityKeys(
         content=content,
         type=kind,
         holds=frozenset(islice(_held(resource), NAMES_MAX)),
@@ -486,31 +490,31 @@ def facts_of(resource: Json, system: str = "", url: str = "") -> Facts:
         replaces=_set(*list(_replaced(resource))[:NAMES_MAX]),
         parts=_named(resource, PARTS.get(kind, ())) | _set(*_inserted_for(resource)),
         wholes=_named(resource, BELONGS_TO.get(kind, ())),
-        follows=_named(resource, FOLLOWS) | _set(inserted, *stays_by_identifier(resource)),
+        follows=_named(resource, FOLLOWS) | _set(inserted, *encounter_identifier_queries(resource)),
         inserted=f"{RECORD_URN}|{inserted}" if inserted else "",
         references=references,
         medicine=medicine,
     )
 
 
-def identifiers_in(kind: str, identifiers: Iterable[Any]) -> list[str]:
+def format_identifier_queries(kind: str, identifiers: Iterable[Any]) -> list[str]:
     """Write identifiers like a search for them: ``Observation?identifier=SYSTEM|VALUE``."""
     valid = [each for each in identifiers if isinstance(each, dict) and each.get("value")][:NAMES_MAX]
     return [f"{kind}?identifier={each.get('system') or ''}|{str(each['value']).strip()}" for each in valid]
 
 
-def linked(facts: Facts, records: Mapping[str, str], *, has_own_names: bool = False) -> Facts:
+def resolve_references(facts: IdentityKeys, records: Mapping[str, str], *, has_own_names: bool = False) -> IdentityKeys:
     """Replace names by the records (``r-…``) that they stand for.
 
     ``has_own_names``: some references only have a meaning within their request, so they cannot be compared as sent.
     """
 
     def named(name: str) -> str:
-        return RECORD_URN + records[name] if name in records else short_name(name)
+        return RECORD_URN + records[name] if name in records else to_relative_reference(name)
 
     def compared(name: str) -> str:
         # Converters give new ids to people in each file.
-        is_passing = name.startswith(EVERYWHERE) or short_name(name).partition("/")[0] in PEOPLE_AND_PLACES
+        is_passing = name.startswith(EVERYWHERE) or to_relative_reference(name).partition("/")[0] in PEOPLE_AND_PLACES
         return "" if name not in records and is_passing and _UUID.search(name) else named(name)
 
     medicines = _set(*(f"{RECORD_URN}|{each}" for each in (facts.medicine, named(facts.medicine)) if each))
@@ -526,7 +530,7 @@ def linked(facts: Facts, records: Mapping[str, str], *, has_own_names: bool = Fa
     )
 
 
-def keyed(facts: Facts, digest: Callable[[str], str]) -> Facts:
+def blind_identity_keys(facts: IdentityKeys, digest: Callable[[str], str]) -> IdentityKeys:
     """Replace every text that says something about the patient by its digest."""
 
     def one(text: str) -> str:
@@ -549,12 +553,12 @@ def keyed(facts: Facts, digest: Callable[[str], str]) -> Facts:
     )
 
 
-def short_name(reference: str) -> str:
+def to_relative_reference(reference: str) -> str:
     """Return type and id of an absolute reference; any other reference stays as it is."""
     return "/".join(reference.split("/")[-2:]) if reference.startswith("http") else reference
 
 
-def order_by_meta(before: Facts, new: Facts) -> Order:
+def compare_versions(before: IdentityKeys, new: IdentityKeys) -> Order:
     """Tell whether a version is newer or older than another, by ``lastUpdated`` and then by ``versionId``."""
     if before.updated and new.updated and before.updated != new.updated:
         return "newer" if new.updated > before.updated else "older"
@@ -578,12 +582,12 @@ def _is_position(own_id: str, meta: Json) -> bool:
     )
 
 
-def may_be_position(reference: str) -> bool:
+def may_be_positional_id(reference: str) -> bool:
     """Tell whether a reference such as ``Medication/1`` may mean something else in each file."""
     return not reference.startswith("http") and bool(_POSITION.fullmatch(reference.rpartition("/")[2]))
 
 
-def _numbers(identifiers: Iterable[str], address: Address) -> frozenset[str]:
+def _numbers(identifiers: Iterable[str], address: ResourceOrigin) -> frozenset[str]:
     """Return the identifiers that say which resource it is. One that repeats a UUID changes whenever the id does."""
     uuid = address.name.partition("/")[2] if address.server == EVERYWHERE else None
     pairs = ((each, *each.partition("?identifier=")[2].partition("|")[::2]) for each in identifiers)
@@ -610,7 +614,7 @@ def _held(resource: Json) -> Iterator[str]:
     for data in (each for path in _FILES if path.partition(".")[0] in resource for each in values_at(resource, path)):
         with suppress(ValueError, TypeError):  # It is not base64, so it is no file.
             if file := b64decode(data):
-                yield begin_digest(file).hexdigest()
+                yield new_content_hasher(file).hexdigest()
     # People and medicines have no time. They are the same in many records.
     yield from (_digest(_content(each))[0] for each in _contained(resource) if _time(each))
 
@@ -664,7 +668,7 @@ def _spelled(element: str, value: object) -> str:
 def _is_link(element: str, text: str) -> bool:
     if element == "reference":
         return not text.startswith("#")
-    return text.startswith("urn:caretrace:") or may_be_entry(without_version(text))
+    return text.startswith("urn:caretrace:") or may_be_entry_reference(without_version(text))
 
 
 _HASHED_JSON = json.JSONEncoder(default=repr)
@@ -695,7 +699,7 @@ def _inserted_for(resource: Json) -> Iterator[str]:
     return (str(each.get("code")) for each in tags if each.get("system") == INSERTED_FOR)
 
 
-def medicine_of(resource: Json) -> str | None:
+def medication_name_of(resource: Json) -> str | None:
     """Return the name or code of the medicine that a resource is about; empty if it lacks one, None for other types."""
     if "medicationReference" not in resource:
         return None
@@ -751,7 +755,7 @@ def _replaced(resource: Json) -> Iterator[str]:
             if isinstance(target.get("reference"), str):
                 yield without_version(target["reference"])
             identifier = target.get("identifier") or relation.get("targetIdentifier")
-            yield from identifiers_in(resource["resourceType"], [identifier])
+            yield from format_identifier_queries(resource["resourceType"], [identifier])
 
 
 def _named(resource: Json, paths: Iterable[str]) -> frozenset[str]:
@@ -759,11 +763,11 @@ def _named(resource: Json, paths: Iterable[str]) -> frozenset[str]:
     return frozenset(without_version(each) for each in found if not each.startswith(("#", "data:")))
 
 
-def stays_by_identifier(resource: Json) -> Iterator[str]:
+def encounter_identifier_queries(resource: Json) -> Iterator[str]:
     """Yield the names of the encounters that a resource names by an identifier, or by a search for one."""
     for stay in (_object(each) for path in _STAYS for each in values_at(resource, path)):
         kind = "EpisodeOfCare" if stay.get("type") == "EpisodeOfCare" else "Encounter"
-        yield from identifiers_in(kind, [stay.get("identifier")])
+        yield from format_identifier_queries(kind, [stay.get("identifier")])
         if "?identifier=" in (search := str(stay.get("reference"))):
             yield unquote(search)
 
@@ -785,7 +789,7 @@ _NAMED_BY = ("title", "code", "medicationCodeableConcept", "vaccineCode", "type"
 def title_of(resource: dict[str, Any]) -> str:
     """Return the title of a resource for lists, such as the name of the test; its type if it has none."""
     found = (_title_words(resource.get(name)) for name in _NAMED_BY)
-    return next(filter(None, found), "") or medicine_of(resource) or str(resource.get("resourceType", ""))
+    return next(filter(None, found), "") or medication_name_of(resource) or str(resource.get("resourceType", ""))
 
 
 def _title_words(value: Any) -> str:

@@ -7,7 +7,7 @@ from functools import cache, lru_cache
 from itertools import product
 from typing import Any, NamedTuple
 
-from node.formats.text_extraction import join_words
+from node.formats.text_extraction import strip_inline_markup
 
 # --- What a resource says ---------------------------------------------------------------------------------------------
 
@@ -20,7 +20,7 @@ _NAMES = frozenset({"text", "title", "description", "conclusion", "valueString"}
 _CODINGS = frozenset({"coding", "valueCoding"})
 
 
-class Statements(NamedTuple):
+class TextAndCodes(NamedTuple):
     """The texts and the codings of a resource.
 
     Attributes:
@@ -34,7 +34,7 @@ class Statements(NamedTuple):
     codes: tuple[tuple[str, str], ...]
 
 
-def statements_of(objects: Iterable[tuple[str, dict[str, Any]]], letters: Iterable[str]) -> Statements:
+def collect_text_and_codes(objects: Iterable[tuple[str, dict[str, Any]]], letters: Iterable[str]) -> TextAndCodes:
     """Return what a resource says, from its objects with the names of their elements, and the texts of its files."""
     names, texts, codes = list[str](), list(letters), list[tuple[str, str]]()
     for place, each in objects:
@@ -43,10 +43,10 @@ def statements_of(objects: Iterable[tuple[str, dict[str, Any]]], letters: Iterab
             codes.append((str(each.get("system", "")), code))
         for name, value in each.items():
             if isinstance(value, str) and name != "data":
-                texts.append(join_words(value))
+                texts.append(strip_inline_markup(value))
                 if name in _NAMES or (name == "display" and place in _CODINGS):
                     names.append(value)
-    return Statements(tuple(names), BETWEEN_ELEMENTS.join(texts), tuple(codes))
+    return TextAndCodes(tuple(names), BETWEEN_ELEMENTS.join(texts), tuple(codes))
 
 
 # --- Words ------------------------------------------------------------------------------------------------------------
@@ -59,7 +59,7 @@ def statements_of(objects: Iterable[tuple[str, dict[str, Any]]], letters: Iterab
 # The lists were written for CareTrace, and tuned with the public lists that ``scripts/measure_topics.py`` names.
 
 
-class Rule(NamedTuple):
+class TopicRule(NamedTuple):
     """Words that show a topic.
 
     Attributes:
@@ -91,30 +91,30 @@ _OTHER_USE = """nausea, vomiting, hiccup*, neuropath*, neuralgia, fibromyalg*, m
     topical, cream, narcolep*, smoking, ubelkeit, schmerz*"""
 
 _HIV = (
-    Rule("""hiv, hiv1, hiv2, vih, AIDS, SIDA, immunodeficiency virus, human immunodef*, immune deficiency virus,
+    TopicRule("""hiv, hiv1, hiv2, vih, AIDS, SIDA, immunodeficiency virus, human immunodef*, immune deficiency virus,
         immundefizienz/immunschwache virus, immundefizienzvirus, immunschwachevirus, immunodeficience humaine,
         inmunodeficiencia humana, acquired immunodef*, acquired immun* deficiency,
         aids related/with/dementia/defining, antiretrovir*, anti retrovir*, haart, plwh, plhiv, cd4,
         t helper cell*, p24 antigen/ag, kaposi* sarcom*/sarkom*"""),
-    Rule("PrEP, pre exposure prophylaxis, preexposure prophylaxis", unless="rabies, covid"),
-    Rule("""abacavir, amprenavir, atazanavir, azt, bictegravir, cabotegravir, cobicistat, darunavir, delavirdin*,
+    TopicRule("PrEP, pre exposure prophylaxis, preexposure prophylaxis", unless="rabies, covid"),
+    TopicRule("""abacavir, amprenavir, atazanavir, azt, bictegravir, cabotegravir, cobicistat, darunavir, delavirdin*,
         didanosin*, dolutegravir, doravirin*, efavirenz, elvitegravir, emtricitabin*, enfuvirtid*, etravirin*,
         fosamprenavir, fostemsavir, ibalizumab, indinavir, islatravir, lenacapavir, lopinavir, maraviroc,
         nelfinavir, nevirapin*, raltegravir, rilpivirin*, saquinavir, stavudin*, tipranavir, zalcitabin*,
         zidovudin*"""),
-    Rule("""apretude, aptivus, atripla, biktarvy, cabenuva, celsentri, cimduo, combivir, complera, crixivan,
+    TopicRule("""apretude, aptivus, atripla, biktarvy, cabenuva, celsentri, cimduo, combivir, complera, crixivan,
         delstrigo, descovy, dovato, edurant, emtriva, epzicom, eviplera, evotaz, fuzeon, genvoya, intelence,
         invirase, isentress, juluca, kaletra, kivexa, lexiva, norvir, odefsey, pifeltro, prezcobix, prezista,
         rekambys, retrovir, reyataz, rezolsta, rukobia, selzentry, stribild, sunlenca, sustiva, symfi, symtuza,
         tivicay, triumeq, trizivir, trogarzo, truvada, tybost, viracept, viramune, vocabria, yeztugo, ziagen"""),
-    Rule(
+    TopicRule(
         "tenofovir, lamivudin*, ritonavir, viread, epivir",
         unless="hepatitis, hbv, nirmatrelvir, paxlovid, paritaprevir",
     ),
 )
 
 _MENTAL_HEALTH = (
-    Rule("""psychiat*, psycholog*, psychopath*, psychogen*, psychosex*, psychosom*, psychoneur*, psychoanal*,
+    TopicRule("""psychiat*, psycholog*, psychopath*, psychogen*, psychosex*, psychosom*, psychoneur*, psychoanal*,
         psychother*, psychos, psychose*, psychosis, psychotic*, psychotisch*, psychoeduc*, psychotrop*,
         psychopharm*, psychisch*, psych, neuropsychiat*, psiqui*, psichi*, psicoter*, psicosi*, psicolog*,
         antipsycho*, neurolept*, antidepress*, antidepres*, mood stabili*, ssri, ssris, snri,
@@ -122,19 +122,19 @@ _MENTAL_HEALTH = (
         mentally ill, organic mental, nervous breakdown, behavio* health/dis*/therapy/syndrome*,
         behavio* and emotional, emotional dis*/problem*, emotionally unstable, camhs, cmht, sante mentale,
         salud mental, salute mentale"""),
-    Rule("""schizo*, esquizo*, delusion*, hallucinosis, hallucination*, halluzination*, hearing voices, paranoi*,
+    TopicRule("""schizo*, esquizo*, delusion*, hallucinosis, hallucination*, halluzination*, hearing voices, paranoi*,
         paraphreni*, catatoni*, katatoni*, wahnhaft*, folie a deux, capgras"""),
-    Rule("""bipolar dis*/i/ii/1/2/aff*/depress*/mood/type/illness/storung, bipolare* storung*/aff*/erkrank*,
+    TopicRule("""bipolar dis*/i/ii/1/2/aff*/depress*/mood/type/illness/storung, bipolare* storung*/aff*/erkrank*,
         disturbo/trastorno/trouble*/affettivo/mixed/severe/moderate/mild/atypical bipolar*/bipolair*, bpad, mania,
         manic, manie, manisch*, hypomani*, cyclothymi*, dysthymi*, depressiv*, depression, depressionen,
         depressione, depresion, depresiv*, depressif, depressed, MDD, melanchol*, low mood, mood dis*/swing*,
         affective dis*/psych*/episode, dysphoric dis*, pmdd, wochenbettdepression"""),
-    Rule(
+    TopicRule(
         "bipolar",
         unless="""hip, hemi*, prosth*, arthropl*, caut*, electr*, lead*, pacing, pacemaker, coag*, forceps,
         diatherm*, resect*, turp, ablat*, device, bleed*, hemosta*, haemosta*, cell*""",
     ),
-    Rule("""anxiety, anxious, overanxious, anxiete, ansiedad, ansia, angststorung*, angstzust*, GAD, gad 7/2, gad7,
+    TopicRule("""anxiety, anxious, overanxious, anxiete, ansiedad, ansia, angststorung*, angstzust*, GAD, gad 7/2, gad7,
         panic dis*/attack*, panikstorung*, panikattack*, phobia*, phobic, phobie*, phobisch*, fobia, agoraphob*,
         claustrophob*, acrophob*, arachnophob*, emetophob*,
         fear of flying/blood/injection*/thunder*/bridges/injury, ptsd, cptsd, ptbs, stress disorder*/reaction,
@@ -144,7 +144,7 @@ _MENTAL_HEALTH = (
         neurose, neurotic*, neurasthen*, dissociative, dissoziativ*, depersonali*, dereali*, hysteria, hysterical,
         conversion disorder, somatoform*, somatiz*, somatis*, somatic symptom dis*, hypochondria, hypochondriacal,
         hypochondriasis, factitious, munchausen*, body dysmorph*"""),
-    Rule("""personality dis*,
+    TopicRule("""personality dis*,
         borderline/antisocial/narcissistic/histrionic/dependent/avoidant/multiple personality, eupd,
         personlichkeitsstorung*, borderline storung/syndrom, trastorno de personalidad, anorexia nervosa,
         anorexie mentale, magersucht, bulimi*, eating disorder*, binge eat*, arfid, restrictive food intake,
@@ -155,15 +155,15 @@ _MENTAL_HEALTH = (
         gambling, gaming disorder, spielsucht, paraphil*, exhibitionis*, voyeur*, pedophil*, paedophil*, fetish*,
         sadism, masochism, frotteur*, attachment/avoidant dis*, skin picking, of social functioning,
         selective/elective mutism"""),
-    Rule("""suici*, suizid*, parasuicid*, selbstmord*, self harm*/injur*/inflicted/mutilat*/poison*, selfharm*,
+    TopicRule("""suici*, suizid*, parasuicid*, selbstmord*, self harm*/injur*/inflicted/mutilat*/poison*, selfharm*,
         nssi, intentional self, selbstverletz*, hurting yourself, better off dead, autolesion*"""),
-    Rule("intentional*, deliberate*", near="poison*, overdos*, cutting, hanging, collision"),
-    Rule("""cognitive behav*/therapy, cognitive and behav*, CBT, DBT skills/therapy/group, dialectical,
+    TopicRule("intentional*, deliberate*", near="poison*, overdos*, cutting, hanging, collision"),
+    TopicRule("""cognitive behav*/therapy, cognitive and behav*, CBT, DBT skills/therapy/group, dialectical,
         exposure/group/talking therapy, verhaltenstherap*, emdr, ECT, electroconvuls*, elektrokrampf*,
         elektrokonvuls*, transcranial magnetic, rtms, crisis intervention/team, phq, phq 2/9, phq2, phq9,
         patient health questionnaire*, beck depression, bdi ii, hads, epds, madrs, panss, ymrs, y bocs, pcl 5,
         c ssrs, edinburgh postnatal"""),
-    Rule("""agomelatin*, alprazolam, amisulprid*, amoxapin*, amphetamine salts/aspartate/sulfate, aripiprazol*,
+    TopicRule("""agomelatin*, alprazolam, amisulprid*, amoxapin*, amphetamine salts/aspartate/sulfate, aripiprazol*,
         asenapin*, atomoxetin*, benperidol, brexanolon*, brexpiprazol*, bromazepam, buspiron*, cariprazin*,
         chlordiazepox*, chlorprothix*, citalopram, clomipramin*, clorazep*, clozapin*, desipramin*,
         desvenlafaxin*, dexamfet*, dexamphet*, dexmethylphen*, dextroamphet*, dosulepin, dothiepin, escitalopram,
@@ -176,7 +176,7 @@ _MENTAL_HEALTH = (
         sertindol*, sertralin*, sulpirid*, thioridazin*, thiothixen*, tianeptin*, tranylcyprom*, trazodon*,
         trifluoperaz*, trimipramin*, venlafaxin*, vilazodon*, viloxazin*, vortioxetin*, xanomelin*, ziprasidon*,
         zotepin*, zuclopenthix*, zuranolon*"""),
-    Rule("""abilify, adderall, anafranil, aplenzin, aptensio, aristada, asendin, auvelity, azstarys, brintellix,
+    TopicRule("""abilify, adderall, anafranil, aplenzin, aptensio, aristada, asendin, auvelity, azstarys, brintellix,
         buspar, camcolit, caplyta, celexa, cipralex, cipramil, clopixol, clozaril, cobenfy, concerta, daytrana,
         delmosart, denzapine, depixol, desyrel, dexedrine, dogmatil, dolmatil, edronax, efexor, effexor, elontril,
         elvanse, emsam, equasym, eskalith, fanapt, faverin, fazaclo, fetzima, fevarin, fluanxol, focalin, forfivo,
@@ -189,7 +189,7 @@ _MENTAL_HEALTH = (
         trevilor, trilafon, trintellix, trittico, uzedy, valdoxan, venlalic, venlalix, versacloz, viibryd,
         vraylar, vyvanse, wellbutrin, xaggitin, xanax, xeplion, zaponex, zeldox, zispin, zoloft, zulresso,
         zurzuvae, zyprexa"""),
-    Rule(
+    TopicRule(
         """amitriptylin*, bupropion, chlorpromazin*, clonazepam, diazepam, doxepin*, duloxetin*, haloperidol,
         imipramin*, levomepromaz*, lorazepam, milnacipran, nortriptylin*, ativan, cymbalta, elavil, haldol,
         klonopin, laroxyl, largactil, pamelor, saroten, sinequan, tavor, thorazine, tofranil, valium""",
@@ -198,17 +198,17 @@ _MENTAL_HEALTH = (
 )
 
 _DEMENTIA = (
-    Rule("""dementia*, demenz*, dementiel*, demence, demencia, alzheimer*, lewy bod*, pick s disease,
+    TopicRule("""dementia*, demenz*, dementiel*, demence, demencia, alzheimer*, lewy bod*, pick s disease,
         picks disease, frontotemporal dem*/degen*/lobar, cognitive impair*/decline/assess*/disorder*/deficit*,
         neurocognitive, kognitive storung, delirium, delir, amnestic, amnesic syndrome, korsako*, organic brain,
         senile psych*, senile degeneration of brain, presenile psych*, memory impair*/loss/clinic, mmse,
         mini mental/cog, moca, SLUMS, bims, ad8, iqcode, demtect, interview for mental status"""),
-    Rule("""aducanumab, donanemab, donepezil*, galantamin*, lecanemab, memantin*, rivastigmin*, tacrin*, adlarity,
+    TopicRule("""aducanumab, donanemab, donepezil*, galantamin*, lecanemab, memantin*, rivastigmin*, tacrin*, adlarity,
         aduhelm, aricept, axura, ebixa, exelon, kisunla, leqembi, namenda, namzaric, razadyne, reminyl"""),
 )
 
 _DEVELOPMENT = (
-    Rule("""autis*, asperger*, intellectual dis*/dev*/deficit*/impair*, mental retard*/deficien*/handicap,
+    TopicRule("""autis*, asperger*, intellectual dis*/dev*/deficit*/impair*, mental retard*/deficien*/handicap,
         mentally retard*, intelligenzminderung*, geistige* behinderung,
         developmental dis*/delay*/lang*/speech/coord*, entwicklungsstorung*, pervasive dev*, neurodevelopmental,
         disintegrative, rett s/syndrom*, retts, learning dis*/diff*, dyslexi*, legasthen*, dyscalcul*, dyspraxi*,
@@ -217,7 +217,7 @@ _DEVELOPMENT = (
 
 _ETHANOL = "alcohol, alkohol, alcool, ethanol, etanol, etoh"
 _ALCOHOL = (
-    Rule("""alcoholi*, alkoholi*, alcooli*, alcolism*, etilism*, ethylism*, alkoholabh*, alkoholabus*,
+    TopicRule("""alcoholi*, alkoholi*, alcooli*, alcolism*, etilism*, ethylism*, alkoholabh*, alkoholabus*,
         alkoholmiss*, alkoholentzug*, alkoholintox*, alkoholkrank*, alkoholsucht, alkoholtox*, alkoholvergift*,
         athyltox*, ethyltox*, blutalkohol*, c2 abusus,
         alcohol depend*/amnest*/delir*/halluc*/induced/related/poison*/excess/liver,
@@ -227,10 +227,10 @@ _ALCOHOL = (
         disorders identification test, cage questionnaire/score, ciwa, carbohydrate deficient,
         ethyl glucuronid*/sulfate, ethylglucuronid*, phosphatidylethanol, peth, disulfiram, acamprosat*,
         nalmefen*, antabus*, campral, selincro"""),
-    Rule(_ETHANOL, near=_MISUSE),
-    Rule(_ETHANOL, near=_CAUSED, words_between=2),
-    Rule(_ETHANOL, near=_SAMPLE),
-    Rule(
+    TopicRule(_ETHANOL, near=_MISUSE),
+    TopicRule(_ETHANOL, near=_CAUSED, words_between=2),
+    TopicRule(_ETHANOL, near=_SAMPLE),
+    TopicRule(
         _ETHANOL,
         near="prevention, problem*, counsel*, service*, program*, team, intervention*, treatment, liaison, toxic",
     ),
@@ -239,17 +239,17 @@ _ALCOHOL = (
 _OPIOID = """opioid*, opiate*, opiat, opium, morphin*, diamorphin*, codein*, fentanyl*, oxycod*, hydrocod*,
     hydromorph*, oxymorph*, tramadol"""
 _OPIOIDS = (
-    Rule("""heroin, heroine, heroina, eroina, heroinabh*, heroinkonsum*, methadon*, metadon*, levomethadon*,
+    TopicRule("""heroin, heroine, heroina, eroina, heroinabh*, heroinkonsum*, methadon*, metadon*, levomethadon*,
         polamidon, buprenorphin*, buprenorfin*, lofexidin*, brixadi, bunavail, buprenex, temgesic, buvidal,
         espranor, kloxxado, lucemyra, methadose, narcan, nyxoid, physeptone, prenoxad, probuphine, revia,
         sublocade, suboxone, subutex, vivitrol, zubsolv,
         opioid/opiate depend*/substitution/agonist/replacement/maintenance, opioid treatment program*,
         medication assisted treat*, OUD, moud, opioidabh*, opiatabh*, opiatentzug*, opioidentzug*,
         substitutionsbehandlung, acetylmorphin*, monoacetylmorphin*"""),
-    Rule("naloxon*, naltrexon*", unless="oxycod*, tilidin*, pentazocin*, targin*, bupropion, morphine sulfate"),
-    Rule(_OPIOID, near=_MISUSE),
-    Rule(_OPIOID, near=_CAUSED, words_between=2),
-    Rule(_OPIOID, near="urine, urin, meconium, saliva, in hair, screen*"),
+    TopicRule("naloxon*, naltrexon*", unless="oxycod*, tilidin*, pentazocin*, targin*, bupropion, morphine sulfate"),
+    TopicRule(_OPIOID, near=_MISUSE),
+    TopicRule(_OPIOID, near=_CAUSED, words_between=2),
+    TopicRule(_OPIOID, near="urine, urin, meconium, saliva, in hair, screen*"),
 )
 
 _DRUG = """cannabis, cannabinoid*, marijuan*, marihuan*, hashish, haschisch, amphetamin*, amfetamin*, ketamin*,
@@ -257,7 +257,7 @@ _DRUG = """cannabis, cannabinoid*, marijuan*, marihuan*, hashish, haschisch, amp
     psychostimulant*, khat, kratom, ghb, narcotic*, cathinon*, mescalin*, methaqual*, psychoactive, crack,
     dissociative drug"""
 _DRUGS = (
-    Rule("""substance use/related/induced, psychoactive substance*, polysubstance, polydrug, SUD, addict*,
+    TopicRule("""substance use/related/induced, psychoactive substance*, polysubstance, polydrug, SUD, addict*,
         drug screen*/user*/habit*/seeking/depend*, dependent drug,
         illicit/street/recreational/injecting/injects/illegal drug*, intravenous/iv drug use*, ivdu, ivda, pwid,
         needle exchange, drug and/or alcohol, urine drug*/tox*, toxicology screen*, tox screen, utox, dast,
@@ -267,39 +267,39 @@ _DRUGS = (
         marijuan*, marihuan*, THC, tetrahydrocannabin*, methamphet*, metamfet*, crystal meth, mdma,
         methylenedioxy*, ecstasy, hallucinogen*, lsd, lysergi*, psilocyb*, phencyclidin*, benzoylecgonin*,
         stimulant/inhalant use, glue sniff*, vareniclin*, champix, chantix"""),
-    Rule("cocain*, kokain*", unless="topical, nasal solution, eye drops, epistaxis"),
-    Rule(_DRUG, near=_MISUSE),
-    Rule(_DRUG, near=_CAUSED, words_between=2),
-    Rule(_DRUG, near=_SAMPLE),
-    Rule("drug, drugs, droga*, drogue*, substance, substances", near=_MISUSE, words_between=2),
+    TopicRule("cocain*, kokain*", unless="topical, nasal solution, eye drops, epistaxis"),
+    TopicRule(_DRUG, near=_MISUSE),
+    TopicRule(_DRUG, near=_CAUSED, words_between=2),
+    TopicRule(_DRUG, near=_SAMPLE),
+    TopicRule("drug, drugs, droga*, drogue*, substance, substances", near=_MISUSE, words_between=2),
 )
 
 _INFECTIONS = (
-    Rule("""sexually transm*, sexuell ubertrag*, sexuellement transm*, transmision sexual, geschlechtskrank*, STD,
+    TopicRule("""sexually transm*, sexuell ubertrag*, sexuellement transm*, transmision sexual, geschlechtskrank*, STD,
         STI, stds, stis, venereal, syphil*, neurosyphil*, sifilis, sifilide, lues connata/latens/serolog*,
         treponem*, gonorr*, gonokok*, gonococ*, neisseria gon*, chlamydia*, chlamydien*, clamidia, trachomatis,
         lymphogranuloma ven*, granuloma inguinale, donovanos*, chancr*, ulcus molle, ducreyi, trichomon*,
         genital/anogenital/anal wart*, feigwarz*, condylom*, kondylom*, mycoplasma genital*, ureaplasma*,
         reagin ab, vdrl, rpr, tpha, tppa, fta abs, tabes, tabetic, pubic lice, hsv 2, hsv2,
         herpes simplex virus 2, herpes simplex type 2, nongonococcal, sexual health, genitourinary medicine"""),
-    Rule(
+    TopicRule(
         "hpv, papillomavir*, papilloma virus",
         unless="""vaccin*, impf*, immuni*, quadrivalent, bivalent, valent, nonavalent, gardasil, cervarix,
         unspecified formulation""",
     ),
-    Rule(
+    TopicRule(
         "herpes, herpesviral, herpetic, hsv",
         near="genital*, anogenital, urogenital, vulv*, penis, penile, perianal, cervicitis, vagin*",
     ),
 )
 
 _SEXUALITY = (
-    Rule("""contracep*, kontrazept*, verhutung*, antikonzept*, anticoncep*, contraccett*, antibabypille,
+    TopicRule("""contracep*, kontrazept*, verhutung*, antikonzept*, anticoncep*, contraccett*, antibabypille,
         pille danach, birth control, family planning, morning after pill, intrauterine dev*/system, iud, iucd,
         intrauterinpessar, kupferspirale, hormonspirale, condom, condoms, kondom*, spermicid*, cervical cap,
         tubal ligation/steril*/occlu*, ligation of fallop*, female/male/elective/laparoscopic/previous sterili*,
         sterili* procedure/status, for sterili*, vasectom*, vasektom*, vasovasost*"""),
-    Rule(
+    TopicRule(
         """desogestrel, dienogest, drospirenon*, estetrol, ethinyl estradiol, ethinylestradiol, ethynodiol*,
         etonogestrel, gestoden*, levonorgestrel, medroxyprogest*, mestranol, mifepriston*, misoprostol,
         nonoxynol*, norelgestromin, norethindron*, norethisteron*, norgestimat*, norgestrel, segesteron*,
@@ -307,19 +307,19 @@ _SEXUALITY = (
         dapoxetin*""",
         unless="diclofenac, menopaus*",
     ),
-    Rule("""addyi, annovera, cerazette, cerelle, cilest, clomid, depo provera, ellaone, gedarel, implanon, jaydess,
+    TopicRule("""addyi, annovera, cerazette, cerelle, cilest, clomid, depo provera, ellaone, gedarel, implanon, jaydess,
         junel, kyleena, levitra, levonelle, liletta, loestrin, marvelon, microgestin, microgynon, microlut,
         micronor, mifegyne, mifeprex, mirena, natazia, nexplanon, norlevo, nuvaring, opill,
         ortho evra/tri/cyclen/novum, paragard, plan b one, qlaira, rigevidon, sayana, seasonale, seasonique,
         slynd, sprintec, stendra, viagra, xulane, yasminelle"""),
-    Rule("yasmin, yaz, ella, camila, errin, skyla, evra, plan b", near=_DOSE, words_between=3),
-    Rule("sildenafil, tadalafil, cialis", unless="pulmonary, pulmonal*, revatio, adcirca, prostat*"),
-    Rule("""abortion*, abortus, abortifacient*, aborto, avortement, abtreibung*, schwangerschaftsabbruch*,
+    TopicRule("yasmin, yaz, ella, camila, errin, skyla, evra, plan b", near=_DOSE, words_between=3),
+    TopicRule("sildenafil, tadalafil, cialis", unless="pulmonary, pulmonal*, revatio, adcirca, prostat*"),
+    TopicRule("""abortion*, abortus, abortifacient*, aborto, avortement, abtreibung*, schwangerschaftsabbruch*,
         termination/interruption of preg*, pregnancy terminat*, interruptio, interruption volontaire, feticide,
         dilat* and evac*, infertil*, subfertil*, fertility, unfruchtbar*, kinderwunsch*, procreat*, oligosperm*,
         azoosperm*, in vitro fertil*, ivf, icsi, inseminat*, embryo transfer*, oocyte*, egg retrieval,
         ovulation induc*, sperm, spermatozoa, spermiogram*, semen"""),
-    Rule("""erectile, erektil*, erectil, impoten*,
+    TopicRule("""erectile, erektil*, erectil, impoten*,
         sexual dysf*/desire/arous*/aversion/dis*/problem*/orient*/behav*/partner*/activ*/intercourse,
         sexually active, unprotected sex/intercourse, orgasm*, anorgasm*, dyspareun*, vaginism*, libido,
         ejaculat*, gender dysph*/incong*/ident*/affirm*/reassign*, sex reassign*, geschlechtsdysph*,
@@ -328,7 +328,7 @@ _SEXUALITY = (
 )
 
 _PREGNANCY = (
-    Rule("""pregnan*, schwanger*, fruhschwanger*, risikoschwanger*, embaraz*, enceinte, grossesse*, gravid*,
+    TopicRule("""pregnan*, schwanger*, fruhschwanger*, risikoschwanger*, embaraz*, enceinte, grossesse*, gravid*,
         multigravid*, primigravid*, multipar, multipara, multiparity, multiparous, primipar*,
         gravidity and parity, prenatal*, antenatal*, pranatal*, obstetric*, geburtshilf*, mutterpass*, gestation*,
         trimester*, trimenon, maternity, maternal care, midwi*, hebamm*, fetal, foetal, fetus*, foetus*,
@@ -336,24 +336,24 @@ _PREGNANCY = (
         oligohydramn*, polyhydramn*, fundal height, nuchal transl*, crown rump, biparietal, cardiotoc*, eclamp*,
         eklamp*, preeclamp*, praeklamp*, hellp, miscarr*, fehlgeburt*, blighted ovum, stillbirth*, stillborn,
         totgeburt*, hydatidiform, products of conception, cervical cerclage, tocoly*"""),
-    Rule("""childbirth*, entbindung*, accouchement, parto, parturi*, cesarean*, caesarean*, cesarea, c section,
+    TopicRule("""childbirth*, entbindung*, accouchement, parto, parturi*, cesarean*, caesarean*, cesarea, c section,
         kaiserschnitt*, sectio, episiotom*, breech, dystocia, cephalopelvic, rupture of membranes,
         of/during/preterm/premature/false/obstructed/prolonged/precipitate/spontaneous/long labor/labour,
         following/complicating delivery, water birth, normal/term delivery, maternal hypertension/diabetes,
         labor/labour pain*/induc*/ward, labor/labour and del*, antepartum, intrapartum, peripartum, postpartum,
         post partum, postnatal care/visit/depression/examination, puerper*, wochenbett*, lochia*, lactation,
         live birth, liveborn, home/preterm/term birth"""),
-    Rule(
+    TopicRule(
         "delivery, delivered, deliveries",
         near="""presentation, vaginal, breech, forceps, vacuum, ventouse, preterm, premature, baby, twin*,
         instrumental, perine*, cephalic, spontaneous, outcome""",
         words_between=2,
     ),
-    Rule("choriogonadotropin, chorionic gonadotrop*, hcg, bhcg", unless="tumor, tumour"),
+    TopicRule("choriogonadotropin, chorionic gonadotrop*, hcg, bhcg", unless="tumor, tumour"),
 )
 
 _VIOLENCE = (
-    Rule("""violence, violences, violencia, violenza, hausliche*/sexuelle*/sexualisierte*/korperliche* gewalt,
+    TopicRule("""violence, violences, violencia, violenza, hausliche*/sexuelle*/sexualisierte*/korperliche* gewalt,
         gewaltopfer, sexuelle* missbrauch*, vergewalt*, misshandl*, kindesmiss*, kindeswohlgef*, maltrat*,
         maltreat*, maltrait*, mistreat*, rape, raped, incest, molest*, battered, shaken baby/infant,
         non accidental, nonaccidental, human/sex traffick*, forced labor/labour/sexual/marriage,
@@ -361,31 +361,31 @@ _VIOLENCE = (
         coercive control, perpetrator*, victim of crime/abuse/bullying, history of abuse, HARK, hits score,
         abuse assessment, child protection, protective services, safeguarding, marac, ipv screen*, victim of dv,
         homicid*, women s shelter/refuge, frauenhaus"""),
-    Rule(
+    TopicRule(
         "abuse, abused, abusive, abuso, abus, neglect, neglected, cruelty, exploitation",
         near="""victim*, child*, infant, adult*, elder*, sexual*, sexuel*, physical*, emotional*, psychological*,
         spous*, partner*, domestic, parent*, husband, wife, marital, verbal*, financial, caregiver, relationship""",
         words_between=1,
         unless="substance*/drug/alcohol abuse",
     ),
-    Rule("child/sexual/physical/partner/domestic abuse"),
+    TopicRule("child/sexual/physical/partner/domestic abuse"),
 )
 
 _SICKLE_CELLS = (
-    Rule("""sickle*, sickling, sichelzell*, drepanocyt*, drepanocit*, falciform*, hbss, hbsc, hb ss/sc/s,
+    TopicRule("""sickle*, sickling, sichelzell*, drepanocyt*, drepanocit*, falciform*, hbss, hbsc, hb ss/sc/s,
         hemoglobin/haemoglobin/hamoglobin s/ss/sc, hemoglobin/haemoglobin/hb electrophoresis, crizanlizumab,
         voxelotor, adakveo, casgevy, endari, lyfgenia, oxbryta, siklos, droxia"""),
 )
 
 _GENETIC_DISEASES = (
-    Rule("""hereditary, hereditar*, hereditair*, inherited, erblich*, erbkrank*, familial, autosomal*, x linked,
+    TopicRule("""hereditary, hereditar*, hereditair*, inherited, erblich*, erbkrank*, familial, autosomal*, x linked,
         genetic disease*/disorder*/syndrome*/condition*, inborn error*, chromosom*, autosome*,
         balanced transloc*/rearrang*, trisom*, monosom*, triploid*, mosaicism, deletion syndrom*, microdeletion*,
         microduplication*, 22q11*, fragile x, klinefelter*,
         down/downs/turner/turners/edwards/williams/lynch/usher/hunter/hurler/alport/noonan syndrom*,
         down/turner/edward/noonan s syndrom*, ullrich turner, patau*, prader willi, angelman*, digeorge,
         velo cardio facial, di george, cri du chat"""),
-    Rule("""huntington*, cystic fibros*, mukoviszid*, mucoviscid*, fibrosis quistica, fibrosi cistica, marfan,
+    TopicRule("""huntington*, cystic fibros*, mukoviszid*, mucoviscid*, fibrosis quistica, fibrosi cistica, marfan,
         marfans, ehlers danlos, loeys dietz, thalass*, talasem*, talassem*, hemophili*, haemophili*, hamophili*,
         hemofili*, emofili*, hemoglobinopath*, haemoglobinopath*, spherocytosis, ataxia telangiect*,
         willebrand* dis*/syndrom*, neurofibromatos*, muscular/myotonic dystroph*, muskeldystroph*, duchenne,
@@ -405,7 +405,7 @@ _GENETIC_DISEASES = (
 
 # What only an analysis shows. ``classification`` recognises names of tests, where single words mean more.
 _GENETIC_TESTS = (
-    Rule("""genetic test*/analys*/result*/report*/counsel*/screen*/suscept*/predisp*/carrier*/marker*/panel,
+    TopicRule("""genetic test*/analys*/result*/report*/counsel*/screen*/suscept*/predisp*/carrier*/marker*/panel,
         genetische* untersuch*/analys*/befund/berat*, humangenet*, molekulargenet*, gentest*, test genetique,
         prueba genetica, karyotyp*, kariotyp*, caryotyp*, cytogenet*, zytogenet*, chromosom* analys*/microarray,
         chromosomenanalys*, array cgh, comparative genomic, keimbahn*, germline, exome/exom/genome sequ*,
@@ -417,7 +417,7 @@ _GENETIC_TESTS = (
         chek2, mthfr, cftr gene/mutation*, fmr1, smn1, cyp2c19, cyp2c9, cyp2d6, dpyd, slco1b1, ugt1a1,
         tpmt genotyp*, apoe genotyp*/e4, apolipoprotein e genotyp*, jak2, bcr abl*, 13910c, microarray cgh,
         gene mutation*/panel"""),
-    Rule(
+    TopicRule(
         "gene, genes, exon",
         near="mutation*, deletion*, duplication*, variant*, allele*, carrier*, sequencing, analysis",
         words_between=2,
@@ -428,7 +428,7 @@ _GENETIC_TESTS = (
 RULES = {
     "HIV": _HIV,
     "PSY": _MENTAL_HEALTH,
-    "PSYTHPN": (Rule("psychotherapy note*/session*/progress, psychotherapieprotokoll*"),),
+    "PSYTHPN": (TopicRule("psychotherapy note*/session*/progress, psychotherapieprotokoll*"),),
     "COGN": _DEMENTIA,
     "DVD": _DEVELOPMENT,
     "ETHUD": _ALCOHOL,
@@ -499,7 +499,7 @@ _Places = dict[str, list[_Place]]
 """The places of the phrases of each list of words, in the order of the sentence."""
 
 
-def topics_of(text: str, codes: Iterable[tuple[str, str]]) -> set[str]:
+def find_sensitive_topics(text: str, codes: Iterable[tuple[str, str]]) -> set[str]:
     """Return the topics that a text and codes (system and code) are about, by their labels, and ``GENETICS``."""
     found = {topic for system, code in codes for topic in _topics_of_code(system, code)}
     for sentence in set(_sentences(text)):
@@ -557,7 +557,7 @@ def _topics(words: list[str], places: _Places) -> set[str]:
     return topics
 
 
-def _pairs(rule: Rule, places: _Places) -> Iterator[_Place]:
+def _pairs(rule: TopicRule, places: _Places) -> Iterator[_Place]:
     """Yield where a word of a rule is near one of its other words, in either order."""
     sides = places[rule.words], places.get(rule.near, [])
     latest: dict[int, _Place] = {}
@@ -584,9 +584,9 @@ def _covered(places: Iterable[_Place]) -> set[int]:
 
 
 @cache
-def _rules() -> dict[str, list[tuple[str, Rule]]]:
+def _rules() -> dict[str, list[tuple[str, TopicRule]]]:
     """Return the rules with their topics, by their words."""
-    found: dict[str, list[tuple[str, Rule]]] = {}
+    found: dict[str, list[tuple[str, TopicRule]]] = {}
     for topic, rules in RULES.items():
         for rule in rules:
             found.setdefault(rule.words, []).append((topic, rule))

@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from node.formats.analysis.contents import contents_of
+from node.formats.analysis.contents import extract_contents
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import UNREADABLE, in_r4
+from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.search import CATEGORY_OF, DATES, DOCUMENT
 
 ALL_KINDS = frozenset(DATES) - {DOCUMENT}
@@ -30,7 +30,7 @@ _BY_CODE = {code: kinds for kinds, codes, _ in _SECTIONS for code in codes.split
 _BY_TITLE = [(re.compile(words, re.IGNORECASE), kinds) for kinds, _, words in _SECTIONS]
 
 
-def unsearched_kinds(resource: dict[str, Any] | None, categories: Iterable[str]) -> frozenset[str]:
+def unsearchable_types(resource: dict[str, Any] | None, categories: Iterable[str]) -> frozenset[str]:
     """Return the types that a record may hold beside the resource that it is. None is a record that nobody can read.
 
     A file without such structure, such as a scan, counts by its ``categories``.
@@ -39,12 +39,12 @@ def unsearched_kinds(resource: dict[str, Any] | None, categories: Iterable[str])
     by_category = frozenset(kind for kind, names in CATEGORY_OF.items() if not filed.isdisjoint(names))
     if resource is None:
         return by_category
-    contents = contents_of(resource)
+    contents = extract_contents(resource)
     if contents.faults or resource is UNREADABLE:
         return ALL_KINDS
     found = set[str]()
     for _, each in (*contents.own, *contents.attached):
-        kind = in_r4(each)["resourceType"] if isinstance(each.get("resourceType"), str) else ""
+        kind = convert_to_r4(each)["resourceType"] if isinstance(each.get("resourceType"), str) else ""
         if each is not resource or kind != resource["resourceType"]:
             found.add(kind)
         if kind == "Composition":

@@ -11,7 +11,7 @@ from typing import Any
 from caretrace.keys.did import is_did
 from caretrace.protocol.codes import CATEGORIES, PURPOSE_SYSTEM, PURPOSES
 from caretrace.protocol.genesis import Genesis
-from node.formats.fhir.elements import URI_SYSTEM, coding
+from node.formats.fhir.elements import URI_SYSTEM, make_coding
 
 Resource = dict[str, Any]
 Line = Mapping[str, Any]
@@ -39,7 +39,7 @@ _INTERACTIONS: dict[str, tuple[str, str, str | None]] = {
 _OTHER = ("operation", "E", None)
 
 
-def bundle(
+def audit_event_bundle(
     lines: Sequence[Line], genesis: Genesis, members: Sequence[Line], *, are_disclosures: bool = False
 ) -> Resource:
     """Return a Bundle with an AuditEvent for each trail entry. ``members`` provides the nodes' addresses.
@@ -224,7 +224,7 @@ def _purpose(line: Line) -> Resource:
 
 
 def _coding(system: str, code: str, display: str) -> Resource:
-    return coding(system, code) | {"display": display}
+    return make_coding(system, code) | {"display": display}
 
 
 def _network(member: str, addresses: Sequence[str]) -> Resource:

@@ -28,14 +28,14 @@ from caretrace.protocol.consent import ALWAYS, DATED, PROVISION_DEPTH_MAX, Exclu
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.elements import (
     URI_SYSTEM,
-    Element,
     FhirError,
-    Names,
-    coding,
-    concept,
+    LedgerNameMapper,
+    StrictElementReader,
+    format_fhir_datetime,
+    make_codeable_concept,
+    make_coding,
     parse_day,
     parse_seconds,
-    show_seconds,
 )
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ _TO_SIGN = ("active", "proposed")
 
 
 @dataclass(frozen=True, kw_only=True)
-class StatedConsent:
+class ParsedConsent:
     """A Consent in the ledger's terms: patient, performer, status, and transaction payload (``call``).
 
     ``exclusion`` is a second payload, sent before ``call``: the document denies something and permits exceptions.
@@ -92,7 +92,7 @@ class StatedConsent:
         return [self.call] if self.exclusion is None else [self.exclusion, self.call]
 
 
-def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) -> StatedConsent:
+def read_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[str, ...] = ()) -> ParsedConsent:
     """Read a Consent. ``purposes`` are what it permits for, if it names none.
 
     A root that denies overrides whatever else is granted. If it contains permits, they are granted too.
@@ -102,11 +102,11 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
     """
     left_out: list[str] = []
     refused: list[FhirError] = []
-    consent = Element(resource, "Consent", left_out, refused)
+    consent = StrictElementReader(resource, "Consent", left_out, refused)
     if consent.text("resourceType") != "Consent":
         raise FhirError("fhir.invalid", "Consent.resourceType", "the file does not contain a Consent")
-    _pass_over_servers_words(consent)
-    _pass_over_our_words(consent, names)
+    _skip_server_elements(consent)
+    _skip_own_elements(consent, names)
     status = consent.text("status")
     if status not in (*_TO_SIGN, "inactive"):
         detail = f"{status}: only active, proposed and inactive are supported"
@@ -122,7 +122,9 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
     root = _read_root(consent, names, opted, refused)
     signed_for = None if performer == patient else patient
     calls = root and consent.attempt(
-        lambda: calls_of(root.provision, signed_for, dated, limits, is_typed=root.is_typed, purposes=purposes)
+        lambda: consent_payloads_of(
+            root.provision, signed_for, dated, limits, is_typed=root.is_typed, purposes=purposes
+        )
     )
     consent.leave_out(*_PAPERS)
     consent.end()
@@ -131,7 +133,7 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
         error.left_out = tuple(left_out)
         raise error
     is_active = status in _TO_SIGN
-    return StatedConsent(
+    return ParsedConsent(
         patient=patient,
         performer=performer,
         call=calls.call,
@@ -142,7 +144,7 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
     )
 
 
-def write_consent(stated: StatedConsent, names: Names) -> dict[str, Any]:
+def write_consent(stated: ParsedConsent, names: LedgerNameMapper) -> dict[str, Any]:
     """Write a Consent with everything that the payload says."""
     call = stated.call
     patient, performer = encode_did(stated.patient), encode_did(stated.performer)
@@ -155,8 +157,8 @@ def write_consent(stated: StatedConsent, names: Names) -> dict[str, Any]:
         "resourceType": "Consent",
         "modifierExtension": _write_limits(call, is_whole=stated.exclusion is not None) + paused + withheld,
         "status": _STATUS[stated.is_active],
-        "scope": concept(*SCOPE),
-        "category": [concept(*CATEGORY)],
+        "scope": make_codeable_concept(*SCOPE),
+        "category": [make_codeable_concept(*CATEGORY)],
         "patient": names.write_reference(patient, "Patient"),
         "dateTime": call.dated,
         "performer": [names.write_reference(performer, "Patient" if performer == patient else "RelatedPerson")],
@@ -167,12 +169,12 @@ def write_consent(stated: StatedConsent, names: Names) -> dict[str, Any]:
     return {name: value for name, value in written.items() if value}
 
 
-def complete_draft(draft: dict[str, Any], names: Names, name: str, day: str) -> dict[str, Any]:
+def complete_draft(draft: dict[str, Any], names: LedgerNameMapper, name: str, day: str) -> dict[str, Any]:
     """Add the missing elements that R4 and IHE require to a proposed Consent. They change no rule.
 
     ``name`` is the id of the draft, and ``day`` the one on which it was made.
     """
-    required: dict[str, Any] = {"category": [concept(*CATEGORY)], "dateTime": day}
+    required: dict[str, Any] = {"category": [make_codeable_concept(*CATEGORY)], "dateTime": day}
     required["organization"] = _organization(names)
     if not draft.keys() & {"policy", "policyRule"}:
         required["policy"] = _POLICY
@@ -181,7 +183,7 @@ def complete_draft(draft: dict[str, Any], names: Names, name: str, day: str) -> 
     return required | draft
 
 
-def _pass_over_servers_words(consent: Element) -> None:
+def _skip_server_elements(consent: StrictElementReader) -> None:
     # A server replaces id, version and time (http.html#create), and a generated narrative only repeats the rest.
     if (meta := consent.element("meta")) is not None:
         meta.take("versionId")
@@ -192,26 +194,26 @@ def _pass_over_servers_words(consent: Element) -> None:
         consent.left_out.append(text.path)
 
 
-def _organization(names: Names) -> list[dict[str, Any]]:
+def _organization(names: LedgerNameMapper) -> list[dict[str, Any]]:
     # IHE wants to know who enforces the consent. All members of the network do.
     return [{"type": "Organization", "identifier": {"system": URI_SYSTEM, "value": names.system}}]
 
 
-def _pass_over_our_words(consent: Element, names: Names) -> None:
+def _skip_own_elements(consent: StrictElementReader, names: LedgerNameMapper) -> None:
     # R4 and IHE require these elements. In what this ledger wrote they say nothing new.
     consent.skip("organization", lambda value: value == _organization(names))
     consent.skip("policy", lambda value: value == _POLICY)
     consent.skip("sourceReference", lambda value: _is_of_ledger(value, names))
 
 
-def _is_of_ledger(reference: Any, names: Names) -> bool:
+def _is_of_ledger(reference: Any, names: LedgerNameMapper) -> bool:
     match reference:
         case {"type": "Consent", "identifier": {"system": names.system}}:
             return True
     return False
 
 
-def _read_policy_rule(consent: Element, provision: Any) -> Effect | None:
+def _read_policy_rule(consent: StrictElementReader, provision: Any) -> Effect | None:
     """Return the root's type if only the rule says it: to opt in or out, at most for a period and with exceptions."""
     rule = consent.element("policyRule")
     if rule is None:
@@ -234,7 +236,9 @@ class _Root(NamedTuple):
     is_typed: bool
 
 
-def _read_root(consent: Element, names: Names, opted: Effect | None, refused: list[FhirError]) -> _Root | None:
+def _read_root(
+    consent: StrictElementReader, names: LedgerNameMapper, opted: Effect | None, refused: list[FhirError]
+) -> _Root | None:
     element = consent.element("provision")
     if element is None and opted:
         return _Root(Provision(effect=opted), is_typed=True)
@@ -250,7 +254,7 @@ def _read_root(consent: Element, names: Names, opted: Effect | None, refused: li
     return _Root(root, is_typed)
 
 
-def _read_kind(consent: Element) -> None:
+def _read_kind(consent: StrictElementReader) -> None:
     scope, categories = consent.element("scope"), consent.elements("category")
     if scope is None or _read_concept(scope) != SCOPE:
         raise FhirError("fhir.not_enforced", "Consent.scope", f"privacy consents only: {'|'.join(SCOPE)}")
@@ -261,7 +265,7 @@ def _read_kind(consent: Element) -> None:
             consent.left_out.append(category.path)
 
 
-def _read_people(consent: Element, names: Names) -> tuple[bytes, bytes]:
+def _read_people(consent: StrictElementReader, names: LedgerNameMapper) -> tuple[bytes, bytes]:
     """Return the patient and who signs: the performer, or the patient if the consent names none."""
     patient = performer = b""
     with consent.collecting():
@@ -275,7 +279,7 @@ def _read_people(consent: Element, names: Names) -> tuple[bytes, bytes]:
     return patient, performer
 
 
-def _read_person(element: Element | None, path: str, names: Names) -> bytes:
+def _read_person(element: StrictElementReader | None, path: str, names: LedgerNameMapper) -> bytes:
     if element is None:
         raise FhirError("fhir.invalid", path, "must name a person")
     name = names.read_reference(element)
@@ -284,7 +288,7 @@ def _read_person(element: Element | None, path: str, names: Names) -> bytes:
     return parse_did(name)
 
 
-def _read_limits(extensions: list[Element]) -> dict[str, Any]:
+def _read_limits(extensions: list[StrictElementReader]) -> dict[str, Any]:
     limits: dict[str, Any] = {}
     for extension in extensions:
         with extension.collecting():
@@ -292,7 +296,7 @@ def _read_limits(extensions: list[Element]) -> dict[str, Any]:
     return limits
 
 
-def _read_limit(extension: Element, limits: dict[str, Any]) -> None:
+def _read_limit(extension: StrictElementReader, limits: dict[str, Any]) -> None:
     url = extension.text("url") or ""
     name = url.removeprefix(LIMITS)
     kind = {"uses": "valuePositiveInt", "records": "valuePositiveInt"}.get(name, "valueBoolean")
@@ -312,9 +316,9 @@ def _is_positive(value: object) -> bool:
 
 
 def _write_limits(call: Grant | Exclude, *, is_whole: bool) -> list[dict[str, Any]]:
-    """Write the limits that FHIR lacks. ``is_whole``: the document means its exclusion and its grant."""
+    """Write the limits that FHIR lacks. ``is_snapshot_complete``: the document means its exclusion and its grant."""
     if isinstance(call, Exclude):
-        said = {"exclusion": permits(call.provision), "emergency": call.emergency}
+        said = {"exclusion": permits_anything(call.provision), "emergency": call.emergency}
         return [{"url": f"{LIMITS}{name}", "valueBoolean": True} for name, value in said.items() if value]
     limits = {"uses": call.uses, "records": call.records_max}
     written: list[dict[str, Any]] = [
@@ -338,7 +342,7 @@ _CRITERIA = ("period", "actions", "purposes", "categories", "tags", "records", "
 
 
 @dataclass(frozen=True)
-class Calls:
+class ConsentPayloads:
     """The payloads for a Consent. ``exclusion`` is set if ``call`` covers only its permitting half.
 
     ``lacks_purpose``: the document permits something without a purpose, so only its denials became a payload.
@@ -349,7 +353,7 @@ class Calls:
     lacks_purpose: bool = False
 
 
-def calls_of(
+def consent_payloads_of(
     root: Provision,
     patient: bytes | None,
     dated: str | None,
@@ -357,7 +361,7 @@ def calls_of(
     *,
     is_typed: bool,
     purposes: tuple[str, ...] = (),
-) -> Calls:
+) -> ConsentPayloads:
     """Return the grant, the exclusion or both for a Consent's root provision.
 
     Args:
@@ -374,12 +378,12 @@ def calls_of(
     only = "grant" if limits.get("grant") else ""
     if not is_typed:
         root, only = _give_type(root)
-    if not permits(root) or only == "exclude" or limits.get("exclusion") or limits.get("emergency"):
+    if not permits_anything(root) or only == "exclude" or limits.get("exclusion") or limits.get("emergency"):
         for name in ("uses", "records", "grant"):
             if name in limits:
                 detail = f"{name}: a provision that denies cannot have limits"
                 raise FhirError("fhir.not_enforced", "Consent.modifierExtension", detail)
-        return Calls(Exclude(root, bool(limits.get("emergency")), patient, dated))
+        return ConsentPayloads(Exclude(root, bool(limits.get("emergency")), patient, dated))
     # In FHIR R4, reading is the only action that a consent without actions means.
     if root.effect == "permit" or limits.get("grant"):
         granted = replace(root, actions=_UNNAMED.get(root.actions, root.actions))
@@ -391,12 +395,12 @@ def calls_of(
     exclusion = Exclude(root, False, patient, dated)
     if not granted.purposes:
         if not is_grant:
-            return Calls(exclusion, lacks_purpose=True)
+            return ConsentPayloads(exclusion, lacks_purpose=True)
         raise FhirError(
             "consent.purpose_empty", "Consent.provision.purpose", "a grant requires a purpose, such as TREAT"
         )
     grant = Grant(granted, limits.get("uses"), patient, limits.get("records"), dated)
-    return Calls(grant) if is_grant else Calls(grant, exclusion)
+    return ConsentPayloads(grant) if is_grant else ConsentPayloads(grant, exclusion)
 
 
 def _root_of(call: Grant | Exclude) -> Provision:
@@ -407,9 +411,9 @@ def _root_of(call: Grant | Exclude) -> Provision:
     return replace(call.provision, actions=meant.get(call.provision.actions, call.provision.actions))
 
 
-def permits(provision: Provision) -> bool:
+def permits_anything(provision: Provision) -> bool:
     """Tell whether a provision, or one in it, permits anything."""
-    return provision.effect == "permit" or any(map(permits, provision.provisions))
+    return provision.effect == "permit" or any(map(permits_anything, provision.provisions))
 
 
 def _give_type(root: Provision) -> tuple[Provision, str]:
@@ -420,7 +424,7 @@ def _give_type(root: Provision) -> tuple[Provision, str]:
     is_clear = bool(root.provisions) and not root.tags
     if is_clear and all(each.effect == "permit" for each in root.provisions):
         return replace(root, effect="deny"), "grant"
-    if is_clear and not any(map(permits, root.provisions)):
+    if is_clear and not any(map(permits_anything, root.provisions)):
         return replace(root, effect="permit"), "exclude"
     detail = "must be permit or deny, unless all provisions in this one permit, or all deny"
     raise FhirError("fhir.invalid", "Consent.provision.type", detail)
@@ -467,11 +471,11 @@ def _purposes(provision: Provision) -> tuple[str, ...]:
     """Return the purposes for which a provision permits anything; empty if a permit in it is for every purpose."""
     if provision.purposes or provision.effect == "permit":
         return provision.purposes
-    found = [_purposes(each) for each in provision.provisions if permits(each)]
+    found = [_purposes(each) for each in provision.provisions if permits_anything(each)]
     return tuple(dict.fromkeys(purpose for each in found for purpose in each)) if all(found) else ()
 
 
-def with_labels_meant(
+def expand_implied_labels(
     provision: Provision, labels: Mapping[bytes, str], tag_of: Callable[[str], bytes], levels: int = PROVISION_DEPTH_MAX
 ) -> Provision:
     """Return a provision that names all labels which the document means. ``labels`` has the codes of its tags.
@@ -479,12 +483,12 @@ def with_labels_meant(
     Most records have no label, and count as normal. So a permit for normal records, or for a higher level, becomes a
     permit for all records except the more confidential ones.
     """
-    inner = tuple(with_labels_meant(each, labels, tag_of, levels - 1) for each in provision.provisions)
+    inner = tuple(expand_implied_labels(each, labels, tag_of, levels - 1) for each in provision.provisions)
     named = [labels[tag] for tag in provision.tags if tag in labels]
     meant = [label for each in named for label in labels_meant(each, provision.effect)]
     is_by_level = len(named) == len(provision.tags) and "N" in meant and {*named} <= {*CONFIDENTIALITY}
     # A deeper permit would win over the added denial.
-    if provision.effect == "permit" and is_by_level and levels > 1 and not any(map(permits, inner)):
+    if provision.effect == "permit" and is_by_level and levels > 1 and not any(map(permits_anything, inner)):
         # A sensitive topic makes a record restricted, also without that label.
         shut = [label for label in (CONFIDENTIALITY if "R" in meant else SENSITIVITIES) if label not in meant]
         denial = (Provision(effect="deny", tags=tuple(map(tag_of, shut))),) if shut else ()
@@ -512,14 +516,14 @@ _OF_MANY_CATEGORIES = frozenset({"laboratory", "note", "document"})
 """A resource that gets one of these categories by its type may also belong to any other."""
 
 
-def _read_coding(element: Element) -> tuple[str, str]:
+def _read_coding(element: StrictElementReader) -> tuple[str, str]:
     """Return system and code of a Coding; a version or a choice by the user is refused."""
     system, code = element.text("system") or "", element.text("code") or ""
     element.end()
     return system, code
 
 
-def _read_concept(element: Element) -> tuple[str, str]:
+def _read_concept(element: StrictElementReader) -> tuple[str, str]:
     """Return system and code of a CodeableConcept that has one coding.
 
     Raises:
@@ -534,7 +538,7 @@ def _read_concept(element: Element) -> tuple[str, str]:
 
 
 def _read_provision(
-    element: Element, names: Names, levels: int = PROVISION_DEPTH_MAX, default: str | None = None
+    element: StrictElementReader, names: LedgerNameMapper, levels: int = PROVISION_DEPTH_MAX, default: str | None = None
 ) -> Provision:
     """Read a provision and those in it; what is absent does not restrict. ``default`` stands for an absent type.
 
@@ -573,19 +577,22 @@ def _read_provision(
     )
 
 
-def _write_provision(provision: Provision, names: Names) -> dict[str, Any]:
+def _write_provision(provision: Provision, names: LedgerNameMapper) -> dict[str, Any]:
     """Write a provision and those in it; what does not restrict is left away, as FHIR has no empty elements."""
     written = {
         "type": provision.effect,
         "period": _write_period(provision.period),
         "actor": [
-            {"role": concept(PARTICIPATION_SYSTEM, RECIPIENT), "reference": names.write_reference(name, kind)}
+            {
+                "role": make_codeable_concept(PARTICIPATION_SYSTEM, RECIPIENT),
+                "reference": names.write_reference(name, kind),
+            }
             for kind, name in _actors(provision)
         ],
-        "action": [concept(ACTION_SYSTEM, ACTIONS[action]) for action in provision.actions],
+        "action": [make_codeable_concept(ACTION_SYSTEM, ACTIONS[action]) for action in provision.actions],
         "securityLabel": names.write_labels(provision.tags),
-        "purpose": [coding(PURPOSE_SYSTEM, purpose) for purpose in provision.purposes],
-        "class": [coding(CATEGORIES[name].system, CATEGORIES[name].code) for name in provision.categories],
+        "purpose": [make_coding(PURPOSE_SYSTEM, purpose) for purpose in provision.purposes],
+        "class": [make_coding(CATEGORIES[name].system, CATEGORIES[name].code) for name in provision.categories],
         "dataPeriod": _write_days(provision.days),
         "data": [
             {"meaning": "instance", "reference": names.write_reference(IdKind.RECORD.id(record), "DocumentReference")}
@@ -601,7 +608,7 @@ _PURPOSES = {(PURPOSE_SYSTEM, code): code for code in PURPOSES}
 _CATEGORIES = {(category.system, category.code): name for name, category in CATEGORIES.items()}
 
 
-def _read_each(elements: Sequence[Element], read: Callable[[Element], T]) -> tuple[T, ...]:
+def _read_each(elements: Sequence[StrictElementReader], read: Callable[[StrictElementReader], T]) -> tuple[T, ...]:
     found = []
     for element in elements:
         with element.collecting():
@@ -610,9 +617,11 @@ def _read_each(elements: Sequence[Element], read: Callable[[Element], T]) -> tup
 
 
 def _read_codes(
-    elements: Sequence[Element], read: Callable[[Element], tuple[str, str]], known: Mapping[tuple[str, str], str]
+    elements: Sequence[StrictElementReader],
+    read: Callable[[StrictElementReader], tuple[str, str]],
+    known: Mapping[tuple[str, str], str],
 ) -> tuple[str, ...]:
-    def code_of(element: Element) -> str:
+    def code_of(element: StrictElementReader) -> str:
         system, code = read(element)
         # The element has only one code system here, so a code without it is clear.
         system = system or next(iter(known))[0]
@@ -623,12 +632,12 @@ def _read_codes(
     return _read_each(elements, code_of)
 
 
-def _read_classes(elements: Sequence[Element], *, is_permit: bool) -> tuple[str, ...]:
+def _read_classes(elements: Sequence[StrictElementReader], *, is_permit: bool) -> tuple[str, ...]:
     """Return the categories that classes of content mean. Some systems name resource types instead.
 
     A denial of a type excludes its whole category. A permit for it needs a category that holds nothing else.
     """
-    codings: list[tuple[Element, tuple[str, str]]] = []
+    codings: list[tuple[StrictElementReader, tuple[str, str]]] = []
     for element in elements:
         with element.collecting():
             codings.append((element, _read_coding(element)))
@@ -658,7 +667,7 @@ def _actors(provision: Provision) -> Iterator[tuple[str, str]]:
     yield from (("CareTeam", IdKind.STUDY.id(study)) for study in provision.studies)
 
 
-def _read_actors(elements: Sequence[Element], names: Names) -> dict[str, tuple[Any, ...]]:
+def _read_actors(elements: Sequence[StrictElementReader], names: LedgerNameMapper) -> dict[str, tuple[Any, ...]]:
     found: dict[str, list[Any]] = {
         "practitioners": [],
         "members": [],
@@ -686,21 +695,21 @@ def _read_actors(elements: Sequence[Element], names: Names) -> dict[str, tuple[A
     return {kind: tuple(each) for kind, each in found.items()}
 
 
-def _read_role(element: Element) -> None:
+def _read_role(element: StrictElementReader) -> None:
     role = element.element("role")
     if role is None or _read_concept(role) not in _ROLES:
         detail = f"only recipients of information are supported: {PARTICIPATION_SYSTEM}|{RECIPIENT}"
         raise FhirError("fhir.not_enforced", f"{element.path}.role", detail)
 
 
-def _read_actor(element: Element, names: Names) -> str:
+def _read_actor(element: StrictElementReader, names: LedgerNameMapper) -> str:
     reference = element.element("reference")
     if reference is None:
         raise FhirError("fhir.invalid", f"{element.path}.reference", "must name an actor")
     return names.read_reference(reference)
 
 
-def _read_data(element: Element, names: Names) -> bytes:
+def _read_data(element: StrictElementReader, names: LedgerNameMapper) -> bytes:
     meaning, reference = element.text("meaning"), element.element("reference")
     element.end()
     if meaning != "instance":
@@ -715,7 +724,7 @@ def _read_data(element: Element, names: Names) -> bytes:
     return IdKind.RECORD.parse(name)
 
 
-def _read_period(element: Element, name: str) -> Period:
+def _read_period(element: StrictElementReader, name: str) -> Period:
     found = element.element(name)
     if found is None:
         return ALWAYS
@@ -731,7 +740,11 @@ def _read_period(element: Element, name: str) -> Period:
 
 def _write_period(period: Period) -> dict[str, str]:
     ends = (("start", period.start), ("end", period.end))
-    return {name: show_seconds(min(value, _LAST_S), is_end=name == "end") for name, value in ends if value is not None}
+    return {
+        name: format_fhir_datetime(min(value, _LAST_S), is_end=name == "end")
+        for name, value in ends
+        if value is not None
+    }
 
 
 def _write_days(days: Period) -> dict[str, str]:
@@ -745,7 +758,7 @@ def _write_days(days: Period) -> dict[str, str]:
 _LISTS = ("searchset", "collection")
 
 
-def consent_in(resource: Any) -> tuple[Any, list[str]]:
+def extract_consent(resource: Any) -> tuple[Any, list[str]]:
     """Return the one Consent of a Bundle, and the paths of its other entries; return any other resource as it is.
 
     If a Bundle has several Consents, the active one is meant.

@@ -78,7 +78,7 @@ def _steps(path: str) -> tuple[tuple[str, ...], ...]:
 _NESTING = (dict, list)
 
 
-def objects_of(resource: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+def walk_objects(resource: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield a resource and every object in it, each with the name of the element that it stands in.
 
     The list grows while it is read, since a sender may nest as deep as they like.
@@ -133,7 +133,7 @@ class FhirError(ValueError):
         return joined
 
 
-def once_each(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
+def reject_duplicate_keys(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object from its pairs, as the ``object_pairs_hook`` of ``json.loads``.
 
     Raises:
@@ -146,7 +146,7 @@ def once_each(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
-class Element:
+class StrictElementReader:
     """Reads the children of one FHIR element; ``end`` refuses those that were not read.
 
     ``left_out`` collects the paths of what says nothing about who may do what, and is kept nowhere. ``refused``
@@ -213,12 +213,12 @@ class Element:
         """Take a value of whatever kind; None if there is none."""
         return self._values.pop(name, None)
 
-    def element(self, name: str) -> "Element | None":
+    def element(self, name: str) -> "StrictElementReader | None":
         """Take an element within this one; None if there is none."""
         value = self._values.pop(name, None)
         return None if value is None else self._within(value, f"{self.path}.{name}")
 
-    def elements(self, name: str) -> "list[Element]":
+    def elements(self, name: str) -> "list[StrictElementReader]":
         """Take a repeated element, in order; empty if there is none."""
         values = self._values.pop(name, [])
         if not isinstance(values, list):
@@ -227,8 +227,8 @@ class Element:
         found = [self._within(each, f"{self.path}.{name}[{place}]") for place, each in enumerate(values)]
         return [each for each in found if each is not None]
 
-    def _within(self, value: Any, path: str) -> "Element | None":
-        return self.attempt(lambda: Element(value, path, self.left_out, self._refused))
+    def _within(self, value: Any, path: str) -> "StrictElementReader | None":
+        return self.attempt(lambda: StrictElementReader(value, path, self.left_out, self._refused))
 
     def skip(self, name: str, is_known: Callable[[Any], bool]) -> None:
         """Take an element whose value is known to say nothing new; leave any other."""
@@ -257,14 +257,14 @@ class Element:
 # --- Codings ----------------------------------------------------------------------------------------------------------
 
 
-def coding(system: str, code: str) -> dict[str, str]:
+def make_coding(system: str, code: str) -> dict[str, str]:
     """Write a Coding."""
     return {"system": system, "code": code}
 
 
-def concept(system: str, code: str) -> dict[str, Any]:
+def make_codeable_concept(system: str, code: str) -> dict[str, Any]:
     """Write a CodeableConcept of one coding."""
-    return {"coding": [coding(system, code)]}
+    return {"coding": [make_coding(system, code)]}
 
 
 # --- Dates and times --------------------------------------------------------------------------------------------------
@@ -342,7 +342,7 @@ def parse_span_ms(text: str, path: str) -> tuple[int, int]:
     return first, first + (999 if second else 59_999)
 
 
-def show_seconds(seconds: int, *, is_end: bool) -> str:
+def format_fhir_datetime(seconds: int, *, is_end: bool) -> str:
     """Format a Unix time as a date if it is a day's first second (with ``is_end``: last), else as a UTC time."""
     moment = datetime.fromtimestamp(seconds, UTC)
     if seconds % _DAY_S == (_DAY_S - 1 if is_end else 0):
@@ -358,7 +358,7 @@ _NO_TAGS: dict[str, bytes] = {}
 
 
 @dataclass(frozen=True)
-class Names:
+class LedgerNameMapper:
     """Maps FHIR references and labels to ledger names and tags. ``system`` is ``urn:caretrace:`` and the chain id.
 
     ``references`` maps what a file calls somebody, ``Practitioner/17`` or ``system|value``, to the ledger's name: a
@@ -370,7 +370,7 @@ class Names:
     references: Mapping[str, str] = field(default_factory=dict)
     tag_of: Callable[[str], bytes | None] = _NO_TAGS.get
 
-    def read_reference(self, element: Element) -> str:
+    def read_reference(self, element: StrictElementReader) -> str:
         """Return the name on the ledger that a Reference stands for.
 
         Raises:
@@ -401,7 +401,7 @@ class Names:
         system = URI_SYSTEM if is_did(name) else self.system
         return {"type": resource_type, "identifier": {"system": system, "value": name}}
 
-    def read_label(self, element: Element) -> bytes:
+    def read_label(self, element: StrictElementReader) -> bytes:
         """Return the tag of a security label, or the tag itself where somebody who did not know the label wrote it.
 
         Raises:
@@ -497,7 +497,7 @@ def _definitions() -> _Definitions:
 
 
 @cache
-def definition_of(name: str) -> _Type | None:
+def type_definition_of(name: str) -> _Type | None:
     """Return the definition of a type; None if it is a primitive one."""
     definitions = _definitions()
     if name not in definitions.types:
@@ -516,20 +516,20 @@ def definition_of(name: str) -> _Type | None:
 
 def element_type(parent: str, name: str) -> tuple[str, bool] | None:
     """Return the type of an element of a type, and whether it is a list; None if R4 has no such element."""
-    defined = definition_of(parent)
+    defined = type_definition_of(parent)
     element = defined.elements.get(name) if defined else None
     return (element.type, element.is_list) if element else None
 
 
-def without_empty(value: Any) -> Any:
+def without_empty_elements(value: Any) -> Any:
     """Leave out elements that say nothing (null, an empty text, list or object), which FHIR forbids and many send."""
     if isinstance(value, list):
-        return [without_empty(each) for each in value]
+        return [without_empty_elements(each) for each in value]
     if not isinstance(value, dict):
         return value
     found = dict[str, Any]()
     for name, each in value.items():
-        kept = without_empty(each)
+        kept = without_empty_elements(each)
         # Among texts, and the extensions of texts (_given), null keeps the place of what stands in the other list.
         if not name.startswith("_") and isinstance(kept, list) and any(isinstance(item, dict) for item in kept):
             kept = [item for item in kept if not _says_nothing(item)]
@@ -542,7 +542,7 @@ def _says_nothing(value: Any) -> bool:
     return value is None or value in ("", {}) or (isinstance(value, list) and all(map(_says_nothing, value)))
 
 
-def faults_in(resource: Mapping[str, Any], path: str = "") -> list[FhirError]:
+def find_validation_errors(resource: Mapping[str, Any], path: str = "") -> list[FhirError]:
     """Return what is wrong with a resource, each by its element; ``path`` is where it stands if not by itself.
 
     After ``FAULTS_MAX`` faults, the rest is not checked: a list of the wrong type may have millions of items.
@@ -557,7 +557,7 @@ def _faults(value: Any, name: str, path: str) -> Iterator[FhirError]:
         if name not in R4_TYPES:
             yield FhirError(INVALID, path, f"{name[:64] or 'this'} is not a resource type in FHIR R4")
             return
-    defined = definition_of(name)
+    defined = type_definition_of(name)
     if defined is None:
         yield from _primitive_faults(value, name, path)
     elif not isinstance(value, dict):

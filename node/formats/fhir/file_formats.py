@@ -13,7 +13,7 @@ from xml.parsers import expat
 from xml.sax.saxutils import quoteattr
 
 from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
-from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, once_each
+from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, reject_duplicate_keys
 from node.formats.text_extraction import OLD_WORD, PDF, ZIP, decode_text, is_text
 
 # --- Resources in files -----------------------------------------------------------------------------------------------
@@ -51,7 +51,7 @@ def may_have_text(beginning: bytes) -> bool:
     return beginning.startswith((PDF, ZIP, OLD_WORD)) or is_text(beginning)
 
 
-def can_be_read(beginning: bytes) -> bool:
+def is_classifiable(beginning: bytes) -> bool:
     """Tell from a file's first bytes whether its content can be classified; a picture's cannot."""
     return is_dicom(beginning) or beginning.startswith(GZIP) or may_have_text(beginning[:64])
 
@@ -80,10 +80,10 @@ def parse_resource(content: bytes) -> Any:
         ValueError: it is not JSON.
         RecursionError: it is nested too deep.
     """
-    return json.loads(content, parse_float=str, parse_constant=str, object_pairs_hook=once_each)
+    return json.loads(content, parse_float=str, parse_constant=str, object_pairs_hook=reject_duplicate_keys)
 
 
-def resource_in(content: bytes) -> dict[str, Any] | None:
+def read_file_as_resource(content: bytes) -> dict[str, Any] | None:
     """Return what a file holds as a FHIR resource: a CDA document as a Composition, a letter as a Binary.
 
     None if nobody can read it, such as a picture.
@@ -91,27 +91,27 @@ def resource_in(content: bytes) -> dict[str, Any] | None:
     Raises:
         FhirError: it is a resource with a duplicate JSON key, which parsers would read differently.
     """
-    if not can_be_read(content):
+    if not is_classifiable(content):
         return None
     if may_be_json(content[:64]) and (found := _resource_in_json(content)):
         return found
-    return (resource_in_xml(content) if is_markup(content) else None) or {"resourceType": "Binary", "data": content}
+    return (xml_to_resource(content) if is_markup(content) else None) or {"resourceType": "Binary", "data": content}
 
 
-def resource_in_pieces(pieces: Iterable[bytes]) -> dict[str, Any] | None:
+def read_stream_as_resource(pieces: Iterable[bytes]) -> dict[str, Any] | None:
     """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs."""
     rest, content = iter(pieces), bytearray()
     for piece in rest:
         content += piece
-        if len(content) >= BEGINNING_BYTES and not can_be_read(bytes(content[:BEGINNING_BYTES])):
+        if len(content) >= BEGINNING_BYTES and not is_classifiable(bytes(content[:BEGINNING_BYTES])):
             return None
         if len(content) > RESOURCE_BYTES_MAX:
-            outline = Outline()
+            outline = LargeFileOutline()
             outline.add(bytes(content))
             while outline.wants_more and (more := next(rest, None)) is not None:
                 outline.add(more)
             return outline.resource()
-    return resource_in(bytes(content))
+    return read_file_as_resource(bytes(content))
 
 
 def _resource_in_json(content: bytes) -> dict[str, Any] | None:
@@ -190,7 +190,7 @@ class _Element:
         return " ".join(text for each in self.all() for text in each.texts)
 
 
-def resource_in_xml(content: bytes) -> dict[str, Any] | None:
+def xml_to_resource(content: bytes) -> dict[str, Any] | None:
     """Return a clinical document as a FHIR resource in JSON; None if it is no such document."""
     try:
         root = _parse_xml(content)
@@ -377,7 +377,7 @@ def _composition(document: _Element) -> dict[str, Any]:
         "meta": {"versionId": "".join(each.attributes.get("value", "") for each in document.at("versionNumber"))},
         "title": " ".join(each.text for each in document.at("title")),
         "type": [_concept(each) for each in document.at("code")],
-        "date": [date_of(each.attributes.get("value", "")) for each in document.at("effectiveTime")],
+        "date": [hl7_time_to_date(each.attributes.get("value", "")) for each in document.at("effectiveTime")],
         "confidentiality": [level for level in levels if level],
         "text": {"div": text},
         "subject": {"reference": "#patient"},
@@ -408,13 +408,13 @@ def _person(document: _Element) -> dict[str, Any]:
     """Return the name, the date of birth and the death of a document's patient."""
     path = "recordTarget/patientRole/patient"
     given, family = ([each.text for each in document.at(f"{path}/name/{part}")] for part in ("given", "family"))
-    born = [date_of(each.attributes.get("value", "")) for each in document.at(f"{path}/birthTime")]
+    born = [hl7_time_to_date(each.attributes.get("value", "")) for each in document.at(f"{path}/birthTime")]
     died, stated = (
         "".join(each.attributes.get("value", "") for each in document.at(f"{path}/{name}"))
         for name in ("deceasedTime", "deceasedInd")
     )
     person = {"name": [{"given": given, "family": " ".join(family)}], "birthDate": "".join(born[:1])}
-    return person | death_of(died, has_died=stated == "true")
+    return person | deceased_element(died, has_died=stated == "true")
 
 
 def _number(element: _Element) -> dict[str, str]:
@@ -435,19 +435,21 @@ def _days(elements: list[_Element]) -> Iterator[str]:
     for element in elements:
         if element.name == "effectiveTime":
             for time in (element, *element.children):
-                if date := date_of(time.attributes.get("value", "")):
+                if date := hl7_time_to_date(time.attributes.get("value", "")):
                     yield date
 
 
-def date_of(time: str) -> str:
+def hl7_time_to_date(time: str) -> str:
     """Return a time of HL7 or DICOM (``20240502101500+0200``, ``2019``) as a date of FHIR."""
     digits = time[:8]
     return "-".join(filter(None, (digits[:4], digits[4:6], digits[6:8]))) if digits.isdecimal() else ""
 
 
-def death_of(time: str, *, has_died: bool) -> dict[str, Any]:
+def deceased_element(time: str, *, has_died: bool) -> dict[str, Any]:
     """Return a Patient's element for a death. "Alive" is left out: an older letter must not take a death back."""
-    return {"deceasedDateTime": day} if (day := date_of(time)) else {"deceasedBoolean": True} if has_died else {}
+    return (
+        {"deceasedDateTime": day} if (day := hl7_time_to_date(time)) else {"deceasedBoolean": True} if has_died else {}
+    )
 
 
 # --- Large resources --------------------------------------------------------------------------------------------------
@@ -486,7 +488,7 @@ UNREADABLE: dict[str, Any] = {
 """Stands for a resource that nobody can classify: every exclusion is about it, by category, label or date."""
 
 
-class Outline:
+class LargeFileOutline:
     """What is kept of a large file: JSON without its attachments, or the beginning of another file."""
 
     def __init__(self) -> None:
@@ -515,7 +517,7 @@ class Outline:
         """
         content, head = bytes(self._kept), bytes(self._head)
         if b'"resourceType"' not in content:
-            return {"resourceType": "Binary", "data": head, PARTIAL: True} if can_be_read(head) else None
+            return {"resourceType": "Binary", "data": head, PARTIAL: True} if is_classifiable(head) else None
         found = _resource_in_json(content) if len(content) <= RESOURCE_BYTES_MAX else None
         return UNREADABLE if found is None else found | {PARTIAL: True}
 
@@ -568,7 +570,7 @@ _R4_ELEMENT_NAMES = {
 """By the type in R4: the elements of other versions, and what R4 calls them."""
 
 
-def in_r4(resource: dict[str, Any]) -> dict[str, Any]:
+def convert_to_r4(resource: dict[str, Any]) -> dict[str, Any]:
     """Return a resource as R4 writes it, or itself if there is nothing to rename."""
     kind = str(resource.get("resourceType"))
     known = _R4_TYPE_NAMES.get(kind, kind)

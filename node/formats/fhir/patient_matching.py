@@ -31,7 +31,7 @@ Verdict = Literal["this", "another", "no patient", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
-class PatientNames:
+class PatientReferenceMatcher:
     """Decides whether a Reference means one patient, by the ids that a file uses for them.
 
     Attributes:
@@ -64,7 +64,7 @@ class PatientNames:
         name = url.partition("/_history/")[0]
         return name in self.entries or "/".join(name.split("/")[-2:]) in self.entries
 
-    def within(self, bundle: dict[str, Any]) -> "PatientNames":
+    def within(self, bundle: dict[str, Any]) -> "PatientReferenceMatcher":
         """Return what a Bundle calls the patient beside that: it may have a Patient entry of its own."""
         ids, urls, identifiers, entries = set(self.ids), set(self.urls), set(self.identifiers), dict(self.entries)
         for entry in values_at(bundle, "entry"):
@@ -72,14 +72,14 @@ class PatientNames:
             if not isinstance(resource, dict):
                 continue
             url = str(entry.get("fullUrl", ""))
-            numbers = numbers_of(resource)
+            numbers = identifier_pairs_of(resource)
             if resource.get("resourceType") == "Patient" and (resource.get("id") in ids or numbers & identifiers):
                 ids |= {str(resource["id"])} if "id" in resource else set()
                 identifiers |= numbers
                 urls |= {url} if url else set()
             elif url:
                 entries[url] = str(resource.get("resourceType"))
-        return PatientNames(frozenset(ids), frozenset(urls), frozenset(identifiers), entries)
+        return PatientReferenceMatcher(frozenset(ids), frozenset(urls), frozenset(identifiers), entries)
 
     def _by_text(self, text: str, contained: Mapping[str, dict[str, Any]]) -> Verdict:
         if text in self.urls:
@@ -119,21 +119,23 @@ class PatientNames:
         return "another" if number[0] in {system for system, _ in self.identifiers} else "unknown"
 
 
-def numbers_of(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+def identifier_pairs_of(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
     """Return system and value of each of a Patient's identifiers."""
     found = [each for each in values_at(person, "identifier") if isinstance(each, dict) and "value" in each]
     return frozenset((str(each.get("system", "")), str(each["value"])) for each in found)
 
 
-def shared_numbers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+def shared_identifiers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
     """Return the identifiers of a Patient whose type says that others may have them too, such as a family's policy.
 
     Return none if the Patient has no other identifier: then its system uses them for patients.
     """
     listed = [each for each in values_at(person, "identifier") if isinstance(each, dict)]
-    shared = numbers_of({"identifier": [each for each in listed if _is_shared(each)]})
-    others = (f"{system}|{value}" for system, value in numbers_of(person) - shared if not value.startswith("did:"))
-    return shared if shared and not all(map(is_placeholder, others)) else frozenset()
+    shared = identifier_pairs_of({"identifier": [each for each in listed if _is_shared(each)]})
+    others = (
+        f"{system}|{value}" for system, value in identifier_pairs_of(person) - shared if not value.startswith("did:")
+    )
+    return shared if shared and not all(map(is_placeholder_identifier, others)) else frozenset()
 
 
 def _is_shared(identifier: dict[str, Any]) -> bool:
@@ -141,7 +143,7 @@ def _is_shared(identifier: dict[str, Any]) -> bool:
     return "MR" not in types and not _SHARED_TYPES.isdisjoint(types)
 
 
-def is_placeholder(number: str) -> bool:
+def is_placeholder_identifier(number: str) -> bool:
     """Tell whether a ``system|value`` only says that the identifier is not known, such as 999-99-9999 or UNKNOWN."""
     system, _, value = number.rpartition("|")
     plain = re.sub(r"[\W_]", "", value.casefold())
@@ -149,40 +151,44 @@ def is_placeholder(number: str) -> bool:
     return system in _NULL_FLAVORS or is_invented or _PLACEHOLDER.fullmatch(plain) is not None
 
 
-def merged_with(person: dict[str, Any]) -> list[dict[str, Any]]:
+def merge_links_of(person: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the References to the Patients that a Patient replaces, or is replaced by. They are one person."""
     links = [each for each in values_at(person, "link") if isinstance(each, dict)]
     merges = [each for each in links if each.get("type") in ("replaces", "replaced-by")]
     return [other for each in merges for other in values_at(each, "other") if isinstance(other, dict)]
 
 
-def merged_numbers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+def merged_identifiers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
     """Return the identifiers by which a Patient names those that it was merged with."""
-    others = merged_with(person)
+    others = merge_links_of(person)
     searches = [_SEARCH.fullmatch(unquote(str(other.get("reference")))) for other in others]
-    return frozenset((each["system"], each["value"]) for each in searches if each).union(*map(numbers_of, others))
+    return frozenset((each["system"], each["value"]) for each in searches if each).union(
+        *map(identifier_pairs_of, others)
+    )
 
 
 def merged_ids(person: dict[str, Any]) -> frozenset[str]:
     """Return the ids by which a Patient names those that it was merged with."""
-    named = [_REFERENCE.fullmatch(str(other.get("reference"))) for other in merged_with(person)]
+    named = [_REFERENCE.fullmatch(str(other.get("reference"))) for other in merge_links_of(person)]
     return frozenset(each["id"] for each in named if each and each["type"] == "Patient")
 
 
-def same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]) -> list[list[int]]:
+def group_same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]) -> list[list[int]]:
     """Group Patients that are merged or repeated. Each is given with its addresses, and returned by its position."""
     named = defaultdict[object, list[int]](list)
     for place, (person, urls) in enumerate(patients):
         # In a CDA document, the patient has no id.
-        for name in (str(person["id"]) if person.get("id") else numbers_of(person) or place, *urls):
+        for name in (str(person["id"]) if person.get("id") else identifier_pairs_of(person) or place, *urls):
             named[name].append(place)
     pairs = [(places[0], place) for places in named.values() for place in places[1:]]
     for place, (person, _) in enumerate(patients):
-        for number in numbers_of(person):
+        for number in identifier_pairs_of(person):
             named[number].append(place)
     for place, (person, _) in enumerate(patients):
-        urls = [str(other.get("reference")) for other in merged_with(person)]
-        pairs += [(place, at) for name in (*merged_ids(person), *merged_numbers(person), *urls) for at in named[name]]
+        urls = [str(other.get("reference")) for other in merge_links_of(person)]
+        pairs += [
+            (place, at) for name in (*merged_ids(person), *merged_identifiers(person), *urls) for at in named[name]
+        ]
     groups = [[place] for place in range(len(patients))]
     for one, other in pairs:
         smaller, larger = sorted((groups[one], groups[other]), key=len)
@@ -198,7 +204,9 @@ def contained_in(resource: dict[str, Any]) -> dict[str, dict[str, Any]]:
     return {str(each.get("id")): each for each in values_at(resource, "contained") if isinstance(each, dict)}
 
 
-def require_subject(resource: dict[str, Any], patient: PatientNames, contained: Mapping[str, dict[str, Any]]) -> str:
+def require_subject(
+    resource: dict[str, Any], patient: PatientReferenceMatcher, contained: Mapping[str, dict[str, Any]]
+) -> str:
     """Check that a resource is about a patient. Returns what was guessed: empty if the resource says it itself.
 
     Raises:
@@ -207,11 +215,13 @@ def require_subject(resource: dict[str, Any], patient: PatientNames, contained: 
     kind = str(resource.get("resourceType"))
     known = R4_TYPES.get(kind)
     found: set[Verdict] = set()
-    for path, reference in references_of(resource):
+    for path, reference in subject_references_of(resource):
         verdict = patient.judge(reference, contained)
         is_participant = known is not None and path in known.participants
         if verdict == "another" or (verdict != "this" and not is_participant):
-            raise FhirError("fhir.other_patient", f"{kind}.{path}", f"{said(reference)} is not provably this patient")
+            raise FhirError(
+                "fhir.other_patient", f"{kind}.{path}", f"{format_reference(reference)} is not provably this patient"
+            )
         found.add(verdict)
     if "this" in found:
         return ""
@@ -220,7 +230,7 @@ def require_subject(resource: dict[str, Any], patient: PatientNames, contained: 
     return "it names no patient; it came with this patient's records"
 
 
-def references_of(resource: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+def subject_references_of(resource: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield each element by which a resource names whose record it is, with its path."""
     known = R4_TYPES.get(str(resource.get("resourceType")))
     # Other FHIR versions call the patient ``patient`` where R4 has ``subject``, or the other way round.
@@ -230,7 +240,7 @@ def references_of(resource: dict[str, Any]) -> Iterator[tuple[str, Any]]:
             yield path, reference
 
 
-def numbers_named(resource: dict[str, Any]) -> tuple[str, ...]:
+def patient_identifiers_in(resource: dict[str, Any]) -> tuple[str, ...]:
     """Return by which identifiers a resource names its patient, each as ``system|value``; an id has no system.
 
     A Patient names itself. A Bundle names the patients of its entries, and those that its entries name.
@@ -243,7 +253,7 @@ def numbers_named(resource: dict[str, Any]) -> tuple[str, ...]:
         people = [each] if each.get("resourceType") == "Patient" else []
         found |= {f"|{person['id']}": None for person in people if "id" in person}
         contained = contained_in(each)
-        for _, reference in references_of(each):
+        for _, reference in subject_references_of(each):
             if not isinstance(reference, dict):
                 continue
             text = str(reference.get("reference"))
@@ -251,7 +261,7 @@ def numbers_named(resource: dict[str, Any]) -> tuple[str, ...]:
             named = _REFERENCE.fullmatch(text)
             if named and named["type"] == "Patient":
                 found[f"|{named['id']}"] = None
-        own = (number for person in people for number in numbers_of(person) - shared_numbers(person))
+        own = (number for person in people for number in identifier_pairs_of(person) - shared_identifiers(person))
         found |= {f"{system}|{value}": None for system, value in own}
     return tuple(found)
 
@@ -270,18 +280,18 @@ def patients_in(resource: dict[str, Any]) -> Iterator[dict[str, Any]]:
             yield each
 
 
-def patient_numbers(resource: dict[str, Any]) -> Iterator[frozenset[tuple[str, str]]]:
+def subject_identifier_sets(resource: dict[str, Any]) -> Iterator[frozenset[tuple[str, str]]]:
     """Yield the identifiers of each patient that a resource names by identifier alone, or as a contained Patient."""
     contained = contained_in(resource)
-    for _, reference in references_of(resource):
+    for _, reference in subject_references_of(resource):
         text = reference.get("reference") if isinstance(reference, dict) else ""
         person = contained.get(text[1:], {}) if isinstance(text, str) else reference
         is_patient = person.get("resourceType", person.get("type", "Patient")) == "Patient"
-        if is_patient and (numbers := numbers_of(person)):
+        if is_patient and (numbers := identifier_pairs_of(person)):
             yield numbers
 
 
-def said(reference: Any) -> str:
+def format_reference(reference: Any) -> str:
     """Return how a Reference names somebody, for a message."""
     if not isinstance(reference, dict):
         return str(reference)
@@ -308,30 +318,30 @@ _NO_NAMES = frozenset({"dr", "prof", "med", "mr", "mrs", "ms", "miss", "herr", "
 )
 
 
-class Name(msgspec.Struct, frozen=True):
+class NameTokens(msgspec.Struct, frozen=True):
     """The tokens of a name. ``given`` is empty if the name is unstructured text."""
 
     given: frozenset[str]
     words: frozenset[str]
 
-    def fits(self, other: "Name") -> bool:
+    def fits(self, other: "NameTokens") -> bool:
         """Tell whether both can name one person, who may leave out given names or take a new family name."""
         if self.given or other.given:
             return any(one.given and one.given <= two.words for one, two in ((self, other), (other, self)))
         return self.words <= other.words or other.words <= self.words
 
 
-class Traits(msgspec.Struct, frozen=True):
+class IdentityTraits(msgspec.Struct, frozen=True):
     """The names and birth dates of a person. A date is its year, its month and its day, as far as they are known.
 
     ``orders`` say which child of a multiple birth it is. Newborn twins have no given names yet.
     """
 
-    names: tuple[Name, ...] = ()
+    names: tuple[NameTokens, ...] = ()
     births: tuple[tuple[str, ...], ...] = ()
     orders: tuple[str, ...] = ()
 
-    def differences(self, other: "Traits") -> list[str]:
+    def differences(self, other: "IdentityTraits") -> list[str]:
         """Return what cannot be the same person's: ``name``, ``birth date``, ``birth order``. Missing traits fit."""
         fits = {
             "name": [one.fits(two) for one in self.names for two in other.names],
@@ -340,30 +350,32 @@ class Traits(msgspec.Struct, frozen=True):
         }
         return [trait for trait, found in fits.items() if found and not any(found)]
 
-    def joined(self, other: "Traits") -> "Traits":
+    def joined(self, other: "IdentityTraits") -> "IdentityTraits":
         """Return the traits of both. A whole date replaces its year or month."""
         names, births = dict.fromkeys((*self.names, *other.names)), dict.fromkeys((*self.births, *other.births))
         vague = {birth[:length] for birth in births for length in range(len(birth))}
         exact, orders = (each for each in births if each not in vague), dict.fromkeys((*self.orders, *other.orders))
-        return Traits(tuple(names)[-KEPT_MAX:], tuple(exact)[-KEPT_MAX:], tuple(orders)[-KEPT_MAX:])
+        return IdentityTraits(tuple(names)[-KEPT_MAX:], tuple(exact)[-KEPT_MAX:], tuple(orders)[-KEPT_MAX:])
 
-    def hidden(self, digest: Callable[[str], str]) -> "Traits":
+    def blinded(self, digest: Callable[[str], str]) -> "IdentityTraits":
         """Return the traits with a digest in the place of each word and date. They compare as before."""
-        names = (Name(frozenset(map(digest, each.given)), frozenset(map(digest, each.words))) for each in self.names)
+        names = (
+            NameTokens(frozenset(map(digest, each.given)), frozenset(map(digest, each.words))) for each in self.names
+        )
         births = (tuple(map(digest, birth)) for birth in self.births)
-        return Traits(tuple(names), tuple(births), tuple(map(digest, self.orders)))
+        return IdentityTraits(tuple(names), tuple(births), tuple(map(digest, self.orders)))
 
 
-def traits_of(people: Iterable[dict[str, Any]]) -> Traits:
+def traits_of(people: Iterable[dict[str, Any]]) -> IdentityTraits:
     """Return the traits of Patient resources that are all about one person."""
-    found = Traits()
+    found = IdentityTraits()
     for person in people:
         names = [name for each in values_at(person, "name") if isinstance(each, dict) for name in _names(each)]
         date = _DATE.match(str(person.get("birthDate", "")).strip())
         parts = [part for part in date.groups() if part and int(part)] if date else []
         birth = tuple("-".join(parts[: length + 1]) for length in range(len(parts)))
         orders = tuple(f"child {each}" for each in values_at(person, _ORDER))
-        found = found.joined(Traits(tuple(names), (birth,) if birth else (), orders))
+        found = found.joined(IdentityTraits(tuple(names), (birth,) if birth else (), orders))
     return found
 
 
@@ -379,21 +391,21 @@ def security_labels(people: Iterable[dict[str, Any]]) -> set[str]:
     return {str(code).strip().upper() for each in people for code in values_at(each, "meta.security.code")}
 
 
-def _names(name: dict[str, Any]) -> list[Name]:
+def _names(name: dict[str, Any]) -> list[NameTokens]:
     given, family = (_words(name, element) for element in ("given", "family"))
     if given:
         # Anne-Marie is also written Annemarie.
-        return [Name(frozenset(each), frozenset(each + family)) for each in (given, ["".join(given)])]
+        return [NameTokens(frozenset(each), frozenset(each + family)) for each in (given, ["".join(given)])]
     text = _words(name, "text")
     # A family name alone says nothing, because it may change.
-    return [Name(frozenset(), frozenset(text))] if len({*text} - {*family}) > (0 if family else 1) else []
+    return [NameTokens(frozenset(), frozenset(text))] if len({*text} - {*family}) > (0 if family else 1) else []
 
 
 def _words(name: dict[str, Any], element: str) -> list[str]:
-    return plain_words(" ".join(each for each in values_at(name, element) if isinstance(each, str)))
+    return name_tokens(" ".join(each for each in values_at(name, element) if isinstance(each, str)))
 
 
-def plain_words(text: str) -> list[str]:
+def name_tokens(text: str) -> list[str]:
     """Return the tokens of a name in lower case, without accents, initials, titles and placeholders."""
     letters = "".join(each for each in unicodedata.normalize("NFKD", text.casefold()) if not _is_accent(each))
     words = [word for word in _WORD.findall(letters.translate(_PLAIN)) if word not in _NO_NAMES]
@@ -461,16 +473,16 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
         return f"{self.given} {self.family}".strip()
 
     @property
-    def family_words(self) -> set[str]:
+    def family_tokens(self) -> set[str]:
         """The normalised tokens of all family names. A particle such as "von" counts only together with the rest."""
-        names = [plain_words(each) for each in (self.family or self.given, *self.former)]
+        names = [name_tokens(each) for each in (self.family or self.given, *self.former)]
         return {word for words in names for word in ("".join(words), *{*words} - _PARTICLES) if word}
 
     def updated(self, new: "Demographics") -> "Demographics":
         """Return these with what a file says. A file that lacks a part, or has a former name, removes nothing."""
         is_old = new.family in self.former and self.family not in new.former
         family = self.family if is_old or not new.family else new.family
-        keeps_given = {*plain_words(new.given)} < {*plain_words(self.given)} and bool(new.given or self.family)
+        keeps_given = {*name_tokens(new.given)} < {*name_tokens(self.given)} and bool(new.given or self.family)
         former = (each for each in (*self.former, self.family, *new.former) if each and each != family)
         return Demographics(
             self.given if keeps_given else new.given,
@@ -487,7 +499,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
         return {"name": [{"given": [self.given], "family": self.family}], "birthDate": self.birth_date}
 
 
-def one_line(text: str) -> str:
+def sanitise_text(text: str) -> str:
     """Return a text without control characters and repeated spaces, cut to ``TEXT_MAX`` characters."""
     letters = (" " if unicodedata.category(each) in ("Cc", "Cs") else each for each in text[: 4 * TEXT_MAX])
     return unicodedata.normalize("NFC", " ".join("".join(letters).split()))[:TEXT_MAX]
@@ -527,15 +539,15 @@ def _current_first(found: Iterable[Any], uses: Sequence[str | None]) -> list[dic
 
 
 def _text(element: dict[str, Any], *paths: str) -> str:
-    return one_line(" ".join(each for path in paths for each in values_at(element, path) if isinstance(each, str)))
+    return sanitise_text(" ".join(each for path in paths for each in values_at(element, path) if isinstance(each, str)))
 
 
 def _address(place: dict[str, Any]) -> str:
     lines = (_text(place, "line"), _text(place, "postalCode", "city"))
-    return one_line(", ".join(filter(None, lines))) or _text(place, "text")
+    return sanitise_text(", ".join(filter(None, lines))) or _text(place, "text")
 
 
-def birth_dates(text: str, today: date) -> list[str]:
+def parse_birth_dates(text: str, today: date) -> list[str]:
     """Return the birth dates that a typed date can mean. 2/9/1951 has two meanings, and 30.2.1951 has none."""
     plain = unicodedata.normalize("NFKC", text).casefold().replace("ä", "ae").strip()
     plain = re.sub(r"(?<=\d)(st|nd|rd|th)\b|t\d\d:.*", "", plain)
@@ -562,14 +574,14 @@ def birth_dates(text: str, today: date) -> list[str]:
     return list(dict.fromkeys(each.isoformat() for each in possible))
 
 
-def distance(typed: str, person: Demographics, *, needs_given: bool = False) -> int | None:
+def name_edit_distance(typed: str, person: Demographics, *, needs_given: bool = False) -> int | None:
     """Return how many letters of a typed name differ from a patient's; None if it is not their name.
 
     The order of the words does not count, and either side may have more given names. The family name is enough, unless
     ``needs_given``.
     """
-    words = plain_words(typed)
-    given, family = plain_words(person.given), plain_words(person.family)
+    words = name_tokens(typed)
+    given, family = name_tokens(person.given), name_tokens(person.family)
     if words and "".join(words) in ("".join(given + family), "".join(family + given)):
         return 0
     # Anne-Marie is also written Annemarie.
@@ -577,7 +589,7 @@ def distance(typed: str, person: Demographics, *, needs_given: bool = False) -> 
         range(start, end) for start in range(len(words)) for end in range(start + 1, min(start + 4, len(words) + 1))
     ]
     spelled = {run: "".join(words[run.start : run.stop]) for run in runs}
-    firsts, lasts = {*given, *map("".join, pairwise(given))} if given else {*family}, person.family_words
+    firsts, lasts = {*given, *map("".join, pairwise(given))} if given else {*family}, person.family_tokens
     found = []
     for run, last in spelled.items():
         if (wrong := _nearest(last, lasts)) is None:
@@ -616,11 +628,11 @@ def _is_within(one: str, other: str, errors: int) -> bool:
     return any(_is_within(*rest, errors - 1) for rest in rests)
 
 
-def is_of_state(number: str) -> bool:
+def is_government_id(number: str) -> bool:
     """Tell whether a government has issued a ``system|value``, as it does a social security number."""
     return number.startswith(_OF_STATES)
 
 
-def number_to_show(numbers: Iterable[str]) -> str:
+def preferred_mrn(numbers: Iterable[str]) -> str:
     """Return the first ``system|value`` that is likely a hospital's own: with a system, and not issued by a state."""
-    return min(numbers, key=lambda each: (is_of_state(each), each.startswith("|")))
+    return min(numbers, key=lambda each: (is_government_id(each), each.startswith("|")))

@@ -28,7 +28,7 @@ _BY_IDENTIFIER = ("{}:identifier", "{}.identifier")
 _FORM = frozenset({"_count", "_format", "_pretty", "_sort", PAGE})
 
 
-def spelt(name: str) -> str:
+def format_search_parameter(name: str) -> str:
     """Return a search parameter's full name. References use ``:identifier``, since people have no resources here."""
     return _BY_IDENTIFIER[0].format(name) if _PARAMETER_TYPES[name] == "reference" else name
 
@@ -52,12 +52,12 @@ def check_filters(kind: str, names: Iterable[str]) -> None:
             continue
         meant = name.partition(":")[0].partition(".")[0]
         if name not in known or (meant in seen and meant != "date"):
-            expected = ", ".join(map(spelt, SEARCHED[kind]))
+            expected = ", ".join(map(format_search_parameter, SEARCHED[kind]))
             raise FhirError("fhir.not_enforced", name, f"{kind} can be searched by {expected}, each once except date")
         seen.add(meant)
 
 
-def read_order(kind: str, query: Mapping[str, str]) -> str:
+def parse_sort_order(kind: str, query: Mapping[str, str]) -> str:
     """Return a search's sort order; empty for the server's own order.
 
     Raises:
@@ -70,7 +70,7 @@ def read_order(kind: str, query: Mapping[str, str]) -> str:
     return order
 
 
-def read_person(query: Mapping[str, str], role: str) -> str | None:
+def parse_person_did(query: Mapping[str, str], role: str) -> str | None:
     """Return the DID by which a search names somebody as ``patient`` or ``agent``; None if it names nobody.
 
     By FHIR's modifier, ``patient:identifier=``, or by the chain of IHE's ITI-81, ``patient.identifier=``.
@@ -99,7 +99,7 @@ def read_period_ms(dates: Sequence[str]) -> tuple[int, int | None]:
     return begin, end
 
 
-def capabilities(network: str, version: str, time: str) -> dict[str, Any]:
+def capability_statement(network: str, version: str, time: str) -> dict[str, Any]:
     """Return the CapabilityStatement of a node of this network, as of a time (RFC 3339)."""
     by_identifier = {"documentation": "by identifier, a DID: people have no resources here"}
     resources = [
@@ -261,7 +261,7 @@ Span = tuple[int, int]
 """The first and the last millisecond since 1970."""
 
 
-class Comparison(NamedTuple):
+class DateComparison(NamedTuple):
     """A date of a search, such as ``ge2026-11``. Without a time zone, it means the local time of each record."""
 
     prefix: str
@@ -293,7 +293,7 @@ class Comparison(NamedTuple):
         return not is_too_early and not is_too_late
 
 
-class Timing:
+class DateFilterAndSort:
     """The part of a search that is about time: which dates are wanted, and in which order."""
 
     def __init__(self, kind: str, wanted: Iterable[tuple[str, str]], order: str) -> None:
@@ -335,7 +335,7 @@ class Timing:
         return -last if self._is_descending else first
 
 
-def dates_of(resource: dict[str, Any], kind: str, added: str) -> Dates:
+def search_dates_of(resource: dict[str, Any], kind: str, added: str) -> Dates:
     """Return the dates of a resource by the parameters of a search for ``kind``; ``added`` is when it was stored."""
     found: dict[str, Sequence[Period]] = {ADDED: ((added, added),)}
     if resource.get("resourceType") == kind:
@@ -357,7 +357,7 @@ def span_of_days(first: int, last: int) -> Span:
     return found[0] - _ZONES_MS, found[1] + _ZONES_MS
 
 
-def may_be_filed_so(categories: Sequence[str], kind: str, wanted_category: str) -> bool:
+def may_match_categories(categories: Sequence[str], kind: str, wanted_category: str) -> bool:
     """Tell by a record's categories on the ledger whether it can be of a type, and have the wanted ``category``."""
     needed = None if kind in ("DiagnosticReport", "Observation") else CATEGORY_OF.get(kind, (None,))[0]
     if kind == "Observation" and (code := wanted_category.rpartition("|")[2]) in ("laboratory", "vital-signs"):
@@ -392,9 +392,9 @@ def _moments(text: str, is_local: bool, name: str = "date") -> Span:
     return parse_span_ms(text, name)
 
 
-def _comparison(text: str, name: str) -> Comparison:
+def _comparison(text: str, name: str) -> DateComparison:
     prefix, date = (text[:2], text[2:]) if text[:2].isalpha() else ("eq", text)
     if prefix not in _PREFIXES:
         raise FhirError("fhir.not_enforced", name, f"dates support only the prefixes {', '.join(_PREFIXES)}")
     is_local = "T" not in date or not _ZONE.search(date)
-    return Comparison(prefix, _moments(date, is_local, name), is_local)
+    return DateComparison(prefix, _moments(date, is_local, name), is_local)

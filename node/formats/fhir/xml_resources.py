@@ -7,7 +7,7 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 from node.formats.fhir.elements import element_type
-from node.formats.fhir.file_formats import is_markup, resource_in_xml, xml_in_utf8
+from node.formats.fhir.file_formats import is_markup, xml_in_utf8, xml_to_resource
 
 _FHIR, _XHTML = "{http://hl7.org/fhir}", "http://www.w3.org/1999/xhtml"
 _INTEGERS = frozenset({"integer", "positiveInt", "unsignedInt"})
@@ -19,7 +19,7 @@ Json = dict[str, Any]
 def json_of_xml(content: bytes) -> Json | None:
     """Return FHIR in XML as JSON has it; None for any other content. Decimals keep their digits."""
     # The first reading refuses entities and deep nesting, which the second would accept.
-    if not is_markup(content) or resource_in_xml(content) is None:
+    if not is_markup(content) or xml_to_resource(content) is None:
         return None
     root = ET.fromstring(xml_in_utf8(content).decode())  # noqa: S314
     return _resource(root) if root.tag.startswith(_FHIR) else None

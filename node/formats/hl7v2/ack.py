@@ -4,14 +4,14 @@ import re
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from node.formats.hl7v2.events import header_of
+from node.formats.hl7v2.events import msh_fields_of
 
 _ERROR = ("207", "Application internal error", "HL70357")
 """The general entry of HL7's table of errors. The reason has a code of its own."""
 _MSA_TEXT_MAX, _USER_TEXT_MAX = 80, 250
 
 
-class Rejection(NamedTuple):
+class Hl7Rejection(NamedTuple):
     """Why a message was not processed. ``is_passing``: the error is transient, so the sender should retry."""
 
     code: str
@@ -19,9 +19,9 @@ class Rejection(NamedTuple):
     is_passing: bool = False
 
 
-def acknowledgement(message: bytes, rejection: Rejection | None, now_ms: int) -> bytes:
+def build_ack(message: bytes, rejection: Hl7Rejection | None, now_ms: int) -> bytes:
     """Return the ACK of any bytes. It is empty if the sender wants none."""
-    header = header_of(message)
+    header = msh_fields_of(message)
     is_valid = len(header) >= 9
     fields = [*(header if is_valid else ("MSH", "^~\\&")), *[""] * 18]
     if not (level := _level(fields[14].strip().upper(), fields[15].strip().upper(), is_success=rejection is None)):

@@ -9,7 +9,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
-    from node.formats.hl7v2.parser import Message
+    from node.formats.hl7v2.parser import Hl7Message
 
 _SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV")
 _LINE = re.compile(rb"[^\r\n]+")
@@ -20,7 +20,7 @@ _NO_RESTRICTIONS = ("NO", "OI")
 SEGMENTS_BYTES_MAX = 64 << 10
 
 
-class Identifier(NamedTuple):
+class Hl7Identifier(NamedTuple):
     """An identifier in PID-3 or MRG-1: its value, all names of its assigning authority, and its type."""
 
     value: str
@@ -28,20 +28,20 @@ class Identifier(NamedTuple):
     kind: str
 
 
-class Subject(NamedTuple):
+class Hl7Patient(NamedTuple):
     """The patient of one PID segment, and the identifiers that a merge retires (MRG-1).
 
     ``protections`` are the restrictions of access that the message sets or ends, such as ``PD1-12`` or ``ARV LOC``.
     """
 
-    identifiers: tuple[Identifier, ...]
-    merged: tuple[Identifier, ...]
+    identifiers: tuple[Hl7Identifier, ...]
+    merged: tuple[Hl7Identifier, ...]
     resource: dict[str, Any]
     protections: dict[str, bool]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Notice:
+class Hl7Event:
     """A message without its clinical content. ``kind`` and ``event`` are such as ADT and A01.
 
     Attributes:
@@ -61,19 +61,19 @@ class Notice:
     visit: str
     former_visit: str
     is_correction: bool
-    subjects: tuple[Subject, ...]
+    subjects: tuple[Hl7Patient, ...]
 
 
-def read_notice(message: bytes) -> Notice:
+def parse_hl7_event(message: bytes) -> Hl7Event:
     """Parse the event, the patients and the visit of a message.
 
     Raises:
         ValueError: it is damaged.
     """
     # Imported late: few nodes need the library.
-    from node.formats.hl7v2.parser import Message, header_errors
+    from node.formats.hl7v2.parser import Hl7Message, translate_parser_errors
 
-    header = header_of(message)
+    header = msh_fields_of(message)
     if len(header) < 9:
         raise ValueError("the message does not begin with a whole MSH segment")
     lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
@@ -87,10 +87,10 @@ def read_notice(message: bytes) -> Notice:
     first, *others = _text_of(b"\r".join(lines), header[17] if len(header) > 17 else "").split("\r")
     # Since version 2.9, ARV comes before the first patient.
     start, *groups = re.split(r"\r(?=PID)", "\r".join((first, *others)))
-    with header_errors():
-        whole = Message("\r".join((first, *others)))
+    with translate_parser_errors():
+        whole = Hl7Message("\r".join((first, *others)))
         kind, event, *_ = next(whole.all("MSH", 9), ["", ""])
-        return Notice(
+        return Hl7Event(
             kind=kind.upper(),
             event=(event or whole.first("EVN", 1)).upper(),
             is_production=whole.first("MSH", 11).upper() not in ("T", "D"),
@@ -100,16 +100,16 @@ def read_notice(message: bytes) -> Notice:
             visit=whole.first("PV1", 19).strip('"'),
             former_visit=whole.first("MRG", 5).strip('"'),
             is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
-            subjects=tuple(_subject_of(Message(f"{start}\r{each}")) for each in groups),
+            subjects=tuple(_subject_of(Hl7Message(f"{start}\r{each}")) for each in groups),
         )
 
 
 def control_id(message: bytes) -> str:
     """Return the sender's id of a message; empty if it has none."""
-    return "".join(header_of(message)[9:10])[:64]
+    return "".join(msh_fields_of(message)[9:10])[:64]
 
 
-def header_of(message: bytes) -> list[str]:
+def msh_fields_of(message: bytes) -> list[str]:
     """Return the fields of MSH byte for byte, so that MSH-n is at n - 1."""
     line = _LINE.match(message[:SEGMENTS_BYTES_MAX].lstrip())
     text = line[0].decode("latin-1") if line else ""
@@ -145,15 +145,15 @@ def _text_of(segments: bytes, character_set: str) -> str:
     raise ValueError("its character set is not UTF-8 or ISO 8859")
 
 
-def _subject_of(message: "Message") -> Subject:
-    def identifiers(segment: str, field: int) -> tuple[Identifier, ...]:
+def _subject_of(message: "Hl7Message") -> Hl7Patient:
+    def identifiers(segment: str, field: int) -> tuple[Hl7Identifier, ...]:
         found = (each for each in message.all(segment, field) if each[0])
-        return tuple(Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
+        return tuple(Hl7Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
 
-    return Subject(identifiers("PID", 3), identifiers("MRG", 1), message.patients()[0], _protections(message))
+    return Hl7Patient(identifiers("PID", 3), identifiers("MRG", 1), message.patients()[0], _protections(message))
 
 
-def _protections(message: "Message") -> dict[str, bool]:
+def _protections(message: "Hl7Message") -> dict[str, bool]:
     """Read the protection indicators and the access restrictions. A field that is empty changes nothing."""
     stated = {f"{segment}-{field}": message.first(segment, field).upper() for segment, field in _INDICATORS}
     found = {name: value not in ("N", "0", '""') for name, value in stated.items() if value}

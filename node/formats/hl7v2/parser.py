@@ -11,7 +11,7 @@ from typing import Any
 
 import hl7
 
-from node.formats.fhir.file_formats import ELEMENTS_MAX, GZIP, LOCAL_SYSTEM, PARTIAL, date_of, death_of
+from node.formats.fhir.file_formats import ELEMENTS_MAX, GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
 from node.formats.text_extraction import PDF, ZIP, from_base64
 
 Json = dict[str, Any]
@@ -42,7 +42,7 @@ _WORD_MAX = 200
 _FILE_BEGINNINGS = (PDF, ZIP, GZIP, b"{\\rtf", b"<?xml", b"<Clin", b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*")
 
 
-def resources_in_hl7(text: str) -> list[Json]:
+def hl7_to_resources(text: str) -> list[Json]:
     """Return a resource for each message of a file. Its lines may end in any way, and it may be a batch.
 
     Raises:
@@ -63,12 +63,12 @@ def resources_in_hl7(text: str) -> list[Json]:
         raise ValueError("HL7 version 2 with only a header, or without line ends")
     if sum(map(text.count, {"\r", "\n", *(each for lines in messages for each in lines[0][3:8])})) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
-    with header_errors():
-        return [Message("".join(lines)).resource() for lines in messages]
+    with translate_parser_errors():
+        return [Hl7Message("".join(lines)).resource() for lines in messages]
 
 
 @contextmanager
-def header_errors() -> Iterator[None]:
+def translate_parser_errors() -> Iterator[None]:
     """Raise a ValueError if an ``Hl7Message`` cannot be read."""
     try:
         yield
@@ -76,7 +76,7 @@ def header_errors() -> Iterator[None]:
         raise ValueError("HL7 version 2 with a damaged header") from None
 
 
-class Message:
+class Hl7Message:
     """One parsed HL7 v2 message."""
 
     def __init__(self, text: str) -> None:
@@ -91,7 +91,7 @@ class Message:
     def resource(self) -> Json:
         """Return a DiagnosticReport for results, a Composition for a letter, and a Basic for any other message."""
         kind = self.first("MSH", 9)
-        day = next(filter(None, (date_of(self.first(*place)) for place in _DATES)), "")
+        day = next(filter(None, (hl7_time_to_date(self.first(*place)) for place in _DATES)), "")
         levels = (parts[0].upper() for place in _CONFIDENTIALITY for parts in self.all(*place) if parts[0])
         found: Json = {
             "meta": {"security": [{"code": _LABELS.get(each, each)} for each in levels]},
@@ -110,7 +110,7 @@ class Message:
             return found | {"resourceType": "Composition", "date": day, "type": self._concepts("TXA", 2)}
         if not self._named("OBR"):
             return found | {"resourceType": "Basic", "created": day}
-        days = {date_of(parts[0]) for parts in self.all("OBR", 7)} - {""}
+        days = {hl7_time_to_date(parts[0]) for parts in self.all("OBR", 7)} - {""}
         report = {"category": self._concepts("OBR", 24), "code": self._concepts("OBR", 4)}
         if any(self._value(each, 2) not in ("ED", "RP") for each in self._named("OBX")):
             found["contained"].append(report | {"resourceType": "Observation"})
@@ -138,8 +138,8 @@ class Message:
             "id": "patient",
             "identifier": [{"system": self._system(parts[3]), "value": parts[0]} for parts in numbers],
             "name": [{"family": parts[0], "given": [parts[1]]} for parts in self._field(segment, 5)],
-            "birthDate": date_of(self._value(segment, 7)),
-            **death_of(self._value(segment, 29), has_died=self._value(segment, 30).upper() == "Y"),
+            "birthDate": hl7_time_to_date(self._value(segment, 7)),
+            **deceased_element(self._value(segment, 29), has_died=self._value(segment, 30).upper() == "Y"),
         }
 
     def _system(self, authority: str) -> str:

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from caretrace.operations.officer import Ms, Text
-from node.formats.fhir.patient_matching import Demographics, plain_words
+from node.formats.fhir.patient_matching import Demographics, name_tokens
 
 # --- Paths and messages that the command line and the node share ------------------------------------------------------
 
@@ -20,7 +20,7 @@ NOTICE_MS = 72 * 3_600_000
 """The time for the notice of a breach to the authority, after GDPR Article 33."""
 
 
-class Account(msgspec.Struct, frozen=True):
+class UserAccount(msgspec.Struct, frozen=True):
     """A person or a program in one source. In the source ``caretrace``, the id is a DID."""
 
     id: str
@@ -69,7 +69,7 @@ class Tables(msgspec.Struct, forbid_unknown_fields=True):
     replace: Literal["", "staff", "encounters"] = ""
 
 
-class Scope(msgspec.Struct, frozen=True):
+class ReviewScope(msgspec.Struct, frozen=True):
     """Which entries a list of unusual accesses covers: those of a period, or all that came after a checkpoint.
 
     Attributes:
@@ -113,7 +113,7 @@ _POSTAL_CODE = re.compile(r"[0-9]{4,5}")
 _TITLES = re.compile(r"\b(?:md|rn|phd)\b", re.IGNORECASE)
 
 
-class Place(NamedTuple):
+class NormalisedAddress(NamedTuple):
     """An address in a form that is equal for "Hauptstraße 5 a" and "HAUPTSTR. 5A"."""
 
     street: str
@@ -121,7 +121,7 @@ class Place(NamedTuple):
     postal_code: str
     town: frozenset[str]
 
-    def is_in_street_of(self, other: "Place") -> bool:
+    def is_in_street_of(self, other: "NormalisedAddress") -> bool:
         """Tell whether both are in one street. If one does not state the town, it may be the same."""
         if self.street != other.street:
             return False
@@ -130,15 +130,15 @@ class Place(NamedTuple):
         return not (self.town and other.town) or self.town <= other.town or other.town <= self.town
 
 
-class Traits(NamedTuple):
+class PersonTraits(NamedTuple):
     """The normalised demographics by which staff and patients are compared. Unknown fields are empty."""
 
     family: frozenset[str] = frozenset()
     given: frozenset[str] = frozenset()
     birth_date: str = ""
-    place: Place | None = None
+    place: NormalisedAddress | None = None
 
-    def is_same_person(self, other: "Traits") -> bool:
+    def is_same_person(self, other: "PersonTraits") -> bool:
         """Tell whether both have one birth date, and share a given name and a family name."""
         return bool(
             self.birth_date
@@ -148,17 +148,17 @@ class Traits(NamedTuple):
         )
 
 
-class Staffer(NamedTuple):
+class StaffMember(NamedTuple):
     """A user who has accessed patient data. ``is_listed`` is false if only the log knows them."""
 
     id: str
-    traits: Traits
+    traits: PersonTraits
     departments: frozenset[str] = frozenset()
     patient: str = ""
     is_listed: bool = False
 
 
-class Treatment(NamedTuple):
+class TreatmentPeriod(NamedTuple):
     """An encounter of one patient. ``department`` and ``who`` are normalised."""
 
     start_ms: int
@@ -167,17 +167,17 @@ class Treatment(NamedTuple):
     who: str
 
 
-def plain_id(text: str) -> str:
+def normalise_user_id(text: str) -> str:
     """Return a user's id without a domain or a resource type before it, letter case, or leading zeros."""
     return re.split(r"[\\/]", text)[-1].casefold().strip().lstrip("0") or text
 
 
-def plain_department(text: str) -> str:
+def normalise_department(text: str) -> str:
     """Return the name of a department without letter case, spaces and punctuation."""
     return re.sub(r"[\W_]+", "", text.casefold())
 
 
-def place_of(address: str) -> Place | None:
+def parse_postal_address(address: str) -> NormalisedAddress | None:
     """Read an address; None if it has no street."""
     text = address.casefold()
     if not text.isascii():
@@ -199,17 +199,21 @@ def place_of(address: str) -> Place | None:
     ):
         return None
     town = frozenset(re.findall(r"[^\W\d_]{3,}", rest))
-    return Place(street, "".join(house.groups("")) if house else "", code[0] if code else "", town)
+    return NormalisedAddress(street, "".join(house.groups("")) if house else "", code[0] if code else "", town)
 
 
 @lru_cache(maxsize=4096)
 def _name_words(given: str, family: str, former: tuple[str, ...]) -> tuple[frozenset[str], frozenset[str]]:
-    return frozenset(Demographics(given, family, former=former).family_words), frozenset(plain_words(given))
+    return frozenset(Demographics(given, family, former=former).family_tokens), frozenset(name_tokens(given))
 
 
-def traits_in(person: Demographics) -> Traits:
+def comparable_traits(person: Demographics) -> PersonTraits:
     """Return a person's normalised names, birth date and address."""
-    return Traits(*_name_words(person.given, person.family, person.former), person.birth_date, place_of(person.address))
+    return PersonTraits(
+        *_name_words(person.given, person.family, person.former),
+        person.birth_date,
+        parse_postal_address(person.address),
+    )
 
 
 def split_name(name: str) -> Demographics:
@@ -221,35 +225,37 @@ def split_name(name: str) -> Demographics:
     return Demographics(given, family)
 
 
-class Directory:
+class StaffDirectory:
     """The hospital's staff, by their ids and as possible patients."""
 
     def __init__(self, employees: Iterable[Employee]) -> None:
         """Use the rows of the staff table."""
-        self._by_id: dict[str, Staffer] = {}
-        self._by_birth = defaultdict[str, list[Staffer]](list)
+        self._by_id: dict[str, StaffMember] = {}
+        self._by_birth = defaultdict[str, list[StaffMember]](list)
         self._titles: dict[str, str] = {}
         for each in employees:
-            departments = frozenset(map(plain_department, each.departments))
-            staffer = Staffer(plain_id(each.id), traits_in(each.person), departments, each.patient, is_listed=True)
+            departments = frozenset(map(normalise_department, each.departments))
+            staffer = StaffMember(
+                normalise_user_id(each.id), comparable_traits(each.person), departments, each.patient, is_listed=True
+            )
             self._by_id[staffer.id] = staffer
             self._by_birth[each.person.birth_date].append(staffer)
-            self._titles |= {plain_department(title): title for title in each.departments}
+            self._titles |= {normalise_department(title): title for title in each.departments}
         self._patients = {each.patient: each for each in self._by_id.values()}
-        self._by_account: dict[Account, Staffer] = {}
+        self._by_account: dict[UserAccount, StaffMember] = {}
         self.is_empty = not self._by_id
 
-    def staffer(self, account: Account) -> Staffer:
+    def staffer(self, account: UserAccount) -> StaffMember:
         """Return who has an account. Without a row in the table, the name in the log is compared."""
         if (found := self._by_account.get(account)) is None:
-            who, logged = plain_id(account.id), traits_in(split_name(account.name))
-            found = self._by_id.get(who) or self._by_id.get(who.partition("@")[0]) or Staffer(who, logged)
+            who, logged = normalise_user_id(account.id), comparable_traits(split_name(account.name))
+            found = self._by_id.get(who) or self._by_id.get(who.partition("@")[0]) or StaffMember(who, logged)
             if not found.traits.family:
                 found = found._replace(traits=found.traits._replace(family=logged.family, given=logged.given))
             self._by_account[account] = found
         return found
 
-    def employee(self, patient: Traits, numbers: Collection[str]) -> Staffer | None:
+    def employee(self, patient: PersonTraits, numbers: Collection[str]) -> StaffMember | None:
         """Return the member of staff who a patient is, if any."""
         same_day = self._by_birth.get(patient.birth_date, ()) if patient.birth_date else ()
         by_number = (self._patients[each] for each in numbers if each in self._patients)
@@ -259,13 +265,13 @@ class Directory:
         """Return a department as the table of staff writes it, given its normalised form."""
         return self._titles.get(department, department)
 
-    def group(self, account: Account) -> str:
+    def group(self, account: UserAccount) -> str:
         """Return the name of an account's peers: its departments, or else its role or its source."""
         departments = sorted(self.staffer(account).departments)
         return ", ".join(map(self.title, departments)) or account.role or account.source
 
 
-def is_in_care(time_ms: int, treatments: Iterable[Treatment]) -> bool:
+def is_in_care(time_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
     """Tell whether anybody treated the patient around a time."""
     return any(
         start_ms - BEFORE_MS <= time_ms and (end_ms is None or time_ms <= end_ms + AFTER_MS)
@@ -273,17 +279,19 @@ def is_in_care(time_ms: int, treatments: Iterable[Treatment]) -> bool:
     )
 
 
-def is_explained(staffer: Staffer, first_ms: int, treatments: Iterable[Treatment]) -> bool:
+def has_treatment_relationship(staffer: StaffMember, first_ms: int, treatments: Iterable[TreatmentPeriod]) -> bool:
     """Tell whether somebody, or one of their departments, treated the patient around a time."""
     return is_in_care(first_ms, treatments_by(staffer, treatments))
 
 
-def treatments_by(staffer: Staffer, treatments: Iterable[Treatment]) -> list[Treatment]:
+def treatments_by(staffer: StaffMember, treatments: Iterable[TreatmentPeriod]) -> list[TreatmentPeriod]:
     """Return the treatments by somebody, or by one of their departments."""
     return [each for each in treatments if each.department in staffer.departments or each.who == staffer.id]
 
 
-def reasons_of(staffer: Staffer, patient: Traits, numbers: Collection[str], *, is_employed: bool) -> list[str]:
+def find_personal_connections(
+    staffer: StaffMember, patient: PersonTraits, numbers: Collection[str], *, is_employed: bool
+) -> list[str]:
     """Return what somebody has in common with a patient, as keys of ``POINTS``."""
     own, reasons = staffer.traits, []
     if staffer.patient in numbers or own.is_same_person(patient):
@@ -295,7 +303,7 @@ def reasons_of(staffer: Staffer, patient: Traits, numbers: Collection[str], *, i
     return [*reasons, "colleague"] if is_employed else reasons
 
 
-def gaps_of(staffer: Staffer, patient: Traits) -> list[str]:
+def missing_comparison_data(staffer: StaffMember, patient: PersonTraits) -> list[str]:
     """Return which data is missing to compare somebody with a patient."""
     gaps = ["patient-unknown"] if not patient.family else ["patient-address"] if not patient.place else []
     if not staffer.is_listed:

@@ -7,18 +7,18 @@ from xml.etree.ElementTree import Element
 
 import msgspec
 
-from node.config import LogSource
+from node.config import LogSourceSettings
 from node.hospital.access_log.entries import PROGRAM
 from node.hospital.access_log.ingest import (
     ABOUT_NOBODY,
     ACTS,
-    Event,
     EventError,
-    is_no_number,
+    ParsedAuditEvent,
+    choose_local_mrn,
     is_patient_reference,
-    number_of,
-    own_number,
-    read_time,
+    is_placeholder_mrn,
+    parse_event_time,
+    parse_patient_id,
 )
 
 # --- Codes that both formats share ------------------------------------------------------------------------------------
@@ -66,7 +66,7 @@ _APPLICATION = "110150"
 _WHAT = "AuditEvent.entity.what"
 
 
-def read_audit_event(resource: Any, source: LogSource) -> Event:
+def read_audit_event(resource: Any, source: LogSourceSettings) -> ParsedAuditEvent:
     """Read an AuditEvent of FHIR STU3, R4 or R5. Any element may be a list or a single value, as when read from XML.
 
     Raises:
@@ -81,10 +81,10 @@ def read_audit_event(resource: Any, source: LogSource) -> Event:
     kind = "" if patients else _kind_of_data(resource, things, records)
     if not (patients or kind):
         return ABOUT_NOBODY
-    time_ms, doubt = read_time(_text(resource, "recorded"), source, "AuditEvent.recorded")
+    time_ms, doubt = parse_event_time(_text(resource, "recorded"), source, "AuditEvent.recorded")
     agent, who, name, role = _agent(resource)
     purpose = _first(resource, "purposeOfEvent") or _first(agent, "purposeOfUse")
-    return Event(
+    return ParsedAuditEvent(
         patients=patients,
         kind=kind,
         records=() if patients else tuple(records),
@@ -171,22 +171,22 @@ def _is_patient(what: Any) -> bool:
     return kind == "Patient" or is_patient_reference(_text(what, "reference")[:1000])
 
 
-def _patient(reference: Any, resource: Any, source: LogSource) -> str:
+def _patient(reference: Any, resource: Any, source: LogSourceSettings) -> str:
     what = _resolved(reference, resource)
     if len(stated := [each for each in _all(what, "identifier") if _text(each, "value")]) > 1:
         numbers = [(_text(each, "system"), _text(each, "value")) for each in stated]
-        system, value = own_number(numbers, source)
-        return number_of(value, source, _WHAT, system)
+        system, value = choose_local_mrn(numbers, source)
+        return parse_patient_id(value, source, _WHAT, system)
     system, value, text = (
         _text(what, "identifier", "system"),
         _text(what, "identifier", "value"),
         _text(what, "reference"),
     )
     if is_patient_reference(text[:1000]) and not (system and value):
-        return number_of(text, source, _WHAT)
+        return parse_patient_id(text, source, _WHAT)
     if not value:
         raise EventError(_WHAT, "the patient has neither a reference such as Patient/17 nor an identifier")
-    return number_of(value, source, _WHAT, system)
+    return parse_patient_id(value, source, _WHAT, system)
 
 
 def _agent(resource: Any) -> tuple[Any, str, str, str]:
@@ -241,7 +241,7 @@ _MACHINE_ROLES = frozenset(str(code) for code in range(110150, 110156))
 _NO_ELEMENT = Element("")
 
 
-def read_audit_message(message: Element, source: LogSource, mark: int) -> Event:
+def read_audit_message(message: Element, source: LogSourceSettings, mark: int) -> ParsedAuditEvent:
     """Read an ``AuditMessage`` whose tags have no namespace. ``mark`` is the same for its copies.
 
     Raises:
@@ -249,17 +249,17 @@ def read_audit_message(message: Element, source: LogSource, mark: int) -> Event:
     """
     objects = message.findall("ParticipantObjectIdentification")
     numbers = [each.get(_ID, "").strip() for each in objects if each.get(_ROLE) == _PATIENT_ROLE]
-    patients = tuple(number_of(each, source, _ID) for each in numbers if not is_no_number(each))
+    patients = tuple(parse_patient_id(each, source, _ID) for each in numbers if not is_placeholder_mrn(each))
     event = _child(message, "EventIdentification")
     kind, purpose = _child(event, "EventID"), _child(event, "PurposeOfUse")
     # A message that says "no patient" is believed. One that only names other things is not understood.
     has_data = any(each.get(_ROLE) not in (_PATIENT_ROLE, _USER_ROLE) for each in objects)
     if not patients and (numbers or not has_data or _code(kind) in _ABOUT_SYSTEM):
         return ABOUT_NOBODY
-    time_ms, doubt = read_time(event.get("EventDateTime", ""), source, "EventDateTime")
+    time_ms, doubt = parse_event_time(event.get("EventDateTime", ""), source, "EventDateTime")
     act = _stated_act(_code(kind), map(_code, event.findall("EventTypeCode")))
     who, name, role = _user(message, [each for each in objects if each.get(_ROLE) == _USER_ROLE and each.get(_ID)])
-    return Event(
+    return ParsedAuditEvent(
         patients=patients,
         time_ms=time_ms,
         who=who,

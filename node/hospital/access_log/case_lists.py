@@ -4,9 +4,9 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from threading import Lock
 
-from node.hospital.access_log.anomaly_rules import Scope
-from node.hospital.access_log.cases import Service
-from node.hospital.access_log.officer import Inquiry, OpenCase, Tally
+from node.hospital.access_log.anomaly_rules import ReviewScope
+from node.hospital.access_log.cases import AncillaryDepartment
+from node.hospital.access_log.officer import AnomalySearchCounts, OpenPrivacyCase, PrivacyOfficerQueries
 
 FRESH_MS = 10 * 60_000
 """Accesses in staff roles change no counter, because each list adds some. They appear in a list after this time."""
@@ -14,52 +14,52 @@ _LISTS_KEPT = 4
 
 
 @dataclass(frozen=True, kw_only=True)
-class CaseList:
+class PrivacyCaseList:
     """The cases of a scope at a time. ``additions`` and ``removals`` are the counts of changes before."""
 
     question: Hashable
-    scope: Scope
+    scope: ReviewScope
     time_ms: int
-    cases: list[OpenCase]
-    services: list[Service]
-    tally: Tally
+    cases: list[OpenPrivacyCase]
+    services: list[AncillaryDepartment]
+    tally: AnomalySearchCounts
     additions: int
     removals: int
 
 
-class CaseLists:
+class PrivacyCaseCache:
     """One member's cached lists. Forgetting a patient, or marking or deleting an entry, invalidates them all."""
 
-    def __init__(self, inquiry: Inquiry, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, inquiry: PrivacyOfficerQueries, wall_ms: Callable[[], int]) -> None:
         """Get new lists from ``inquiry``."""
         self._inquiry = inquiry
         self._wall_ms = wall_ms
-        self._kept = list[CaseList]()
+        self._kept = list[PrivacyCaseList]()
         self._lock = Lock()
 
-    def current(self, question: Hashable, scope: Scope) -> CaseList:
+    def current(self, question: Hashable, scope: ReviewScope) -> PrivacyCaseList:
         """Return the list for a query. It may be a recent one with its own scope, if nothing has arrived since."""
 
-        def fits(each: CaseList) -> bool:
+        def fits(each: PrivacyCaseList) -> bool:
             is_recent = 0 <= self._wall_ms() - each.time_ms < FRESH_MS
             return each.question == question and is_recent and each.additions == self._inquiry.additions
 
         return self._find(fits) or self._make(question, scope)
 
-    def seen(self, scope: Scope) -> CaseList:
+    def seen(self, scope: ReviewScope) -> PrivacyCaseList:
         """Return the list of a scope that an officer has seen. It may lack the entries that have arrived since."""
         return self._find(lambda each: each.scope == scope) or self._make(None, scope)
 
-    def _find(self, fits: Callable[[CaseList], bool]) -> CaseList | None:
+    def _find(self, fits: Callable[[PrivacyCaseList], bool]) -> PrivacyCaseList | None:
         with self._lock:
             self._kept = [each for each in self._kept if each.removals == self._inquiry.removals]
             return next(filter(fits, self._kept), None)
 
-    def _make(self, question: Hashable, scope: Scope) -> CaseList:
-        inquiry, tally = self._inquiry, Tally()
+    def _make(self, question: Hashable, scope: ReviewScope) -> PrivacyCaseList:
+        inquiry, tally = self._inquiry, AnomalySearchCounts()
         time_ms, additions, removals = self._wall_ms(), inquiry.additions, inquiry.removals
         cases, services = inquiry.cases(scope, tally)
-        made = CaseList(
+        made = PrivacyCaseList(
             question=question,
             scope=scope,
             time_ms=time_ms,

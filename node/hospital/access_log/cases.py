@@ -15,7 +15,7 @@ from math import log10, sqrt
 from statistics import median_low
 from typing import Literal, NamedTuple
 
-from node.hospital.access_log.anomaly_rules import Staffer, Traits
+from node.hospital.access_log.anomaly_rules import PersonTraits, StaffMember
 
 BY_CHANCE_MAX = 25
 """An access is listed if, at its rarity, at most this many of a day's accesses would be like it by chance."""
@@ -37,7 +37,7 @@ _Job = tuple[str, str]
 """A group and a role."""
 
 
-class Tie(IntEnum):
+class CareRelationship(IntEnum):
     """The care relationship between a user and a patient at the time of an access."""
 
     UNKNOWN = 0
@@ -48,7 +48,7 @@ class Tie(IntEnum):
 
 
 @dataclass(slots=True, kw_only=True)
-class Contact:
+class AccessFeatures:
     """The features by which one access is rated.
 
     Attributes:
@@ -60,12 +60,12 @@ class Contact:
         is_unlisted: the table of staff should have this person, and does not.
     """
 
-    staffer: Staffer
+    staffer: StaffMember
     group: str
     role: str
     patient: str
-    traits: Traits
-    tie: Tie
+    traits: PersonTraits
+    tie: CareRelationship
     kinship: tuple[str, ...]
     day: date
     is_night: bool
@@ -73,7 +73,7 @@ class Contact:
     is_unlisted: bool
 
 
-class Case(NamedTuple):
+class PrivacyCase(NamedTuple):
     """Accesses that belong together. ``looks`` has their reasons by their place among the contacts.
 
     In a case about volume, ``size`` counts its people or patients, and ``usual`` is the median of the others.
@@ -86,7 +86,7 @@ class Case(NamedTuple):
     usual: int = 0
 
 
-class Service(NamedTuple):
+class AncillaryDepartment(NamedTuple):
     """A department that mostly serves patients of other departments, and how many of its accesses that explains."""
 
     group: str
@@ -94,11 +94,11 @@ class Service(NamedTuple):
     looks: int
 
 
-class Caseload(NamedTuple):
+class PrivacyCaseload(NamedTuple):
     """The cases, the weightiest first, and the service departments."""
 
-    cases: list[Case]
-    services: list[Service]
+    cases: list[PrivacyCase]
+    services: list[AncillaryDepartment]
 
 
 class _Norm(NamedTuple):
@@ -106,11 +106,11 @@ class _Norm(NamedTuple):
     most: float
 
 
-def find_cases(contacts: Sequence[Contact]) -> Caseload:
+def find_privacy_cases(contacts: Sequence[AccessFeatures]) -> PrivacyCaseload:
     """Return the cases among all accesses of a period. An access is in one case at most."""
     usual_ties = _usual_ties(contacts)
     strangers = {at for at, each in enumerate(contacts) if each.tie > usual_ties[each.group]}
-    untreated = {at for at, each in enumerate(contacts) if each.tie != Tie.TREATS}
+    untreated = {at for at, each in enumerate(contacts) if each.tie != CareRelationship.TREATS}
     hunts = _outliers(contacts, "many-patients", [(strangers, {}), (range(len(contacts)), {})], frozenset())
     # Somebody who barely stands out may do so because of one famous patient, so their accesses still count there.
     clear, slight = ([each for each in hunts if (each.weight >= _CLEAR) == is_clear] for is_clear in (True, False))
@@ -127,7 +127,7 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
                 is_colleague = not is_kin and not {"team", "colleague"}.isdisjoint(rated[1])
                 grouped[("colleague", each.patient) if is_colleague else ("employee", each.staffer.id)][at] = rated
     cases = [
-        Case(kind, _weight(looks.values()), {at: why for at, (_, why) in looks.items()})
+        PrivacyCase(kind, _weight(looks.values()), {at: why for at, (_, why) in looks.items()})
         for (kind, _), looks in grouped.items()
     ]
     taken = {*_places(cases)}
@@ -136,7 +136,7 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
         cases += [case._replace(looks=left)] if left else []
         taken.update(left)
     cases.sort(key=lambda each: (-each.weight, min(each.looks)))
-    return Caseload(cases, [*_services(contacts, usual_ties, strangers)])
+    return PrivacyCaseload(cases, [*_services(contacts, usual_ties, strangers)])
 
 
 def _weight(looks: Collection[tuple[float, tuple[str, ...]]]) -> float:
@@ -145,38 +145,46 @@ def _weight(looks: Collection[tuple[float, tuple[str, ...]]]) -> float:
     return max(weight for weight, _ in looks) + log10(max(1, without_task))
 
 
-def _need_of_care(contacts: Sequence[Contact]) -> dict[str, float]:
+def _need_of_care(contacts: Sequence[AccessFeatures]) -> dict[str, float]:
     """Return how many times more people treat a patient than usual. Such a patient also needs more of the services."""
-    carers = Counter(patient for patient, _ in {(c.patient, c.staffer.id) for c in contacts if c.tie == Tie.TREATS})
+    carers = Counter(
+        patient for patient, _ in {(c.patient, c.staffer.id) for c in contacts if c.tie == CareRelationship.TREATS}
+    )
     usual = median_low(carers.values() or [1])
     return {patient: count / usual for patient, count in carers.items() if count > usual}
 
 
-def _places(cases: Iterable[Case]) -> frozenset[int]:
+def _places(cases: Iterable[PrivacyCase]) -> frozenset[int]:
     return frozenset(at for case in cases for at in case.looks)
 
 
-def _usual_ties(contacts: Sequence[Contact]) -> dict[str, Tie]:
+def _usual_ties(contacts: Sequence[AccessFeatures]) -> dict[str, CareRelationship]:
     """Return each group's usual care relationship. Each person has one vote, so nobody sets the norm alone."""
-    ties, patients = defaultdict[str, dict[str, list[Tie]]](dict), defaultdict[str, set[str]](set)
+    ties, patients = defaultdict[str, dict[str, list[CareRelationship]]](dict), defaultdict[str, set[str]](set)
     for each in contacts:
         ties[each.group].setdefault(each.staffer.id, []).append(each.tie)
         patients[each.group].add(each.patient)
-    usual = dict.fromkeys(ties, Tie.TREATS)
+    usual = dict.fromkeys(ties, CareRelationship.TREATS)
     for group, people in ties.items():
         if len(people) >= SERVICE_PEOPLE_MIN and len(patients[group]) >= SERVICE_PATIENTS_MIN:
             # Somebody with a single access has no habit yet.
             habits = [median_low(own) for own in people.values() if len(own) > 1]
-            usual[group] = max(Tie.TREATS, median_low(habits)) if len(habits) >= SERVICE_PEOPLE_MIN else Tie.TREATS
+            usual[group] = (
+                max(CareRelationship.TREATS, median_low(habits))
+                if len(habits) >= SERVICE_PEOPLE_MIN
+                else CareRelationship.TREATS
+            )
     return usual
 
 
-def _services(contacts: Sequence[Contact], usual: Mapping[str, Tie], strangers: Collection[int]) -> Iterator[Service]:
+def _services(
+    contacts: Sequence[AccessFeatures], usual: Mapping[str, CareRelationship], strangers: Collection[int]
+) -> Iterator[AncillaryDepartment]:
     looks = defaultdict[str, list[str]](list)
     for at, each in enumerate(contacts):
-        if usual[each.group] > Tie.TREATS < each.tie and at not in strangers:
+        if usual[each.group] > CareRelationship.TREATS < each.tie and at not in strangers:
             looks[each.group].append(each.staffer.id)
-    return (Service(group, len({*people}), len(people)) for group, people in sorted(looks.items()))
+    return (AncillaryDepartment(group, len({*people}), len(people)) for group, people in sorted(looks.items()))
 
 
 def _norm(counts: Iterable[int]) -> _Norm:
@@ -206,17 +214,17 @@ def _norms(counts: Sequence[tuple[_Job, int]]) -> dict[_Job, _Norm]:
 
 
 def _outliers(
-    contacts: Sequence[Contact],
+    contacts: Sequence[AccessFeatures],
     kind: Kind,
     choices: Sequence[tuple[Collection[int], Mapping[str, float]]],
     without: Collection[int],
-) -> list[Case]:
+) -> list[PrivacyCase]:
     """Return the people with far more patients than their peers, or the patients with far more people than others.
 
     Each choice of accesses is counted by itself, with factors for those who may have more. The first that stands out
     makes the case.
     """
-    by_person, cases = kind == "many-patients", dict[str, Case]()
+    by_person, cases = kind == "many-patients", dict[str, PrivacyCase]()
     jobs = {c.staffer.id: (c.group, c.role) for c in contacts} if by_person else {c.patient: ("", "") for c in contacts}
     for places, factors in choices if jobs else ():
         looks, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
@@ -230,14 +238,18 @@ def _outliers(
         for rank, key in enumerate(above, 1):
             # If many stand out by little, that is a habit which the tables do not show.
             if (weight := 1 + 3 * log10(excess[key]) - log10(rank)) >= 0:
-                cases[key] = Case(kind, weight, dict.fromkeys(looks[key], ()), len(others[key]), norms[jobs[key]].usual)
+                cases[key] = PrivacyCase(
+                    kind, weight, dict.fromkeys(looks[key], ()), len(others[key]), norms[jobs[key]].usual
+                )
     return [*cases.values()]
 
 
 class _Chances:
     """How likely it is that an innocent access has some reasons."""
 
-    def __init__(self, contacts: Sequence[Contact], strangers: Collection[int], without: Collection[int]) -> None:
+    def __init__(
+        self, contacts: Sequence[AccessFeatures], strangers: Collection[int], without: Collection[int]
+    ) -> None:
         patients = {each.patient: each.traits for each in contacts}
         self._patients = len(patients)
         self._with_trait = Counter(trait for each in patients.values() for trait in _traits(each))
@@ -252,17 +264,17 @@ class _Chances:
             if at not in without
         )
         for (group, person, tie, is_night, length), count in kinds.items():
-            habits = ["any", *["night"] * is_night, *(each.name for each in Tie if tie and each <= tie)]
+            habits = ["any", *["night"] * is_night, *(each.name for each in CareRelationship if tie and each <= tie)]
             for habit in (*habits, *(f"length {each}" for each in range(length + 1))):
                 self._habits[f"group {group}", habit] += count
                 self._habits[f"person {person}", habit] += count
 
-    def rate(self, contact: Contact, *, is_stranger: bool) -> tuple[float, tuple[str, ...]] | None:
+    def rate(self, contact: AccessFeatures, *, is_stranger: bool) -> tuple[float, tuple[str, ...]] | None:
         """Return the weight of an access and its reasons; None if chance explains it."""
-        long = self._of_peers(contact, f"length {_length(contact)}") if contact.tie > Tie.TREATS else 1
+        long = self._of_peers(contact, f"length {_length(contact)}") if contact.tie > CareRelationship.TREATS else 1
         # Somebody must work for a colleague. That is only odd in the own department, without a task, or at length.
         chances = {each: self._of_kinship(contact, each) for each in contact.kinship}
-        if "team" in chances or not (is_stranger or contact.tie == Tie.UNKNOWN or long < _RARE_SHARE):
+        if "team" in chances or not (is_stranger or contact.tie == CareRelationship.UNKNOWN or long < _RARE_SHARE):
             chances.pop("colleague", None)
         if is_stranger:
             chances["no-treatment"] = self._of_peers(contact, contact.tie.name)
@@ -279,13 +291,13 @@ class _Chances:
             return max(weight, 0) + bonus, tuple(chances)
         return (weight, tuple(chances)) if chances and weight >= 0 else None
 
-    def _of_peers(self, contact: Contact, habit: str) -> float:
+    def _of_peers(self, contact: AccessFeatures, habit: str) -> float:
         """Return the share of the peers' accesses that have a habit. Without any, it is a half."""
         group, person, habits = f"group {contact.group}", f"person {contact.staffer.id}", self._habits
         alike, every = (max(0, habits[group, each] - habits[person, each]) for each in (habit, "any"))
         return (alike + 1) / (every + 2)
 
-    def _of_kinship(self, contact: Contact, reason: str) -> float:
+    def _of_kinship(self, contact: AccessFeatures, reason: str) -> float:
         """Return the share of the patients who have this in common with the person."""
         if reason in ("colleague", "team"):
             return max(1, self._employees) / self._patients
@@ -293,12 +305,12 @@ class _Chances:
         return min((self._with_trait[each] for each in shared if each[0] == reason), default=1) / self._patients
 
 
-def _length(contact: Contact) -> int:
+def _length(contact: AccessFeatures) -> int:
     """Return a class for the number of an access's entries. Each class has twice as many as the one before."""
     return contact.accesses.bit_length()
 
 
-def _traits(person: Traits) -> Iterator[tuple[str, Hashable]]:
+def _traits(person: PersonTraits) -> Iterator[tuple[str, Hashable]]:
     yield from (("surname", word) for word in person.family)
     if place := person.place:
         yield from (("street", place.street), ("address", (place.street, place.house)))

@@ -19,40 +19,40 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.own_log import LogSealed, SealLog, seal_id
 from caretrace.protocol.receipt import StateEntry, StateProof
-from node.hospital.access_log.deliveries import DeliveryStore
+from node.hospital.access_log.deliveries import ImportStore
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
     NEWEST_DEPTH,
     OFFICES_SOURCE,
     OWN_SOURCE,
     Closing,
+    EntryProof,
+    IdentityMask,
     Line,
-    LineProof,
     LogPage,
-    Mask,
     Seal,
     SealedLines,
-    build_tree,
-    hashed,
-    hour_key,
-    hour_value,
-    line_id,
-    newest_key,
-    newest_value,
-    prove_line,
-    repeated_read,
+    build_checkpoint_tree,
+    build_entry_proof,
+    daily_tree_key,
+    daily_tree_value,
+    hash_key_and_value,
+    hourly_tree_key,
+    hourly_tree_value,
+    log_entry_id,
+    repeated_read_entry,
 )
-from node.hospital.access_log.store import LogError
-from node.hospital.access_log.verification import Inspection, LogReport, LogState
+from node.hospital.access_log.store import AccessLogError
+from node.hospital.access_log.verification import LogSnapshot, LogVerificationReport, LogVerifier
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import why_refused
+from node.hospital.member.custodian import wait_for_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import SingleJob
-from node.hospital.records.access import RepeatedRead
+from node.hospital.member.workers import SingleJobWorker
+from node.hospital.records.key_release import RepeatedRead
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.contracts.log_checkpoints import PAUSE_MS, SEALS, SealEntry
+from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS, PAUSE_MS, LogCheckpointEntry
 from node.ledger.contracts.protocol import version_in_force
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -89,7 +89,7 @@ _Entry = tuple[bytes, bytes, int, int | None]
 """A row of ``entries``, without its checkpoint."""
 
 
-class OwnLog(DeliveryStore):
+class AccessLog(ImportStore):
     """The log of one member. Several threads may use it, but only one may make checkpoints.
 
     No transaction spans two files. The value ``settled`` in the patient database decides instead: an entry counts as
@@ -109,7 +109,7 @@ class OwnLog(DeliveryStore):
         self._tops.clear()
         self._newest_tree = None
 
-    def note_repeats(self, repeats: Sequence[RepeatedRead], now_ms: int) -> None:
+    def record_repeated_reads(self, repeats: Sequence[RepeatedRead], now_ms: int) -> None:
         """Store an entry for each key that is about to be released again.
 
         Raises:
@@ -118,13 +118,13 @@ class OwnLog(DeliveryStore):
         lines = [
             (
                 encode_did(patient),
-                repeated_read(now_ms, encode_did(permit.requester), permit.record, name, permit.purpose),
+                repeated_read_entry(now_ms, encode_did(permit.requester), permit.record, name, permit.purpose),
             )
             for patient, name, permit in repeats
         ]
         self.add(lines, now_ms)
 
-    def find_seal(self, number: int) -> Seal | None:
+    def find_checkpoint(self, number: int) -> Seal | None:
         """Return a checkpoint that was prepared here."""
         with self._using():
             found = self._find_seal(number)
@@ -141,7 +141,7 @@ class OwnLog(DeliveryStore):
 
     def prepare(self, number: int, now_ms: int) -> Seal:
         """Put all pending entries into the next checkpoint. If it was prepared before, return it unchanged."""
-        if seal := self.find_seal(number):
+        if seal := self.find_checkpoint(number):
             return seal
         with self._using():
             waiting, is_closing = self._take_waiting(number), _day_of(now_ms) > self._note("closed_day", -1)
@@ -153,8 +153,8 @@ class OwnLog(DeliveryStore):
         # Hashing takes seconds for a large hospital, so new entries must not wait for it.
         lines = partial(self._taken_lines, number, waiting)
         hour, newest = _entries_of(number, previous, waiting, lines, self._locked_mask_of, is_closing=is_closing)
-        newest_root = build_tree((each[:2] for each in newest), NEWEST_DEPTH).root if is_closing else None
-        seal = Seal(number, build_tree((each[:2] for each in hour), HOUR_DEPTH).root, newest_root)
+        newest_root = build_checkpoint_tree((each[:2] for each in newest), NEWEST_DEPTH).root if is_closing else None
+        seal = Seal(number, build_checkpoint_tree((each[:2] for each in hour), HOUR_DEPTH).root, newest_root)
         with self._using():
             with self._files.people as file:
                 _keep_entries(file, number, newest)
@@ -180,7 +180,7 @@ class OwnLog(DeliveryStore):
         with self._using():
             for month in months[patient]:
                 with self._files.month(month) as file:
-                    lines += map(self._files.cipher.line, file.execute(_MARKED_LINES, (number, patient)))
+                    lines += map(self._files.cipher.decrypt_entry, file.execute(_MARKED_LINES, (number, patient)))
         return lines
 
     def confirm(self, number: int, receipt: bytes) -> None:
@@ -204,7 +204,7 @@ class OwnLog(DeliveryStore):
                 with self._files.month(month) as file:
                     file.execute(_SETTLE, (number,))
 
-    def give_up(self, last: int) -> None:
+    def mark_checkpoints_lost(self, last: int) -> None:
         """Record that the checkpoints up to ``last`` are lost here. Unconfirmed entries go into the next one."""
         with self._using():
             first = self._note("settled", -1) + 1
@@ -221,18 +221,18 @@ class OwnLog(DeliveryStore):
                 file.execute("INSERT INTO lost VALUES (?, ?)", (first, last))
                 self._keep_note("settled", last)
 
-    def mask_of(self, patient: str) -> Mask | None:
+    def mask_of(self, patient: str) -> IdentityMask | None:
         """Return the mask for the entries of a DID or an MRN; None if the log does not know it."""
         if not self.is_begun():
             return None
         with self._using():
             return self._mask_of(self._patients.find(patient))
 
-    def _mask_of(self, number: int | None) -> Mask | None:
+    def _mask_of(self, number: int | None) -> IdentityMask | None:
         found = None if number is None else self._patients.get(number)
-        return found and Mask(self._files.cipher.key, *found)
+        return found and IdentityMask(self._files.cipher.key, *found)
 
-    def _locked_mask_of(self, number: int) -> Mask | None:
+    def _locked_mask_of(self, number: int) -> IdentityMask | None:
         with self._using():
             return self._mask_of(number)
 
@@ -288,22 +288,24 @@ class OwnLog(DeliveryStore):
             kept_from=kept_from,
         )
 
-    def prove(self, patient: str, line: str, *, with_name: bool) -> LineProof | None:
+    def prove(self, patient: str, line: str, *, with_name: bool) -> EntryProof | None:
         """Return the proof of a patient's entry, by its id; None if no checkpoint has such an entry."""
         with self._using():
             number = self._patients.find(patient)
             if number is None or (mask := self._mask_of(number)) is None:
                 return None
             for seal, lines in self._lines_of(number, mask).items():
-                ids = [*map(line_id, lines)]
+                ids = [*map(log_entry_id, lines)]
                 if seal is not None and line in ids and (part := self._sealed_lines(mask.secret, seal, lines)):
                     index = ids.index(line)
                     name = mask.people.get(lines[index].who)
                     texts = (name if with_name else None, mask.patient if name else None)
-                    return prove_line(self._custodian.member, mask.secret, part, index, *texts)
+                    return build_entry_proof(self._custodian.member, mask.secret, part, index, *texts)
         return None
 
-    def inspect(self, count: int, verify: Callable[[Seal], object], progress: Callable[[int, int], None]) -> LogReport:
+    def inspect(
+        self, count: int, verify: Callable[[Seal], object], progress: Callable[[int, int], None]
+    ) -> LogVerificationReport:
         """Verify all entries against the ledger's ``count`` checkpoints. ``verify`` raises if the ledger lacks one.
 
         Raises:
@@ -314,13 +316,13 @@ class OwnLog(DeliveryStore):
             seals = range(self._note("expired", -1) + 1, max(self._note("settled", -1) + 1, count - 1))
             newest = self._files.people.execute("SELECT number, seal FROM people LEFT JOIN newest ON patient = number")
             months = [self._files.folder / month for month in self._files.months()]
-            state = LogState(months, seals, self._lost(), dict(newest), self._locked_mask_of, self._files.cipher)
+            state = LogSnapshot(months, seals, self._lost(), dict(newest), self._locked_mask_of, self._files.cipher)
         try:
-            return Inspection(state, verify, progress).run()
+            return LogVerifier(state, verify, progress).run()
         except sqlite3.Error as error:
-            raise LogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
+            raise AccessLogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
-    def missing_seals(self) -> list[int]:
+    def missing_checkpoints(self) -> list[int]:
         """Return the confirmed checkpoints that no month has, although they are neither expired nor marked as lost."""
         if not self._has_patients():
             return []
@@ -344,19 +346,21 @@ class OwnLog(DeliveryStore):
                     return Seal(*found)
         return None
 
-    def _lines_of(self, patient: int, mask: Mask) -> defaultdict[int | None, list[Line]]:
+    def _lines_of(self, patient: int, mask: IdentityMask) -> defaultdict[int | None, list[Line]]:
         """Return a patient's masked entries by checkpoint, in leaf order. Pending entries are under None."""
         lines, settled = defaultdict[int | None, list[Line]](list), self._note("settled", -1)
         for month in self._files.months():
             with self._files.month(month) as file:
                 for _, seal, *line in file.execute(_PATIENT_LINES, (patient,)):
-                    lines[None if seal is None or seal > settled else seal].append(mask(self._files.cipher.line(line)))
+                    lines[None if seal is None or seal > settled else seal].append(
+                        mask(self._files.cipher.decrypt_entry(line))
+                    )
         return lines
 
     def _sealed_lines(self, secret: bytes, number: int, lines: Sequence[Line]) -> SealedLines | None:
         if (found := self._find_seal(number)) is None:
             return None
-        seal, key = found[1], hour_key(secret, number)
+        seal, key = found[1], hourly_tree_key(secret, number)
         with self._files.month(found[0]) as file:
             # With the top of the tree, only the key's sixteenth must be built again.
             top = self._tops.get(seal.hour_root)
@@ -371,7 +375,7 @@ class OwnLog(DeliveryStore):
             return None
         if self._newest_tree is None or self._newest_tree[0] != number:
             self._newest_tree = number, _tree_of(self._files.people, number, NEWEST_DEPTH)
-        key = newest_key(secret, number)
+        key = daily_tree_key(secret, number)
         return Closing(found[1], *_prove(self._files.people, number, _families(self._newest_tree[1], key), key))
 
 
@@ -385,7 +389,7 @@ def _entries_of(
     people: dict[int, int | None],
     waiting: Collection[int],
     lines_of: Callable[[int], list[Line]],
-    mask_of: Callable[[int], Mask | None],
+    mask_of: Callable[[int], IdentityMask | None],
     *,
     is_closing: bool,
 ) -> tuple[list[_Entry], list[_Entry]]:
@@ -397,11 +401,11 @@ def _entries_of(
         secret = mask.secret
         if patient in waiting:
             masked = [*map(mask, lines_of(patient))]
-            value = hour_value(secret, number, masked, previous)
-            hour.append((*hashed(hour_key(secret, number), value), patient, previous))
+            value = hourly_tree_value(secret, number, masked, previous)
+            hour.append((*hash_key_and_value(hourly_tree_key(secret, number), value), patient, previous))
         last = number if patient in waiting else previous
         if is_closing and last is not None:
-            newest.append((*hashed(newest_key(secret, number), newest_value(last)), patient, last))
+            newest.append((*hash_key_and_value(daily_tree_key(secret, number), daily_tree_value(last)), patient, last))
     return hour, sorted(newest)
 
 
@@ -418,7 +422,7 @@ def _entries(file: sqlite3.Connection, seal: int, digits: str) -> list[tuple[byt
 
 
 def _tree_of(file: sqlite3.Connection, seal: int, depth: int, digits: str = "") -> StateTree:
-    return build_tree((each[:2] for each in _entries(file, seal, digits)), depth)
+    return build_checkpoint_tree((each[:2] for each in _entries(file, seal, digits)), depth)
 
 
 def _families(tree: StateTree, key: bytes) -> tuple[bytes, ...]:
@@ -436,22 +440,22 @@ def _prove(file: sqlite3.Connection, seal: int, families: tuple[bytes, ...], key
 # --- Putting checkpoints on the ledger, from protocol version 3 on ----------------------------------------------------
 
 
-LOOK_EVERY_S = 20.0
+POLL_EVERY_S = 20.0
 LIFETIME_S = 600
 CLOCK_MARGIN_MS = 5 * 60 * 1000
 """How much the time of blocks may lag behind this machine's clock without a refused checkpoint."""
 
 
-class Sealer(SingleJob):
+class CheckpointWorker(SingleJobWorker):
     """Submits the log's checkpoints. The ledger says which is next, so a restart or a restore needs no help."""
 
     name = "log_seals"
     follows_blocks = False
     needs_current_ledger = True
-    rescan_s = LOOK_EVERY_S
+    rescan_s = POLL_EVERY_S
     retry_s = LIFETIME_S
 
-    def __init__(self, context: MemberContext, own_log: OwnLog, is_ready: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, context: MemberContext, own_log: AccessLog, is_ready: Callable[[], bool] = lambda: True) -> None:
         """``is_ready`` is false while the node catches up, or cannot sign."""
         super().__init__(context)
         self._log = own_log
@@ -464,8 +468,8 @@ class Sealer(SingleJob):
     async def do(self) -> bool:
         """Submit a checkpoint if one is due. Return False if the log cannot be used."""
         try:
-            await self.seal_if_due()
-        except LogError as error:
+            await self.checkpoint_if_due()
+        except AccessLogError as error:
             if str(error) != self._problem:
                 log.error("cannot make an access log checkpoint, because %s; see docs/operating/repair.md", error)
             self._problem = str(error)
@@ -473,7 +477,7 @@ class Sealer(SingleJob):
         self._problem = ""
         return True
 
-    async def seal_if_due(self) -> None:
+    async def checkpoint_if_due(self) -> None:
         """Send the next checkpoint if it is due, and wait for it.
 
         Raises:
@@ -482,7 +486,7 @@ class Sealer(SingleJob):
         state, member = self._context.state, MEMBERS.get(self._context.state, self._context.member)
         if version_in_force(state) < DECLARED[SealLog].since or not (member and member.roles and self._is_ready()):
             return
-        newest = SEALS.get(state, self._context.member)
+        newest = LOG_CHECKPOINTS.get(state, self._context.member)
         number, now_ms = 0 if newest is None else newest.number + 1, self._context.wall_ms()
         # If the log has settled more checkpoints than the ledger has, this node is still fetching blocks.
         if await in_thread(self._settle, number) != number or not self._is_due(newest, now_ms):
@@ -493,12 +497,12 @@ class Sealer(SingleJob):
         answer = await self._context.send(SealLog(number, seal.root), self._sent_until_ms // 1000)
         if not isinstance(answer, bytes):
             log.warning("checkpoint %d was rejected, and is sent again later: %s", number, answer.detail)
-        elif refusal := await why_refused(self._context.ledger, self._context.commits, answer):
+        elif refusal := await wait_for_refusal(self._context.ledger, self._context.commits, answer):
             log.warning("checkpoint %d is not on the ledger yet, and is sent again if needed: %s", number, refusal[1])
         else:
             await in_thread(self._settle, number + 1)
 
-    def _is_due(self, newest: SealEntry | None, now_ms: int) -> bool:
+    def _is_due(self, newest: LogCheckpointEntry | None, now_ms: int) -> bool:
         # A checkpoint that would expire much later was signed while the clock was wrong.
         if now_ms < self._sent_until_ms < now_ms + 2 * LIFETIME_S * 1000:
             return False
@@ -510,12 +514,12 @@ class Sealer(SingleJob):
     def _settle(self, count: int) -> int:
         """Reconcile the log with the ledger's ``count`` checkpoints. Return the next one's number. This blocks."""
         while (number := self._log.settled() + 1) < count:
-            seal = self._log.find_seal(number)
+            seal = self._log.find_checkpoint(number)
             if seal and (receipt := seal.receipt or self._receipt_of(seal)):
                 self._log.confirm(number, receipt)
             else:
                 log.warning("the access log lacks checkpoints %d to %d, and any entries in them", number, count - 1)
-                self._log.give_up(count - 1)
+                self._log.mark_checkpoints_lost(count - 1)
         return number
 
     def _receipt_of(self, seal: Seal) -> bytes | None:
@@ -526,6 +530,6 @@ class Sealer(SingleJob):
                 outcome = ledger.outcome(*place)
                 if LogSealed(member, seal.number, seal.root) in outcome.events:
                     return ledger.receipt(outcome.id)
-        except HistoryError as error:
+        except HistoryIncompleteError as error:
             log.warning("there is no receipt for checkpoint %d: %s", seal.number, error)
         return None

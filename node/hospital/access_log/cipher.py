@@ -57,26 +57,28 @@ class LogCipher:
         """
         return self._siv.decrypt(content, None).rstrip(b"\0")[:-1]
 
-    def hide(self, text: Stored) -> Stored:
+    def encrypt_text(self, text: Stored) -> Stored:
         """Encrypt a text for storage. An empty one stays empty."""
         return self.encrypt(text.encode()) if text and isinstance(text, str) else text
 
-    def show(self, text: Stored) -> str:
+    def decrypt_text(self, text: Stored) -> str:
         """Decrypt a stored text. A plaintext of release 0.5.0 is returned unchanged."""
         return text if isinstance(text, str) else self._text(text)
 
-    def hide_details(self, act: str, what: Stored, purpose: str, outcome: str) -> bytes:
+    def encrypt_details(self, act: str, what: Stored, purpose: str, outcome: str) -> bytes:
         """Return an entry's column ``what``. It has all four texts, and the other three columns stay empty."""
         return what if isinstance(what, bytes) else self.encrypt(msgspec.msgpack.encode((act, what, purpose, outcome)))
 
-    def details(self, act: str, what: Stored, purpose: str, outcome: str) -> Details:
+    def decrypt_details(self, act: str, what: Stored, purpose: str, outcome: str) -> Details:
         """Return the texts in these four columns of an entry."""
         return (act, what, purpose, outcome) if isinstance(what, str) else self._details(what)
 
-    def line(self, row: Sequence[Any]) -> Line:
+    def decrypt_entry(self, row: Sequence[Any]) -> Line:
         """Decrypt a stored row into an entry."""
         time_ms, who, name, *details, source = row
-        return Line.of_row((time_ms, self.show(who), self.show(name), *self.details(*details), source))
+        return Line.of_row(
+            (time_ms, self.decrypt_text(who), self.decrypt_text(name), *self.decrypt_details(*details), source)
+        )
 
     def digest(self, text: str) -> bytes:
         """Return a keyed digest, under which a text can be looked up."""

@@ -17,7 +17,7 @@ from nacl.secret import Aead
 from nacl.utils import random
 
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
-from node.home import OWN_LOG_FILE
+from node.home import ACCESS_LOG_FILE
 from node.hospital.access_log.cipher import LogCipher, Stored
 from node.hospital.member.custodian import Custodian
 from storage.sqlite import FileSchema, compact
@@ -121,12 +121,12 @@ COMMIT;
 """
 
 
-def month_of(time_ms: int) -> str:
+def month_file_name(time_ms: int) -> str:
     """Return the name of the file for a time."""
     return f"{datetime.fromtimestamp(max(time_ms, 0) // 1000, UTC):%Y-%m}.db"
 
 
-def value_of(patient: str) -> str:
+def normalise_patient_id(patient: str) -> str:
     """Return a patient's id without its system, letter case and leading zeros."""
     return patient.rpartition("|")[2].lower().lstrip("0")
 
@@ -145,7 +145,7 @@ def _month_version_1(file: sqlite3.Connection) -> None:
 def _people_version_1(file: sqlite3.Connection) -> None:
     """Leave only row ids in ``people``. Release 0.5.0 then reports an error, and adds no entry."""
     _list_plain_parts(file, bool(file.execute("SELECT 1 FROM notes UNION SELECT 1 FROM sources").fetchone()))
-    file.create_function("value_of", 1, value_of)
+    file.create_function("value_of", 1, normalise_patient_id)
     for statement in (
         "CREATE TABLE plain_people (number INTEGER PRIMARY KEY, id TEXT, secret BLOB, value TEXT)",
         "INSERT INTO plain_people SELECT number, id, secret, value_of(id) FROM people",
@@ -188,7 +188,7 @@ PEOPLE_SCHEMA = FileSchema(
 MONTH_SCHEMA = FileSchema(_OF_MONTH, (_month_version_1, _month_version_2))
 
 
-class LogFiles:
+class LogDatabases:
     """Opens the files when they are needed. Callers with several threads need a lock of their own."""
 
     def __init__(self, folder: Path, custodian: Custodian) -> None:
@@ -205,7 +205,7 @@ class LogFiles:
             file = self._open[PEOPLE] = PEOPLE_SCHEMA.open(self.folder / PEOPLE)
             with self._closing_after_error(file), file:
                 if _take_texts(file):
-                    _convert_texts(file, _TEXTS_OF_PEOPLE, self.cipher.hide)
+                    _convert_texts(file, _TEXTS_OF_PEOPLE, self.cipher.encrypt_text)
                     _convert_contents(file, lambda _: self.cipher.secrets, self.cipher.of_patient, self.cipher)
         return self._open[PEOPLE]
 
@@ -228,7 +228,7 @@ class LogFiles:
 
     def current(self, now_ms: int) -> sqlite3.Connection:
         """Return the file of the current month."""
-        return self._opened(month_of(now_ms))
+        return self._opened(month_file_name(now_ms))
 
     def _opened(self, name: str) -> sqlite3.Connection:
         """Return a month's file. The files that were used last stay open."""
@@ -240,7 +240,7 @@ class LogFiles:
     def months(self) -> list[str]:
         """Return the names of the months' files, oldest first."""
         names = (path.name for path in self.folder.glob("*.db"))
-        return sorted(name for name in names if OWN_LOG_FILE.match(name) and name != PEOPLE)
+        return sorted(name for name in names if ACCESS_LOG_FILE.match(name) and name != PEOPLE)
 
     @contextmanager
     def month(self, name: str) -> Iterator[sqlite3.Connection]:
@@ -271,7 +271,7 @@ class LogFiles:
             if file.execute("SELECT 1 FROM sqlite_master WHERE name = 'by_seal'").fetchone():
                 file.executescript(_REPLACE_SEAL_INDEX)
             if _take_texts(file):
-                _convert_texts(file, _TEXTS_OF_MONTH, self.cipher.hide)
+                _convert_texts(file, _TEXTS_OF_MONTH, self.cipher.encrypt_text)
         return file
 
     @contextmanager
@@ -293,7 +293,7 @@ class LogFiles:
 
     def encrypt_some(self, month: str) -> bool:
         """Encrypt the next entries of one of the ``plain_files``. Return whether there were any."""
-        hide = self.cipher.hide_details
+        hide = self.cipher.encrypt_details
         with self.month(month) as file:
             after = file.execute("SELECT patient, time_ms, place FROM plain").fetchone()
             if rows := after and file.execute(_NEXT_LINES, (*after, LINES_AT_ONCE)).fetchall():
@@ -314,10 +314,10 @@ class LogFiles:
         cipher = self.cipher
         for month in self.months():
             with self.month(month) as file:
-                _convert_texts(file, _TEXTS_OF_MONTH, cipher.show)
+                _convert_texts(file, _TEXTS_OF_MONTH, cipher.decrypt_text)
                 after = (0, 0, 0)
                 while rows := file.execute(_NEXT_LINES, (*after, LINES_AT_ONCE)).fetchall():
-                    _set_details(file, [(*cipher.details(*row[:4]), *row[4:]) for row in rows])
+                    _set_details(file, [(*cipher.decrypt_details(*row[:4]), *row[4:]) for row in rows])
                     after = rows[-1][4:]
                 file.execute("ALTER TABLE lines DROP COLUMN delivery")
                 _set_version_0(file)
@@ -326,7 +326,7 @@ class LogFiles:
         ]
         with self.people as file:
             file.executemany("REPLACE INTO plain_people VALUES (?, ?, ?, '')", people)
-            _convert_texts(file, _TEXTS_OF_PEOPLE, cipher.show)
+            _convert_texts(file, _TEXTS_OF_PEOPLE, cipher.decrypt_text)
             _convert_contents(file, cipher.of_patient, lambda _: cipher.secrets, cipher)
             file.execute("DROP TABLE people")
             file.execute(next(line for line in _OF_PEOPLE.splitlines() if " people (" in line))

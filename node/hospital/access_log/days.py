@@ -6,7 +6,7 @@ from functools import lru_cache
 from itertools import pairwise
 from zoneinfo import ZoneInfo
 
-from node.config import LogSource
+from node.config import LogSourceSettings
 
 _QUARTER_MS = 15 * 60_000
 """The offsets of all zones are multiples of this."""
@@ -17,7 +17,7 @@ Zone = tzinfo | None
 """A time zone; None is that of this machine."""
 
 
-def zone_name(sources: Mapping[str, LogSource]) -> str:
+def hospital_zone_name(sources: Mapping[str, LogSourceSettings]) -> str:
     """Return the hospital's zone: the first that a source has. Many databases log in UTC, so that says nothing."""
     return next((each.zone for each in sources.values() if each.zone.removeprefix("Etc/") not in ("", "UTC")), "")
 
@@ -33,7 +33,7 @@ def _quarter(number: int, zone: Zone) -> tuple[date, int]:
     return moment.date(), moment.hour
 
 
-def day_of(time_ms: int, zone: Zone) -> date:
+def local_date(time_ms: int, zone: Zone) -> date:
     """Return the local day of a time."""
     return _quarter(time_ms // _QUARTER_MS, zone)[0]
 

@@ -13,9 +13,17 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from caretrace.answers.access_log import SourceDays
-from node.hospital.access_log.days import Zone, day_of, missing_days
-from node.hospital.access_log.entries import MARK, OFFICES_SOURCE, Access, Line, Mask, is_of_source, line_id
-from node.hospital.access_log.store import OfficerStore
+from node.hospital.access_log.days import Zone, local_date, missing_days
+from node.hospital.access_log.entries import (
+    MARK,
+    OFFICES_SOURCE,
+    Access,
+    IdentityMask,
+    Line,
+    is_external_source,
+    log_entry_id,
+)
+from node.hospital.access_log.store import PrivacyOfficerStore
 
 GAPS_SHOWN = 100
 _MARKED_AT_ONCE = 2000
@@ -28,7 +36,7 @@ SELECT patient, place, time_ms, id, name, act, what, purpose, outcome, source
 
 
 @dataclass(frozen=True, kw_only=True)
-class StoredDelivery:
+class StoredImport:
     """A file that was imported. ``lines`` were new then, and ``period`` has its first and its last time."""
 
     number: int
@@ -40,7 +48,7 @@ class StoredDelivery:
     period: tuple[int, int] | None
 
 
-class Mistake(NamedTuple):
+class ErrorMarkRequest(NamedTuple):
     """Who marks entries, why, and when. ``is_own`` tells whether an entry is an access of that officer."""
 
     who: str
@@ -51,26 +59,26 @@ class Mistake(NamedTuple):
     is_own: Callable[[Line], bool]
 
 
-class MarkCount(NamedTuple):
+class ErrorMarkCount(NamedTuple):
     """How many entries were ``marked``, and how many were not because they are the officer's ``own``."""
 
     marked: int = 0
     own: int = 0
 
 
-class DeliveryStore(OfficerStore):
+class ImportStore(PrivacyOfficerStore):
     """The deliveries of one log. All methods raise ``AccessLogError`` if the files cannot be used."""
 
-    def deliveries(self) -> list[StoredDelivery]:
+    def deliveries(self) -> list[StoredImport]:
         """Return the imported files, the newest first."""
         times = defaultdict[int, list[int]](list)
         for _, delivery, *period in self._days():
             times[delivery] += period
         with self._using():
             rows = self._files.people.execute("SELECT * FROM deliveries ORDER BY time_ms DESC, rowid").fetchall()
-            show = self._files.cipher.show
+            show = self._files.cipher.decrypt_text
             return [
-                StoredDelivery(
+                StoredImport(
                     number=n,
                     source=source,
                     name=show(name),
@@ -90,7 +98,7 @@ class DeliveryStore(OfficerStore):
                 mistaken = self._mistaken_deliveries()
             # A day of UTC touches two local days, and its first and its last entry show which of them have entries.
             for source, delivery, *period in rows:
-                days[source].update(local := [day_of(time_ms, zone) for time_ms in period])
+                days[source].update(local := [local_date(time_ms, zone) for time_ms in period])
                 usable[source].update(() if delivery in mistaken else local)
         return [
             SourceDays(
@@ -111,18 +119,18 @@ class DeliveryStore(OfficerStore):
                     rows += file.execute("SELECT source, delivery, first_ms, last_ms FROM days")
         return rows
 
-    def mark_line(self, patients: Collection[str], line: str, mistake: Mistake) -> MarkCount:
+    def mark_entry(self, patients: Collection[str], line: str, mistake: ErrorMarkRequest) -> ErrorMarkCount:
         """Mark the entries with an id among those of some DIDs and MRNs."""
-        counts = [self._mark("patient", number, mistake, line) for number in map(self.number_of, patients) if number]
-        return MarkCount(*map(sum, zip(*counts, strict=True)))
+        counts = [self._mark("patient", number, mistake, line) for number in map(self.row_id_of, patients) if number]
+        return ErrorMarkCount(*map(sum, zip(*counts, strict=True)))
 
-    def mark_delivery(self, number: int, mistake: Mistake) -> MarkCount:
+    def mark_delivery(self, number: int, mistake: ErrorMarkRequest) -> ErrorMarkCount:
         """Mark the entries that only this delivery has. If that is interrupted, the next call marks the rest."""
         with self._using(), self._files.people as file:
             file.execute("UPDATE deliveries SET is_mistaken = 1 WHERE number = ?", (number,))
         return self._mark("delivery", number, mistake)
 
-    def _mark(self, column: str, value: int, mistake: Mistake, wanted: str | None = None) -> MarkCount:
+    def _mark(self, column: str, value: int, mistake: ErrorMarkRequest, wanted: str | None = None) -> ErrorMarkCount:
         marked = own = 0
         for month in self._files.months():
             after = (0, 0, 0)
@@ -138,18 +146,18 @@ class DeliveryStore(OfficerStore):
                     self._insert([*marks.values()], numbers, mistake.now_ms)
                     self.removals += 1
                 marked, own, after = marked + len(marks), own + own_here, (rows[-1][0], rows[-1][2], rows[-1][1])
-        return MarkCount(marked, own)
+        return ErrorMarkCount(marked, own)
 
     def _marks(
-        self, rows: Sequence[Any], mistake: Mistake, wanted: str | None
+        self, rows: Sequence[Any], mistake: ErrorMarkRequest, wanted: str | None
     ) -> tuple[dict[tuple[int, ...], Access], int]:
         """Return the marks for some rows by their keys, and the number of the officer's own entries among them."""
         cipher, marks, own = self._files.cipher, dict[tuple[int, ...], Access](), 0
         patients = {number: self._patients.get(number) for number in {row[0] for row in rows}}
-        masks = {number: Mask(cipher.key, *found) for number, found in patients.items() if found}
+        masks = {number: IdentityMask(cipher.key, *found) for number, found in patients.items() if found}
         for number, place, *stored in (row for row in rows if row[0] in masks):
-            line = cipher.line(stored)
-            if not is_of_source(line.source) or wanted not in (None, name := line_id(masks[number](line))):
+            line = cipher.decrypt_entry(stored)
+            if not is_external_source(line.source) or wanted not in (None, name := log_entry_id(masks[number](line))):
                 continue
             if mistake.is_own(line):
                 own += 1

@@ -87,7 +87,7 @@ class ImportedFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: Annotated[str, msgspec.Meta(max_length=200)]
 
 
-def is_of_source(source: str) -> bool:
+def is_external_source(source: str) -> bool:
     """Tell whether a system of the hospital has reported an entry, and not the node itself."""
     return source != OWN_SOURCE and not source.endswith(OFFICES_SOURCE)
 
@@ -135,7 +135,7 @@ class Sources(msgspec.Struct):
     zone: str = ""
 
 
-def repeated_read(time_ms: int, reader: str, record: bytes, access: bytes, purpose: str) -> Line:
+def repeated_read_entry(time_ms: int, reader: str, record: bytes, access: bytes, purpose: str) -> Line:
     """Return the entry for a key that is released again under the same permit."""
     return Line(
         time_ms=time_ms,
@@ -149,7 +149,7 @@ def repeated_read(time_ms: int, reader: str, record: bytes, access: bytes, purpo
     )
 
 
-def hour_key(secret: bytes, seal: int) -> bytes:
+def hourly_tree_key(secret: bytes, seal: int) -> bytes:
     """Return a patient's key in the hourly tree. It differs for each checkpoint, so proofs cannot be linked."""
     return hmac.digest(secret, _u64(seal), "sha256")
 
@@ -169,27 +169,27 @@ def _line_leaves(secret: bytes, seal: int, lines: Sequence[Line]) -> list[bytes]
     return [_line_leaf(_line_salt(secret, seal, index), line) for index, line in enumerate(lines)]
 
 
-def hour_value(secret: bytes, seal: int, lines: Sequence[Line], previous: int | None) -> bytes:
+def hourly_tree_value(secret: bytes, seal: int, lines: Sequence[Line], previous: int | None) -> bytes:
     """Return a patient's value in the hourly tree: their entries, and the checkpoint with their previous entries."""
     return encode((len(lines), list_tree.root(_line_leaves(secret, seal, lines)), previous))
 
 
-def newest_key(secret: bytes, seal: int) -> bytes:
+def daily_tree_key(secret: bytes, seal: int) -> bytes:
     """Return a patient's key in the tree over all patients, which the last checkpoint of a day has."""
     return hmac.digest(secret, b"newest" + _u64(seal), "sha256")
 
 
-def newest_value(newest: int) -> bytes:
+def daily_tree_value(newest: int) -> bytes:
     """Return a patient's value in the daily tree: the checkpoint with their newest entries."""
     return encode(newest)
 
 
-def hashed(key: bytes, value: bytes) -> tuple[bytes, bytes]:
+def hash_key_and_value(key: bytes, value: bytes) -> tuple[bytes, bytes]:
     """Return the hashes of a key and its value, as a tree stores them."""
     return sha256(key).digest(), sha256(value).digest()
 
 
-def build_tree(entries: Iterable[tuple[bytes, bytes]], depth: int) -> StateTree:
+def build_checkpoint_tree(entries: Iterable[tuple[bytes, bytes]], depth: int) -> StateTree:
     """Build the Merkle tree over hashed keys and values."""
     buckets = defaultdict[int, dict[bytes, bytes]](dict)
     for key_hash, value_hash in entries:
@@ -225,7 +225,7 @@ class DigestText(msgspec.Struct, frozen=True, array_like=True):
         return sha256(self.salt + self.text.encode()).hexdigest()
 
 
-class Mask:
+class IdentityMask:
     """Masks the entries of one patient id. ``people`` collects the names behind the digests."""
 
     def __init__(self, log_key: bytes, patient: str, secret: bytes) -> None:
@@ -254,7 +254,7 @@ class Mask:
         return msgspec.structs.replace(line, who=self._digests[person], name=self._patient_digest)
 
 
-def line_id(line: Line) -> str:
+def log_entry_id(line: Line) -> str:
     """Return the short id of a masked entry. It is the same before and after the checkpoint."""
     return sha256(encode(msgspec.structs.astuple(line))).hexdigest()[:12]
 
@@ -331,7 +331,7 @@ class LogPage(msgspec.Struct, frozen=True, kw_only=True):
     kept_from: Seal | None = None
 
 
-class LineProof(Value, frozen=True, kw_only=True):
+class EntryProof(Value, frozen=True, kw_only=True):
     """Merkle inclusion proof of one entry in a checkpoint. It has neither the patient's secret nor another entry.
 
     Attributes:
@@ -359,7 +359,7 @@ class LineProof(Value, frozen=True, kw_only=True):
     receipt: bytes
 
 
-LINE_PROOF: Form[LineProof] = Form(LineProof, 1 << 17)
+ENTRY_PROOF: Form[EntryProof] = Form(EntryProof, 1 << 17)
 
 
 class LogMismatchError(Exception):
@@ -368,7 +368,7 @@ class LogMismatchError(Exception):
     code = "log.mismatch"
 
 
-class CheckedLog(NamedTuple):
+class VerifiedLog(NamedTuple):
     """The result of verifying a patient's entries.
 
     Attributes:
@@ -382,7 +382,7 @@ class CheckedLog(NamedTuple):
     kept_ms: int | None = None
 
 
-def check_log(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]) -> CheckedLog:
+def verify_log_pages(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]) -> VerifiedLog:
     """Check all pages of a patient's entries against the checkpoints on the ledger. ``verify`` verifies a receipt.
 
     Raises:
@@ -393,22 +393,22 @@ def check_log(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]) -> Ch
     if secret is None:
         if sealed:
             raise LogMismatchError("the checkpointed entries came without the patient's secret")
-        return CheckedLog((), None)
-    kept_ms = verify_seal(first.member, first.kept_from, verify) if first.kept_from else None
+        return VerifiedLog((), None)
+    kept_ms = verify_checkpoint(first.member, first.kept_from, verify) if first.kept_from else None
     for part, following in zip(sealed, [*numbers[1:], None], strict=False):
         number = part.seal.number
-        verify_seal(first.member, part.seal, verify)
-        value = hour_value(secret, number, part.lines, part.previous)
-        _verify_entry(number, part.proof, hour_key(secret, number), value, part.seal.hour_root)
+        verify_checkpoint(first.member, part.seal, verify)
+        value = hourly_tree_value(secret, number, part.lines, part.previous)
+        _verify_entry(number, part.proof, hourly_tree_key(secret, number), value, part.seal.hour_root)
         _require_listed(first, number, part.previous, following)
     if (closing := first.closing) is None:
-        return CheckedLog(sealed, None, kept_ms)
-    seal, closed_ms = closing.seal, verify_seal(first.member, closing.seal, verify)
-    newest = None if closing.newest is None else newest_value(closing.newest)
-    _verify_entry(seal.number, closing.proof, newest_key(secret, seal.number), newest, seal.newest_root or b"")
+        return VerifiedLog(sealed, None, kept_ms)
+    seal, closed_ms = closing.seal, verify_checkpoint(first.member, closing.seal, verify)
+    newest = None if closing.newest is None else daily_tree_value(closing.newest)
+    _verify_entry(seal.number, closing.proof, daily_tree_key(secret, seal.number), newest, seal.newest_root or b"")
     _require_listed(first, seal.number, closing.newest, next((each for each in numbers if each <= seal.number), None))
     # Attack: a member hides all entries by showing a new secret, under which it has truly checkpointed nothing.
-    return CheckedLog(sealed, closed_ms if sealed else None, kept_ms)
+    return VerifiedLog(sealed, closed_ms if sealed else None, kept_ms)
 
 
 def _require_listed(first: LogPage, seal: int, named: int | None, listed: int | None) -> None:
@@ -418,23 +418,23 @@ def _require_listed(first: LogPage, seal: int, named: int | None, listed: int | 
         raise LogMismatchError(f"checkpoint {seal} links to {_named(named)}, but the list has {_named(listed)}")
 
 
-def prove_line(
+def build_entry_proof(
     member: str, secret: bytes, part: SealedLines, index: int, name: DigestText | None, patient: DigestText | None
-) -> LineProof:
+) -> EntryProof:
     """Return the proof of one of a patient's entries in a checkpoint."""
     seal, leaves = part.seal, _line_leaves(secret, part.seal.number, part.lines)
     line = ("look", 0, member, msgspec.structs.astuple(part.lines[index]), name, patient)
     place = (_line_salt(secret, seal.number, index), index, len(leaves), list_tree.inclusion_path(leaves, index))
-    entry = (hour_key(secret, seal.number), part.previous, part.proof)
-    return msgspec.convert((*line, *place, *entry, *msgspec.structs.astuple(seal)), LineProof)
+    entry = (hourly_tree_key(secret, seal.number), part.previous, part.proof)
+    return msgspec.convert((*line, *place, *entry, *msgspec.structs.astuple(seal)), EntryProof)
 
 
-def is_line_proof(data: bytes) -> bool:
+def is_entry_proof(data: bytes) -> bool:
     """Tell whether a file begins like the proof of an entry."""
     return data[3:8] == b"\xa4look"
 
 
-def check_line(proof: LineProof, verify: Callable[[bytes], Proven]) -> int:
+def verify_entry_proof(proof: EntryProof, verify: Callable[[bytes], Proven]) -> int:
     """Check the proof of one entry. Return the time of its checkpoint.
 
     Raises:
@@ -448,10 +448,10 @@ def check_line(proof: LineProof, verify: Callable[[bytes], Proven]) -> int:
     except ProofError as error:
         raise LogMismatchError(str(error)) from None
     _verify_entry(proof.seal, proof.proof, proof.key, encode((proof.count, root, proof.previous)), proof.hour_root)
-    return verify_seal(proof.member, Seal(proof.seal, proof.hour_root, proof.newest_root, proof.receipt), verify)
+    return verify_checkpoint(proof.member, Seal(proof.seal, proof.hour_root, proof.newest_root, proof.receipt), verify)
 
 
-def verify_seal(member: str, seal: Seal, verify: Callable[[bytes], Proven]) -> int:
+def verify_checkpoint(member: str, seal: Seal, verify: Callable[[bytes], Proven]) -> int:
     """Check that the member has put a checkpoint on the ledger. Return the time of its block.
 
     Raises:
@@ -493,29 +493,29 @@ TIME_MS_MAX = 253_402_300_799_000
 _ACTIONS = {"read", "emergency", *ACTIONS_SEEN}
 _TITLES = {"dr", "prof", "med", "md", "rn"}
 
-Entry = dict[str, Any]
+AccessItem = dict[str, Any]
 
 
-class Row(NamedTuple):
+class DailyAccessGroup(NamedTuple):
     """What one person did on one day, the newest entry first. ``folded`` is ``programs``, ``lists`` or None."""
 
     day: str
     folded: str | None
-    entries: list[Entry]
+    entries: list[AccessItem]
 
 
-def pass_message(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
+def log_pass_preimage(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
     """Return what a patient or a delegate signs to let a member fetch the patient's entries from other members."""
     return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
 
 
-def entry_of(line: Line, seal: int | None, name: str | None, role: str) -> Entry:
+def to_access_item(line: Line, seal: int | None, name: str | None, role: str) -> AccessItem:
     """Return the list item for a masked entry, without the fields that say whose log has it."""
     time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=min(line.time_ms, TIME_MS_MAX))
-    entry: Entry = {
+    entry: AccessItem = {
         "origin": REPEAT if line.source == OWN_SOURCE else EHR,
         "time": time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-        "line": line_id(line),
+        "line": log_entry_id(line),
         "seal": seal,
         "actor": line.who,
         "action": line.act,
@@ -533,32 +533,32 @@ def is_access(line: Mapping[str, Any]) -> bool:
     return line["action"] in _ACTIONS
 
 
-def fold(entries: Iterable[Entry], day_of: Callable[[str], str]) -> list[Row]:
+def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str], str]) -> list[DailyAccessGroup]:
     """Return one row for each person and day, the newest first. Programs and ward lists come last.
 
     If an EHR has logged a read that the ledger has too, the EHR's entry joins that row, and gets ``same_as``.
     """
-    ordered = sorted(with_marks(entries), key=lambda entry: entry["time"], reverse=True)
-    reads = defaultdict[object, list[Entry]](list)
+    ordered = sorted(attach_error_marks(entries), key=lambda entry: entry["time"], reverse=True)
+    reads = defaultdict[object, list[AccessItem]](list)
     for each in ordered:
         if each["origin"] == LEDGER and each["action"] == "read" and each.get("served") and each.get("actor_name"):
             reads[_person(each), _slot(each)].append(each)
-    rows: dict[object, Row] = {}
+    rows: dict[object, DailyAccessGroup] = {}
     for each in ordered:
-        folded = fold_of(each)
+        folded = collapsed_group_of(each)
         same = _same_read(each, reads) if each["origin"] == EHR and not folded else None
         head = same or each
         # The digest of a person differs between two MRNs of one patient.
         who = _person(head) if head["origin"] == EHR and head["actor_name"] else head["actor"]
         day = day_of(head["time"])
-        row = rows.setdefault((day, folded, who), Row(day, folded, []))
+        row = rows.setdefault((day, folded, who), DailyAccessGroup(day, folded, []))
         row.entries.append(each | {"same_as": same["transaction"]} if same else each)
     return sorted(rows.values(), key=lambda row: row.folded or "")
 
 
-def with_marks(entries: Iterable[Entry]) -> list[Entry]:
+def attach_error_marks(entries: Iterable[AccessItem]) -> list[AccessItem]:
     """Move each mark into the entry that it calls mistaken, as ``mistaken``. One mark covers one of equal entries."""
-    marks, others = defaultdict[tuple[str, str], list[Entry]](list), list[Entry]()
+    marks, others = defaultdict[tuple[str, str], list[AccessItem]](list), list[AccessItem]()
     for each in entries:
         if each["origin"] == EHR and each["action"] == MARK and each["source"].endswith(OFFICES_SOURCE):
             marks[each["member"], (each["purpose"] or "").partition(" ")[0]].append(each)
@@ -572,24 +572,24 @@ def with_marks(entries: Iterable[Entry]) -> list[Entry]:
     return others + [mark for left in marks.values() for mark in left]
 
 
-def fold_of(entry: Entry) -> str | None:
+def collapsed_group_of(entry: AccessItem) -> str | None:
     """Return the collapsed group for an item of a program or of a ward list; None for all others."""
     if entry["origin"] != EHR:
         return None
     return "programs" if entry["actor_role"] == PROGRAM else "lists" if entry["what"] == LIST else None
 
 
-def _person(entry: Entry) -> tuple[str, frozenset[str]]:
+def _person(entry: AccessItem) -> tuple[str, frozenset[str]]:
     """Return a hospital and a name in a form that is equal for "Dr Ben Osei" and "OSEI, Ben"."""
     return entry["member"], frozenset(re.findall(r"[^\W_]+", (entry.get("actor_name") or "").lower())) - _TITLES
 
 
-def _slot(entry: Entry) -> int:
+def _slot(entry: AccessItem) -> int:
     """Number the periods of ``SAME_READ``, so that a search for the same read needs only three of them."""
     return int(datetime.fromisoformat(entry["time"]).timestamp() // SAME_READ.total_seconds())
 
 
-def _same_read(entry: Entry, reads: Mapping[object, Sequence[Entry]]) -> Entry | None:
+def _same_read(entry: AccessItem, reads: Mapping[object, Sequence[AccessItem]]) -> AccessItem | None:
     if entry["action"] not in ("read", "query") or "mistaken" in entry or entry["outcome"] != "ok":
         return None
     time = datetime.fromisoformat(entry["time"])

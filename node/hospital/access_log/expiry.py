@@ -5,24 +5,24 @@ import logging
 import trio
 from typing_extensions import override
 
-from node.hospital.access_log.store import LineStore, LogError
+from node.hospital.access_log.store import AccessLogError, LogEntryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import SingleJob
+from node.hospital.member.workers import SingleJobWorker
 
 log = logging.getLogger("caretrace.own_log")
 
 EVERY_S = 3600.0
 
 
-class LogExpiry(SingleJob):
+class LogRetentionWorker(SingleJobWorker):
     """Deletes months past the retention period, once an hour."""
 
     name = "log_expiry"
     follows_blocks = False
     rescan_s = retry_s = EVERY_S
 
-    def __init__(self, context: MemberContext, lines: LineStore, years: int) -> None:
+    def __init__(self, context: MemberContext, lines: LogEntryStore, years: int) -> None:
         """Keep ``lines`` for so many years."""
         super().__init__(context)
         self._lines = lines
@@ -42,7 +42,7 @@ class LogExpiry(SingleJob):
         try:
             for name in await in_thread(self._lines.expire, now_ms, self._years):
                 log.info("%s of the access log is deleted, because it is older than %d years", name, self._years)
-        except LogError as error:
+        except AccessLogError as error:
             log.error("old months are not deleted, because %s; see docs/operating/repair.md", error)
             return False
         return True

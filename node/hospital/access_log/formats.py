@@ -19,22 +19,22 @@ from xml.parsers import expat
 
 import msgspec
 
-from node.config import LogSource
-from node.formats.fhir.patient_matching import Demographics, birth_dates
+from node.config import LogSourceSettings
+from node.formats.fhir.patient_matching import Demographics, parse_birth_dates
 from node.hospital.access_log.anomaly_rules import Employee, Encounter, ListedPatient, split_name
 from node.hospital.access_log.audit_events import read_audit_event, read_audit_message
 from node.hospital.access_log.ingest import (
     ABOUT_NOBODY,
     ACTS,
-    Event,
     EventError,
-    FormError,
-    Found,
-    HeaderError,
-    clean,
-    is_no_number,
-    number_of,
-    read_time,
+    LocatedEvent,
+    ParsedAuditEvent,
+    TableHeaderError,
+    UnreadableInputError,
+    is_placeholder_mrn,
+    parse_event_time,
+    parse_patient_id,
+    sanitise_text,
 )
 
 # --- Recognising the format -------------------------------------------------------------------------------------------
@@ -56,7 +56,7 @@ _OPENING_CHARS_MAX = 300
 _BUNDLE_TYPE = re.compile(r"<(?:\w+:)?type\s+value=[\"'](\w+)")
 
 
-class Delivery:
+class AuditFileReader:
     """The events in one file or request. Only one of them is in memory at a time.
 
     Attributes:
@@ -64,14 +64,14 @@ class Delivery:
         guess: what was assumed about the encoding.
     """
 
-    def __init__(self, read: Callable[[int], bytes], source: LogSource) -> None:
+    def __init__(self, read: Callable[[int], bytes], source: LogSourceSettings) -> None:
         """Get the bytes from ``read``, which returns as many as it is asked for until they end."""
         self._read = read
         self._source = source
         self.bundle_type = ""
         self.guess = ""
 
-    def __iter__(self) -> Iterator[Found]:
+    def __iter__(self) -> Iterator[LocatedEvent]:
         """Yield each event, or why it is refused.
 
         Raises:
@@ -81,7 +81,7 @@ class Delivery:
         head = next(texts, "")
         texts, start = chain([head], texts), head.lstrip()[:1]
         if not start:
-            raise FormError("the input is empty")
+            raise UnreadableInputError("the input is empty")
         is_table, has_xml = bool(self._source.columns), _OPENING.search(head)
         if start in "{[" and (_JSON.search(head) or not (is_table or has_xml)):
             yield from self._json_lines(_lines(texts)) if _is_ndjson(head) else self._json(_JsonText(texts))
@@ -99,7 +99,7 @@ class Delivery:
     def _texts(self) -> Iterator[str]:
         data = self._read(CHUNK_BYTES)
         if data.startswith(_OTHER_FILES):
-            raise FormError(
+            raise UnreadableInputError(
                 "it is a workbook, an archive or a PDF", "unpack it, or export CSV; the commands also read xlsx"
             )
         encoding: str = json.detect_encoding(data)
@@ -109,20 +109,20 @@ class Delivery:
         try:
             decoder = codecs.getincrementaldecoder(encoding)()
         except LookupError:
-            raise FormError(f"its encoding {encoding} is not supported", "save it as UTF-8") from None
+            raise UnreadableInputError(f"its encoding {encoding} is not supported", "save it as UTF-8") from None
         for chunk in chain([data], iter(partial(self._read, CHUNK_BYTES), b""), [b""]):
             pending = decoder.getstate()[0]
             try:
                 text = decoder.decode(chunk, final=not chunk)
             except UnicodeDecodeError:
                 if encoding != "utf-8-sig":
-                    raise FormError(f"it is not a text in {encoding}", "save it as UTF-8") from None
+                    raise UnreadableInputError(f"it is not a text in {encoding}", "save it as UTF-8") from None
                 # Files that were joined may have both encodings.
                 decoder, self.guess = codecs.getincrementaldecoder(encoding)("caretrace-1252"), NOT_UTF8
                 text = decoder.decode(pending + chunk, final=not chunk)
             yield text
 
-    def _json_lines(self, lines: Iterator[str]) -> Iterator[Found]:
+    def _json_lines(self, lines: Iterator[str]) -> Iterator[LocatedEvent]:
         for number, line in enumerate(lines, 1):
             if line := line.strip().lstrip("\ufeff"):
                 try:
@@ -132,7 +132,7 @@ class Delivery:
                 else:
                     yield from self._resources(f"line {number}", value)
 
-    def _resources(self, where: str, value: Any) -> Iterator[Found]:
+    def _resources(self, where: str, value: Any) -> Iterator[LocatedEvent]:
         if not isinstance(value, dict) or value.get("resourceType") != "Bundle":
             yield where, _attempt(read_audit_event, value, self._source)
             return
@@ -140,10 +140,10 @@ class Delivery:
         for number, entry in enumerate(entries if isinstance(entries, list) else [entries], 1):
             yield f"{where}, entry {number}", self._entry(entry)
 
-    def _entry(self, entry: Any) -> Event | EventError:
+    def _entry(self, entry: Any) -> ParsedAuditEvent | EventError:
         return _attempt(read_audit_event, entry.get("resource") if isinstance(entry, dict) else None, self._source)
 
-    def _json(self, text: "_JsonText") -> Iterator[Found]:
+    def _json(self, text: "_JsonText") -> Iterator[LocatedEvent]:
         """Read resources, lists of resources and Bundles, in any layout."""
         numbers = count(1)
         while start := text.peek():
@@ -163,15 +163,15 @@ class Delivery:
                     fields[name] = text.value()
             yield from self._resources(f"event {next(numbers)}", fields)
 
-    def _xml(self, texts: Iterator[str]) -> Iterator[Found]:
+    def _xml(self, texts: Iterator[str]) -> Iterator[LocatedEvent]:
         """Read each event by itself. What is between them, such as syslog headers, is skipped."""
         number = 0
         for number, piece in enumerate(_xml_pieces(texts), 1):
             yield f"event {number}", piece if isinstance(piece, EventError) else _attempt(self._xml_event, piece)
         if not number and not self.bundle_type:
-            raise FormError("it contains no AuditEvent and no AuditMessage")
+            raise UnreadableInputError("it contains no AuditEvent and no AuditMessage")
 
-    def _xml_event(self, piece: str) -> Event:
+    def _xml_event(self, piece: str) -> ParsedAuditEvent:
         # A piece begins with its element, so it cannot declare entities.
         builder, parser = TreeBuilder(), expat.ParserCreate()
         parser.StartElementHandler = lambda name, attributes: builder.start(name.rpartition(":")[2], attributes)
@@ -195,7 +195,7 @@ def _as_1252(error: UnicodeError) -> tuple[str, int]:
 codecs.register_error("caretrace-1252", _as_1252)
 
 
-def _attempt(read: Callable[..., Event], *arguments: Any) -> Event | EventError:
+def _attempt(read: Callable[..., ParsedAuditEvent], *arguments: Any) -> ParsedAuditEvent | EventError:
     try:
         return read(*arguments)
     except EventError as error:
@@ -204,8 +204,8 @@ def _attempt(read: Callable[..., Event], *arguments: Any) -> Event | EventError:
         return EventError("event", "it is nested too deeply, or contains an unpaired Unicode surrogate")
 
 
-def _too_long() -> FormError:
-    return FormError(f"a line or an event is malformed, or longer than {EVENT_CHARS_MAX >> 20} MiB")
+def _too_long() -> UnreadableInputError:
+    return UnreadableInputError(f"a line or an event is malformed, or longer than {EVENT_CHARS_MAX >> 20} MiB")
 
 
 def _lines(texts: Iterator[str]) -> Iterator[str]:
@@ -250,9 +250,9 @@ class _JsonText:
         self._text, self._at = self._text[self._at :] + more, 0
         return True
 
-    def _malformed(self, at: int) -> FormError:
+    def _malformed(self, at: int) -> UnreadableInputError:
         line = self._lines_before + self._text.count("\n", 0, at) + 1
-        return FormError(f"line {line}: the JSON is malformed, or cut short")
+        return UnreadableInputError(f"line {line}: the JSON is malformed, or cut short")
 
     def peek(self) -> str:
         """Return the next character that is not white space; empty at the end."""
@@ -374,7 +374,7 @@ Values = tuple[str, dict[str, str] | EventError]
 """Where a row is, and its fields or why it is refused."""
 
 
-def _read_table(lines: Iterator[str], source: LogSource) -> Iterator[Found]:
+def _read_table(lines: Iterator[str], source: LogSourceSettings) -> Iterator[LocatedEvent]:
     """Yield the event of each row below the header.
 
     Raises:
@@ -384,7 +384,7 @@ def _read_table(lines: Iterator[str], source: LogSource) -> Iterator[Found]:
     start, delimiter, header = _find_header(head, source)
     names = [_plain_title(cell) for cell in header]
     places = {field: [names.index(_plain_title(name)) for name in each] for field, each in _columns(source).items()}
-    titles = {field: clean(header[each[0]]) for field, each in places.items()}
+    titles = {field: sanitise_text(header[each[0]]) for field, each in places.items()}
     rows = _rows(chain(head[start + 1 :], lines), delimiter, start + 2, len(header))
     for where, values in _fields_of_rows(rows, header, places, ("time", "patient", "who")):
         try:
@@ -393,7 +393,7 @@ def _read_table(lines: Iterator[str], source: LogSource) -> Iterator[Found]:
             yield where, error
 
 
-def read_fields(
+def read_table_fields(
     lines: Iterator[str], titles: Mapping[str, Sequence[str]], required: Sequence[str]
 ) -> tuple[dict[str, str], Iterator[Values]]:
     """Read any table. ``titles`` has the names that each field's column may have, the best first.
@@ -410,13 +410,15 @@ def read_fields(
             places = _places_in(header, titles)
             if places.keys() >= {*required} and len(places) > 1:
                 rows = _rows(chain(head[start + 1 :], lines), delimiter, start + 2, len(header))
-                columns = {field: clean(header[at]) for field, (at,) in places.items()}
+                columns = {field: sanitise_text(header[at]) for field, (at,) in places.items()}
                 return columns, _fields_of_rows(rows, header, places, required)
             tried.append((len(places), len(header), header, [*places]))
     *_, header, fields = max(tried, default=(0, 0, [], []))
     missing = ", ".join(field for field in required if field not in fields) or "anything else"
-    detail = f"no column was recognised for {missing}; the header has {clean(', '.join(header), 600) or 'nothing'}"
-    raise HeaderError(detail, f"name the columns with --column FIELD=TITLE; the fields are {', '.join(titles)}")
+    detail = (
+        f"no column was recognised for {missing}; the header has {sanitise_text(', '.join(header), 600) or 'nothing'}"
+    )
+    raise TableHeaderError(detail, f"name the columns with --column FIELD=TITLE; the fields are {', '.join(titles)}")
 
 
 def _places_in(header: Sequence[str], titles: Mapping[str, Sequence[str]]) -> _Places:
@@ -436,7 +438,7 @@ def _title_in_full(title: str) -> str:
     return "".join(_IN_FULL.get(word, word) if len(words) > 1 else word for word in words)
 
 
-def is_spoiled(number: str) -> bool:
+def is_mangled_by_spreadsheet(number: str) -> bool:
     """Tell whether a spreadsheet has changed a number, as to 4.7E+11."""
     return bool(_SPOILED.fullmatch(number))
 
@@ -464,19 +466,19 @@ def _fields_of_rows(
             )
 
 
-def _columns(source: LogSource) -> dict[str, tuple[str, ...]]:
+def _columns(source: LogSourceSettings) -> dict[str, tuple[str, ...]]:
     return {field: (each,) if isinstance(each, str) else each for field, each in source.columns.items()}
 
 
 def _plain_title(name: str) -> str:
-    return re.sub(r"[\W_]+", "", clean(name).casefold())
+    return re.sub(r"[\W_]+", "", sanitise_text(name).casefold())
 
 
 def _split(line: str, delimiter: str) -> list[str]:
     return next(csv.reader([line.rstrip("\r\n")], delimiter=delimiter, skipinitialspace=True), [])
 
 
-def _find_header(head: Sequence[str], source: LogSource) -> tuple[int, str, list[str]]:
+def _find_header(head: Sequence[str], source: LogSourceSettings) -> tuple[int, str, list[str]]:
     """Return the header's position, its separator and its cells."""
     wanted = {_plain_title(name): name for each in _columns(source).values() for name in each}
     best: tuple[int, int, list[str]] = (0, 0, [])
@@ -486,16 +488,18 @@ def _find_header(head: Sequence[str], source: LogSource) -> tuple[int, str, list
             names = [_plain_title(cell) for cell in cells]
             if wanted and wanted.keys() <= set(names):
                 if twice := [name for plain, name in wanted.items() if names.count(plain) > 1]:
-                    raise FormError(f"line {at + 1}: two columns are named {twice[0]}", "rename one of them")
+                    raise UnreadableInputError(f"line {at + 1}: two columns are named {twice[0]}", "rename one of them")
                 return at, delimiter, cells
             if (score := (len(wanted.keys() & set(names)), len(cells))) > best[:2]:
                 best = (*score, cells)
-    found = clean(", ".join(best[2]), 600)
+    found = sanitise_text(", ".join(best[2]), 600)
     if not wanted:
         hint = "caretrace audit source NAME FILE proposes them for [log_sources.NAME] in config.toml"
-        raise HeaderError(f"this is neither FHIR nor ATNA, and the source has no columns for a table: {found}", hint)
+        raise TableHeaderError(
+            f"this is neither FHIR nor ATNA, and the source has no columns for a table: {found}", hint
+        )
     missing = ", ".join(name for plain, name in wanted.items() if plain not in map(_plain_title, best[2]))
-    raise HeaderError(f"the header lacks {missing}; it has {found}", "correct the source's columns in config.toml")
+    raise TableHeaderError(f"the header lacks {missing}; it has {found}", "correct the source's columns in config.toml")
 
 
 def _rows(lines: Iterator[str], delimiter: str, first: int, width: int) -> Iterator[tuple[int, list[str]]]:
@@ -537,20 +541,20 @@ def _cell_text(cell: str) -> str:
     return "" if cell.lower() in _EMPTY_CELLS else cell
 
 
-def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: LogSource) -> Event:
-    if is_no_number(values["patient"]):
+def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: LogSourceSettings) -> ParsedAuditEvent:
+    if is_placeholder_mrn(values["patient"]):
         return ABOUT_NOBODY
-    if is_spoiled(values["patient"]):
+    if is_mangled_by_spreadsheet(values["patient"]):
         raise EventError(titles["patient"], "a spreadsheet has changed the number; import the original extract")
-    patient = number_of(values["patient"], source, titles["patient"])
-    time_ms, doubt = read_time(values["time"], source, titles["time"])
+    patient = parse_patient_id(values["patient"], source, titles["patient"])
+    time_ms, doubt = parse_event_time(values["time"], source, titles["time"])
     if not values["who"]:
         raise EventError(titles["who"], "the user id is missing")
     stated, outcome = values.get("act", ""), values.get("outcome", "").casefold()
     act = _act_of_word(stated) if stated else "read"
     if not source.failed and outcome not in _OK | _FAILED:
         raise EventError(titles["outcome"], "its meaning is unclear; set failed in this source's settings", outcome)
-    return Event(
+    return ParsedAuditEvent(
         patients=(patient,),
         time_ms=time_ms,
         who=values["who"],
@@ -623,7 +627,7 @@ Cells = Mapping[str, str]
 TableRow = Employee | ListedPatient | Encounter
 
 
-class Kind(NamedTuple):
+class TableFormat(NamedTuple):
     """A kind of table: the possible titles of each field, the required fields, and how a row is read.
 
     The table also needs a column for one of the fields in ``one_of``. ``without`` says what a missing one changes.
@@ -632,25 +636,25 @@ class Kind(NamedTuple):
     titles: Mapping[str, str]
     required: tuple[str, ...]
     one_of: tuple[str, ...]
-    read: Callable[[Cells, LogSource, date], TableRow]
+    read: Callable[[Cells, LogSourceSettings, date], TableRow]
     without: Mapping[str, str]
 
 
-def _employee(values: Cells, source: LogSource, today: date) -> Employee:
+def _employee(values: Cells, source: LogSourceSettings, today: date) -> Employee:
     patient = _number(values, "patient", source) if values.get("patient") else ""
-    departments = tuple(filter(None, map(clean, re.split(r"[;|]", values.get("department", "")))))
-    return Employee(clean(_filled(values, "id")), _person(values, source, today), departments, patient)
+    departments = tuple(filter(None, map(sanitise_text, re.split(r"[;|]", values.get("department", "")))))
+    return Employee(sanitise_text(_filled(values, "id")), _person(values, source, today), departments, patient)
 
 
-def _listed_patient(values: Cells, source: LogSource, today: date) -> ListedPatient:
+def _listed_patient(values: Cells, source: LogSourceSettings, today: date) -> ListedPatient:
     number, person = _number(values, "number", source), _person(values, source, today)
     if not person.name or "|" not in number:
         raise EventError("name", "the row needs an MRN and a name")
     return ListedPatient(number, person)
 
 
-def _encounter(values: Cells, source: LogSource, _: date) -> Encounter:
-    department, who = clean(values.get("department", "")), clean(values.get("staff", ""))
+def _encounter(values: Cells, source: LogSourceSettings, _: date) -> Encounter:
+    department, who = sanitise_text(values.get("department", "")), sanitise_text(values.get("staff", ""))
     if not (department or who):
         raise EventError("department", "the row names neither a department nor a member of staff")
     start_ms, end = _time(_filled(values, "start"), source, "start", "00:00"), values.get("end")
@@ -665,42 +669,45 @@ def _encounter(values: Cells, source: LogSource, _: date) -> Encounter:
 def _filled(values: Cells, field: str) -> str:
     if not values[field]:
         raise EventError(field, "it is empty")
-    if field != "start" and is_spoiled(values[field]):
+    if field != "start" and is_mangled_by_spreadsheet(values[field]):
         raise EventError(field, "a spreadsheet has changed the number; import the original extract")
     return values[field]
 
 
-def _number(values: Cells, field: str, source: LogSource) -> str:
-    return number_of(_filled(values, field), source, field)
+def _number(values: Cells, field: str, source: LogSourceSettings) -> str:
+    return parse_patient_id(_filled(values, field), source, field)
 
 
-def _time(text: str, source: LogSource, field: str, clock: str) -> int:
+def _time(text: str, source: LogSourceSettings, field: str, clock: str) -> int:
     if _SPREADSHEET_DAY.fullmatch(text):
         text = _spreadsheet_day(text)
     elif re.fullmatch(r"[0-9]{5}[.,][0-9]+", text):
         text += "0000"  # An access needs its seconds, but a stay may have a rounded time.
-    return read_time(text if _HAS_CLOCK.fullmatch(text) else f"{text} {clock}", source, field)[0]
+    return parse_event_time(text if _HAS_CLOCK.fullmatch(text) else f"{text} {clock}", source, field)[0]
 
 
 def _spreadsheet_day(text: str) -> str:
     return date.fromordinal(date(1899, 12, 30).toordinal() + int(text)).isoformat()
 
 
-def _person(values: Cells, source: LogSource, today: date) -> Demographics:
+def _person(values: Cells, source: LogSourceSettings, today: date) -> Demographics:
     given, family, name, street, house, postcode, town = (
-        clean(values.get(each, "")) for each in ("given", "family", "name", "street", "house", "postcode", "town")
+        sanitise_text(values.get(each, ""))
+        for each in ("given", "family", "name", "street", "house", "postcode", "town")
     )
     # Beside a column of given names, "Name" is the family name.
     person = Demographics(given, family or name) if given or family else split_name(name)
     address = ", ".join(filter(None, (f"{street} {house}".strip(), f"{postcode} {town}".strip())))
-    return Demographics(person.given, person.family, _born(values.get("born", ""), source, today), clean(address))
+    return Demographics(
+        person.given, person.family, _born(values.get("born", ""), source, today), sanitise_text(address)
+    )
 
 
-def _born(text: str, source: LogSource, today: date) -> str:
+def _born(text: str, source: LogSourceSettings, today: date) -> str:
     if not text:
         return ""
     day = re.sub(r"[ T][0-9]{1,2}:[0-9]{2}.*", "", _spreadsheet_day(text) if _SPREADSHEET_DAY.fullmatch(text) else text)
-    days = birth_dates(day, today)
+    days = parse_birth_dates(day, today)
     if len(days) == 2 and days[0][:4] == days[1][:4] and source.date_order in ("dmy", "mdy"):
         return days[source.date_order == "mdy"]
     if len(days) != 1:
@@ -710,17 +717,17 @@ def _born(text: str, source: LogSource, today: date) -> str:
 
 
 KINDS = {
-    "staff": Kind(
+    "staff": TableFormat(
         {"id": f"{_USER},{_STAFF_NUMBER},id", **_PERSON, "department": _DEPARTMENT, "patient": _OWN_NUMBER},
         ("id",),
         ("family", "name", "department"),
         _employee,
         {"department": "no department's encounters explain an access"},
     ),
-    "patients": Kind(
+    "patients": TableFormat(
         {"number": f"{_NUMBER},number,nummer,id", **_PERSON}, ("number",), ("family", "name"), _listed_patient, {}
     ),
-    "encounters": Kind(
+    "encounters": TableFormat(
         _ENCOUNTER,
         ("patient", "start"),
         ("department", "staff"),

@@ -16,7 +16,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import msgspec
 
 from caretrace.keys.did import is_did
-from node.config import LogSource
+from node.config import LogSourceSettings
 from node.hospital.access_log.entries import AHEAD_MAX_MS, LIST, Access, Gap, ImportedFile, Line
 
 # --- Events, in the form that all readers give them -------------------------------------------------------------------
@@ -45,10 +45,10 @@ class EventError(Exception):
         super().__init__(f"{element}: {reason}")
         self.element = element
         self.reason = reason
-        self.value = clean(value)
+        self.value = sanitise_text(value)
 
 
-class FormError(Exception):
+class UnreadableInputError(Exception):
     """A file or a request cannot be read any further."""
 
     code = "log.unreadable"
@@ -59,11 +59,11 @@ class FormError(Exception):
         self.hint = hint
 
 
-class HeaderError(FormError):
+class TableHeaderError(UnreadableInputError):
     """A text has no header with the wanted columns. Nothing of it was read."""
 
 
-class Event(msgspec.Struct, frozen=True, kw_only=True):
+class ParsedAuditEvent(msgspec.Struct, frozen=True, kw_only=True):
     """One access, to any number of patients. Its texts are not cleaned yet.
 
     Attributes:
@@ -87,12 +87,12 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     doubt: str = ""
 
 
-ABOUT_NOBODY = Event(patients=())
-Found = tuple[str, Event | EventError]
+ABOUT_NOBODY = ParsedAuditEvent(patients=())
+LocatedEvent = tuple[str, ParsedAuditEvent | EventError]
 """Where an event is, such as ``line 7``, and the event or why it is refused."""
 
 
-def clean(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
+def sanitise_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Return a text without newlines, without control characters, and cut to a length.
 
     Attack: a name with right-to-left marks or terminal codes makes an entry resemble another person's.
@@ -110,12 +110,12 @@ def is_patient_reference(text: str) -> bool:
     return "Patient" in text and bool(_REFERENCE.fullmatch(text) or _SEARCH.fullmatch(text))
 
 
-def is_no_number(text: str) -> bool:
+def is_placeholder_mrn(text: str) -> bool:
     """Tell whether a text says "no patient". OpenEMR writes 0."""
     return text in ("<none>", "-1") or not text.strip("0")
 
 
-def own_number(numbers: Sequence[tuple[str, str]], source: LogSource) -> tuple[str, str]:
+def choose_local_mrn(numbers: Sequence[tuple[str, str]], source: LogSourceSettings) -> tuple[str, str]:
     """Choose among the systems and values of one patient: that of the source's own system, or else the first."""
 
     def rank(number: tuple[str, str]) -> tuple[bool, bool]:
@@ -125,11 +125,11 @@ def own_number(numbers: Sequence[tuple[str, str]], source: LogSource) -> tuple[s
     return max(numbers, key=rank)
 
 
-def _system_of(stated: str, source: LogSource) -> str:
+def _system_of(stated: str, source: LogSourceSettings) -> str:
     return source.systems.get(stated) or source.systems.get(stated.removeprefix("urn:oid:")) or stated
 
 
-def number_of(text: str, source: LogSource, element: str, system: str = "") -> str:
+def parse_patient_id(text: str, source: LogSourceSettings, element: str, system: str = "") -> str:
     """Return a patient's id in the log: ``system|value``, or a DID.
 
     The text may be a plain MRN, ``system|value``, a FHIR reference, or an HL7 identifier (``7^^^&1.2.3&ISO``).
@@ -146,19 +146,19 @@ def number_of(text: str, source: LogSource, element: str, system: str = "") -> s
         raise EventError(element, "the MRN has no identifier system; set system in this source's settings")
     if not value or len(system) + len(value) >= NUMBER_CHARS_MAX:
         raise EventError(element, f"the MRN is empty, or longer than {NUMBER_CHARS_MAX} characters")
-    return f"{'' if system == PATIENT_IDS else clean(system, NUMBER_CHARS_MAX)}|{value}"
+    return f"{'' if system == PATIENT_IDS else sanitise_text(system, NUMBER_CHARS_MAX)}|{value}"
 
 
-def _split_number(text: str, source: LogSource) -> tuple[str, str]:
+def _split_number(text: str, source: LogSourceSettings) -> tuple[str, str]:
     """Return the system that an identifier states, and its value."""
-    text = clean(text, NUMBER_CHARS_MAX + 1)
+    text = sanitise_text(text, NUMBER_CHARS_MAX + 1)
     if found := _REFERENCE.fullmatch(text):
         return PATIENT_IDS, found[1]
     if found := _SEARCH.fullmatch(text):
-        text = clean(unquote(found[1]), NUMBER_CHARS_MAX + 1)
+        text = sanitise_text(unquote(found[1]), NUMBER_CHARS_MAX + 1)
     if "^" in text:
         # After a tilde, other identifiers of the same patient follow.
-        return own_number([_split_hl7_number(each) for each in text.split("~") if each], source)
+        return choose_local_mrn([_split_hl7_number(each) for each in text.split("~") if each], source)
     system, _, value = text.rpartition("|")
     return system, value
 
@@ -200,13 +200,13 @@ class _UnclearError(ValueError):
     """A time needs a setting of its source."""
 
 
-def read_time(text: str, source: LogSource, element: str) -> tuple[int, str]:
+def parse_event_time(text: str, source: LogSourceSettings, element: str) -> tuple[int, str]:
     """Return the milliseconds since 1970, and what had to be assumed.
 
     Raises:
         EventError: it is not a date with a time of day, or it needs a setting that the source lacks.
     """
-    if not (text := clean(text)):
+    if not (text := sanitise_text(text)):
         raise EventError(element, "the time is missing")
     try:
         if _ISO.fullmatch(text):
@@ -357,7 +357,7 @@ class Report(msgspec.Struct, kw_only=True):
     doubts: dict[str, int] = {}
 
 
-def add_report(total: Report, report: Report, name: str) -> None:
+def merge_ingest_report(total: Report, report: Report, name: str) -> None:
     """Add the counts of one of several files or sheets. Its ``name`` goes before the places of its refusals."""
     for field in ("taken", "repeated", "ignored", "refused", "lines"):
         setattr(total, field, getattr(total, field) + getattr(report, field))
@@ -417,7 +417,7 @@ class QueueKey(msgspec.Struct):
     key: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
-class Intake:
+class AuditEventIngester:
     """Ingests the events of one file or request. Nothing is certain to be stored before ``ingest`` returns."""
 
     def __init__(
@@ -431,7 +431,7 @@ class Intake:
     ) -> None:
         """Give the entries the name of their ``source``."""
         self._owners = owners
-        self._pending: list[Found] = []
+        self._pending: list[LocatedEvent] = []
         self._source = source
         self._store = store
         self._now_ms = now_ms
@@ -444,7 +444,7 @@ class Intake:
         self.report = Report()
         self.results: list[Result | Refusal] = []
 
-    def take(self, events: Iterable[Found]) -> None:
+    def ingest(self, events: Iterable[LocatedEvent]) -> None:
         """Ingest events. If they end with an error, those before it are stored."""
         try:
             for found in events:
@@ -456,22 +456,24 @@ class Intake:
 
     def _take_pending(self) -> None:
         pending, self._pending = self._pending, []
-        names = {name for _, event in pending if isinstance(event, Event) for name in _names_to_look_up(event)}
+        names = {
+            name for _, event in pending if isinstance(event, ParsedAuditEvent) for name in _names_to_look_up(event)
+        }
         owners = self._owners(sorted(names)) if names else {}
         for where, event in pending:
             try:
-                self._add(_placed(event, owners) if owners and isinstance(event, Event) else event)
+                self._add(_placed(event, owners) if owners and isinstance(event, ParsedAuditEvent) else event)
             except EventError as error:
                 self._refuse(where, error)
             if self._batch_lines >= BATCH_LINES:
                 self._flush()
         self._flush()
 
-    def _add(self, event: Event | EventError) -> None:
+    def _add(self, event: ParsedAuditEvent | EventError) -> None:
         if isinstance(event, EventError):
             raise event
         if not event.patients:
-            unplaced, kind = self.report.unplaced, clean(event.kind, 40)
+            unplaced, kind = self.report.unplaced, sanitise_text(event.kind, 40)
             if kind:
                 kind = kind if kind in unplaced or len(unplaced) < _KINDS_MAX else "other"
                 unplaced[kind] = unplaced.get(kind, 0) + 1
@@ -483,14 +485,14 @@ class Intake:
         self._batch_lines += len(accesses) or 1
         self._note("repeated")
 
-    def _accesses(self, event: Event) -> list[Access]:
+    def _accesses(self, event: ParsedAuditEvent) -> list[Access]:
         """Return the event's access to each of its patients; none if this delivery had the event already."""
         patients, ahead_ms = dict.fromkeys(event.patients), event.time_ms - self._now_ms()
         if ahead_ms > AHEAD_MAX_MS:
             raise EventError("time", f"it is more than {AHEAD_MAX_MS // 3_600_000} hours in the future")
         if len(patients) > PATIENTS_MAX:
             raise EventError("patient", f"the event names more than {PATIENTS_MAX} patients")
-        if not (who := clean(event.who)):
+        if not (who := sanitise_text(event.who)):
             raise EventError("who", "the user id is missing")
         for doubt in filter(None, (event.doubt, AHEAD if ahead_ms > _CLOCK_SLACK_MS else "")):
             self.report.doubts[doubt] = self.report.doubts.get(doubt, 0) + 1
@@ -499,19 +501,19 @@ class Intake:
                 return []
             self._marks.add(hash(event.mark))
         # What the event says about its data may be about the other patients.
-        what = LIST if len(patients) > 1 else clean(event.what)
-        purpose, outcome = clean(event.purpose), "ok" if event.is_ok else "failed"
+        what = LIST if len(patients) > 1 else sanitise_text(event.what)
+        purpose, outcome = sanitise_text(event.purpose), "ok" if event.is_ok else "failed"
         line = Line(
             time_ms=event.time_ms,
             who=who,
-            name=clean(event.name),
+            name=sanitise_text(event.name),
             act=event.act,
             what=what,
             purpose=purpose,
             outcome=outcome,
             source=self._source,
         )
-        role, same = clean(event.role), (event.act, what, purpose, outcome)
+        role, same = sanitise_text(event.role), (event.act, what, purpose, outcome)
         keys = [hash((patient, event.time_ms, who, same)) for patient in patients]
         self._same.update(keys)
         return [Access(patient, line, role, self._same[key]) for patient, key in zip(patients, keys, strict=True)]
@@ -542,7 +544,7 @@ class Intake:
                 self.results[place] = "taken"
 
 
-def _names_to_look_up(event: Event) -> Sequence[str]:
+def _names_to_look_up(event: ParsedAuditEvent) -> Sequence[str]:
     """Return an event's records if it names no patient, or its MRNs if they may be one person's."""
     names = event.patients or event.records
     if len(names) > _NAMES_MAX or len(event.patients) == 1:
@@ -551,7 +553,7 @@ def _names_to_look_up(event: Event) -> Sequence[str]:
     return names if len({each.rpartition("|")[0] for each in event.patients}) == len(event.patients) else ()
 
 
-def _placed(event: Event, owners: Mapping[str, str]) -> Event:
+def _placed(event: ParsedAuditEvent, owners: Mapping[str, str]) -> ParsedAuditEvent:
     """Give an event its one patient, if the node knows whose MRNs or records it names."""
     found = {owners.get(name) for name in _names_to_look_up(event)}
     if len(found) != 1 or (owner := found.pop()) is None:
@@ -559,6 +561,6 @@ def _placed(event: Event, owners: Mapping[str, str]) -> Event:
     return msgspec.structs.replace(event, patients=event.patients[:1] or (owner,))
 
 
-def unplaced_text(report: Report) -> str:
+def format_unmatched_counts(report: Report) -> str:
     """Count the events whose patient was not found, by their kind of data: ``Observation 3, search 1``."""
     return ", ".join(f"{kind} {count}" for kind, count in Counter(report.unplaced).most_common())

@@ -1,6 +1,6 @@
 """Defines and reads the journals of logins: who has logged in, and who had a transaction signed in a staff role.
 
-Both have one line of JSON for each entry, in monthly files. ``node.hospital.sso.people`` writes them. An entry is
+Both have one line of JSON for each entry, in monthly files. ``node.hospital.sso.users`` writes them. An entry is
 encrypted to the member's encryption key. Release 0.5.0 wrote plain entries, and readers accept both forms.
 """
 
@@ -53,7 +53,7 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True):
         return sha256(bytes.fromhex(self.key) + self.said.encode()).digest()
 
 
-def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) -> Proof | None:
+def find_login_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) -> Proof | None:
     """Return the proof of a login on the ledger; None if the files lack it, or these secrets do not decrypt it."""
     sought = login.hex().encode()
     for path in sorted(folder.glob(FILES), reverse=True):
@@ -62,7 +62,7 @@ def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) 
                 if sought in line:
                     # A full disk or a power cut may have cut off a line.
                     with suppress(ValueError):
-                        proof = msgspec.json.decode(opened_line(line, encryption_secrets), type=Proof)
+                        proof = msgspec.json.decode(decrypt_journal_entry(line, encryption_secrets), type=Proof)
                         if proof.digest == login:
                             return proof
     return None
@@ -75,7 +75,7 @@ def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) 
 JOURNAL = "offices"
 
 
-class Signature(msgspec.Struct, frozen=True, kw_only=True):
+class StaffSigningEntry(msgspec.Struct, frozen=True, kw_only=True):
     """A transaction that the member's key has signed for a staff role: one line of ``offices-YYYY-MM.jsonl``.
 
     ``sub`` and ``name`` come from the provider. ``login`` is the digest of the login's proof.
@@ -95,26 +95,28 @@ def journal_path(folder: Path, journal: str, time_s: int) -> Path:
     return folder / f"{journal}-{datetime.fromtimestamp(time_s, UTC):%Y-%m}.jsonl"
 
 
-def signatures_since(folder: Path, since_s: int, encryption_secrets: Sequence[bytes]) -> list[Signature]:
+def signatures_since(folder: Path, since_s: int, encryption_secrets: Sequence[bytes]) -> list[StaffSigningEntry]:
     """Return the signatures after a time, the oldest first. This blocks on the disk.
 
     One that does not decrypt keeps its place and time, and its texts are ``DAMAGED``.
     """
-    found, first = list[Signature](), journal_path(folder, JOURNAL, since_s)
+    found, first = list[StaffSigningEntry](), journal_path(folder, JOURNAL, since_s)
     for path in sorted(path for path in folder.glob(f"{JOURNAL}-*.jsonl") if path >= first):
         for line in path.read_bytes().splitlines():
             # A full disk or a power cut may have cut off a line. Its signature was never handed out.
             with suppress(ValueError):
                 if (envelope := msgspec.json.decode(line, type=_Envelope)).time_s > since_s:
-                    entry = opened_line(line, encryption_secrets)
+                    entry = decrypt_journal_entry(line, encryption_secrets)
                     is_shut = bool(envelope.sealed) and entry == line
-                    found.append(_damaged(envelope.time_s) if is_shut else msgspec.json.decode(entry, type=Signature))
+                    found.append(
+                        _damaged(envelope.time_s) if is_shut else msgspec.json.decode(entry, type=StaffSigningEntry)
+                    )
     return found
 
 
-def _damaged(time_s: int) -> Signature:
+def _damaged(time_s: int) -> StaffSigningEntry:
     texts = dict.fromkeys(("office", "sub", "name", "login", "method", "transaction"), DAMAGED)
-    return Signature(time_s=time_s, **texts)
+    return StaffSigningEntry(time_s=time_s, **texts)
 
 
 # --- Encryption -------------------------------------------------------------------------------------------------------
@@ -131,7 +133,7 @@ class _Envelope(msgspec.Struct, frozen=True, omit_defaults=True):
     time_s: int = 0
 
 
-def sealed_line(line: bytes, encryption_key: bytes) -> bytes:
+def encrypt_journal_entry(line: bytes, encryption_key: bytes) -> bytes:
     """Encrypt an entry's JSON for storage. An encrypted entry is returned unchanged."""
     try:
         envelope = msgspec.json.decode(line, type=_Envelope)
@@ -143,7 +145,7 @@ def sealed_line(line: bytes, encryption_key: bytes) -> bytes:
     return msgspec.json.encode(_Envelope(sealed, "" if envelope.time_s else envelope.login, envelope.time_s))
 
 
-def opened_line(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
+def decrypt_journal_entry(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
     """Return the entry in a line. Return the line itself if it is plain, or does not decrypt."""
     try:
         sealed = msgspec.json.decode(line, type=_Envelope).sealed
@@ -156,25 +158,25 @@ def opened_line(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
     return line
 
 
-def is_intact(line: bytes, encryption_secrets: Sequence[bytes]) -> bool:
+def is_intact_journal_entry(line: bytes, encryption_secrets: Sequence[bytes]) -> bool:
     """Tell whether a line has a whole entry, and is found by that entry's login or time."""
-    entry = opened_line(line, encryption_secrets)
+    entry = decrypt_journal_entry(line, encryption_secrets)
     try:
         envelope = msgspec.json.decode(line, type=_Envelope)
         if envelope.time_s:
-            return msgspec.json.decode(entry, type=Signature).time_s == envelope.time_s
+            return msgspec.json.decode(entry, type=StaffSigningEntry).time_s == envelope.time_s
         return msgspec.json.decode(entry, type=Proof).login == envelope.login
     except ValueError:
         return False
 
 
-def seal_journals(folder: Path, encryption_key: bytes) -> None:
+def encrypt_journals(folder: Path, encryption_key: bytes) -> None:
     """Encrypt all plain entries."""
     for path in folder.glob("*.jsonl"):
-        rewrite_lines(path, lambda line: sealed_line(line, encryption_key))
+        rewrite_lines(path, lambda line: encrypt_journal_entry(line, encryption_key))
 
 
-def unseal_journals(folder: Path, encryption_secrets: Sequence[bytes]) -> None:
+def decrypt_journals(folder: Path, encryption_secrets: Sequence[bytes]) -> None:
     """Decrypt all entries, for release 0.5.0."""
     for path in folder.glob("*.jsonl"):
-        rewrite_lines(path, lambda line: opened_line(line, encryption_secrets))
+        rewrite_lines(path, lambda line: decrypt_journal_entry(line, encryption_secrets))

@@ -8,29 +8,29 @@ from collections.abc import Iterator, Sequence
 from caretrace.keys.did import encode_did
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.block import single_events
-from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import MISFILED_READ, OFFICES_SOURCE, OTHER_FILE, Access, Line
 from node.hospital.member.context import MemberContext
-from node.hospital.people.staff import Staff
+from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import PEOPLE, Practitioner
-from node.ledger.views.trail import outcomes_of
+from node.ledger.views.trail import trail_outcomes
 
 
-class FileNotices:
+class ChartNoticeLogger:
     """Adds such entries to the access log. Methods block, and raise ``AccessLogError`` if they store nothing."""
 
-    def __init__(self, context: MemberContext, own_log: OwnLog, staff: Staff) -> None:
+    def __init__(self, context: MemberContext, own_log: AccessLog, staff: StaffListService) -> None:
         """Take names from ``staff``."""
         self._context = context
         self._own_log = own_log
         self._staff = staff
 
-    def of_namesake(self, patient: bytes, member: str) -> None:
+    def log_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that matches their name and birth date."""
         name, what = self._staff.of(member).hospital or member, "name on a file without a key, which may be yours"
         self._add(patient, [(_line(self._context.wall_ms(), member, name, OTHER_FILE, what, ""), "")])
 
-    def of_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
+    def log_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
         """Tell a patient of each read of a record of theirs in another patient's chart. A repetition adds nothing."""
         self._add(patient, [each for version in versions for each in self._reads(version)])
 
@@ -38,7 +38,7 @@ class FileNotices:
         """Yield an entry for each time that a record was served, with the reader's role."""
         ledger, what = self._context.ledger, "record, while it was in another file"
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
-        for _, _, time_ms, outcome in outcomes_of(ledger, record, ledger.head.height, after=after):
+        for _, _, time_ms, outcome in trail_outcomes(ledger, record, ledger.head.height, after=after):
             for event in single_events(outcome):
                 if isinstance(event, AccessServed) and event.record == record:
                     reader, name, role = PEOPLE.get(ledger.state, event.requester), "a user of that file", ""
@@ -49,7 +49,7 @@ class FileNotices:
 
     def _add(self, patient: bytes, lines: Sequence[tuple[Line, str]]) -> None:
         accesses = [Access(encode_did(patient), line, role) for line, role in lines]
-        self._own_log.take(accesses, self._context.wall_ms(), is_delivery=False)
+        self._own_log.ingest(accesses, self._context.wall_ms(), is_delivery=False)
 
 
 def _line(time_ms: int, who: str, name: str, act: str, what: str, purpose: str) -> Line:

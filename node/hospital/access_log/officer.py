@@ -18,27 +18,33 @@ from caretrace.operations.officer import Judgement
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import Proven
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from node.formats.fhir.patient_matching import Demographics, distance, number_to_show, plain_words
+from node.formats.fhir.patient_matching import Demographics, name_edit_distance, name_tokens, preferred_mrn
 from node.hospital.access_log.anomaly_rules import (
     POINTS,
-    Account,
-    Directory,
-    Scope,
-    Staffer,
-    Traits,
-    Treatment,
-    gaps_of,
-    is_explained,
+    PersonTraits,
+    ReviewScope,
+    StaffDirectory,
+    StaffMember,
+    TreatmentPeriod,
+    UserAccount,
+    comparable_traits,
+    find_personal_connections,
+    has_treatment_relationship,
     is_in_care,
-    plain_id,
-    reasons_of,
+    missing_comparison_data,
+    normalise_user_id,
     split_name,
-    traits_in,
     treatments_by,
 )
-from node.hospital.access_log.cases import Case, Contact, Service, Tie, find_cases
-from node.hospital.access_log.checkpoints import OwnLog
-from node.hospital.access_log.days import Zone, day_of, is_night
+from node.hospital.access_log.cases import (
+    AccessFeatures,
+    AncillaryDepartment,
+    CareRelationship,
+    PrivacyCase,
+    find_privacy_cases,
+)
+from node.hospital.access_log.checkpoints import AccessLog
+from node.hospital.access_log.days import Zone, is_night, local_date
 from node.hospital.access_log.entries import (
     LIST,
     OFFICES_SOURCE,
@@ -46,16 +52,24 @@ from node.hospital.access_log.entries import (
     PROGRAM,
     Line,
     LogMismatchError,
-    check_log,
-    is_of_source,
-    line_id,
+    is_external_source,
+    log_entry_id,
+    verify_log_pages,
 )
-from node.hospital.access_log.store import NOTES, REVIEWS, AccessRow, EncounterState, StoredLine, Visit, fold_visits
+from node.hospital.access_log.store import (
+    NOTES,
+    REVIEWS,
+    AccessRow,
+    DailyAccess,
+    EncounterImportState,
+    StoredLogEntry,
+    group_daily_accesses,
+)
 from node.hospital.member.custodian import Custodian
-from node.hospital.people.demographics_store import PatientNames
-from node.hospital.people.staff import Staff
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
-from node.ledger.views.trail import Viewer, audit_for, seen_parts, show_outcome
+from node.ledger.views.trail import LedgerViewer, audit_trail_for_viewer, show_outcome, visible_outcomes
 from storage.ledger import Ledger
 
 T = TypeVar("T")
@@ -72,7 +86,7 @@ _TRANSACTION = re.compile(r"[0-9a-f]{12,64}")
 _ON_LEDGER = {"read": "", "emergency": "", "list-records": "list of records"}
 
 
-class Patient(NamedTuple):
+class PatientIdentity(NamedTuple):
     """A patient as the hospital knows them. ``ids`` has the DID, if any, and all MRNs; none if forgotten."""
 
     ids: tuple[str, ...]
@@ -87,24 +101,24 @@ class Patient(NamedTuple):
             id=next(iter(self.ids), None),
             did=did,
             numbers=numbers,
-            number=number_to_show(numbers).rpartition("|")[2] if numbers else None,
+            number=preferred_mrn(numbers).rpartition("|")[2] if numbers else None,
             name=self.person.name or None,
             birth_date=self.person.birth_date or None,
             address=self.person.address or None,
         )
 
 
-class Look(NamedTuple):
+class AssessedAccess(NamedTuple):
     """A user's daily access to a patient, with its features. ``number`` is the patient's row id.
 
     ``reasons`` put it on the list of unusual accesses. ``stays`` name their departments as the table of staff does.
     """
 
     number: int
-    patient: Patient
-    stays: Sequence[Treatment]
-    visit: Visit
-    contact: Contact
+    patient: PatientIdentity
+    stays: Sequence[TreatmentPeriod]
+    visit: DailyAccess
+    contact: AccessFeatures
     reasons: tuple[str, ...]
 
     @property
@@ -113,11 +127,11 @@ class Look(NamedTuple):
         return sha256(f"{self.number} {self.visit.last_ms} {self.visit.account.key}".encode()).hexdigest()[:10]
 
 
-class OpenCase(NamedTuple):
+class OpenPrivacyCase(NamedTuple):
     """A case with its accesses, the oldest first. Their reasons are those of the case."""
 
-    case: Case
-    looks: Sequence[Look]
+    case: PrivacyCase
+    looks: Sequence[AssessedAccess]
 
     @property
     def id(self) -> str:
@@ -126,7 +140,7 @@ class OpenCase(NamedTuple):
 
 
 @dataclass
-class Tally:
+class AnomalySearchCounts:
     """The counts of a search for unusual accesses. ``gaps`` counts the daily accesses for which data was missing."""
 
     visits: int = 0
@@ -138,9 +152,12 @@ class Tally:
 
 @dataclass(slots=True, kw_only=True)
 class AffectedPatient:
-    """A patient whose data was reached. ``is_explained`` says whether treatments explain it all; None if unknown."""
+    """A patient whose data was accessed.
 
-    patient: Patient
+    ``has_treatment_relationship`` says whether treatments explain every access; None if unknown.
+    """
+
+    patient: PatientIdentity
     first_ms: int
     last_ms: int
     is_explained: bool | None
@@ -148,7 +165,7 @@ class AffectedPatient:
     acts: set[str] = field(default_factory=set)
     kinds: set[str] = field(default_factory=set)
 
-    def add(self, visit: Visit) -> None:
+    def add(self, visit: DailyAccess) -> None:
         """Add one day's successful accesses."""
         self.first_ms, self.last_ms = min(self.first_ms, visit.first_ms), max(self.last_ms, visit.last_ms)
         self.accesses += visit.count - visit.failed
@@ -156,10 +173,12 @@ class AffectedPatient:
         self.kinds |= visit.whats - {""}
 
 
-class Inquiry:
+class PrivacyOfficerQueries:
     """Runs the queries of one member's privacy officers against its access log, its tables, and the ledger."""
 
-    def __init__(self, member: str, log: OwnLog, names: PatientNames, staff: Staff, ledger: Ledger, zone: Zone) -> None:
+    def __init__(
+        self, member: str, log: AccessLog, names: DemographicsStore, staff: StaffListService, ledger: Ledger, zone: Zone
+    ) -> None:
         """Use a node's components. Days are those of the hospital's ``zone``."""
         self._zone = zone
         self._member = member
@@ -178,30 +197,30 @@ class Inquiry:
         """A counter that changes when a patient is forgotten, or an entry is marked or deleted."""
         return self._log.removals + self._names.removals
 
-    def patient(self, patient: str) -> Patient:
+    def patient(self, patient: str) -> PatientIdentity:
         """Return who has a DID or an MRN."""
         if not patient:
-            return Patient((), Demographics())
-        found = self._names.by_number(patient) if "|" in patient else self._names.by_did(parse_did(patient))
+            return PatientIdentity((), Demographics())
+        found = self._names.by_mrn(patient) if "|" in patient else self._names.by_did(parse_did(patient))
         if found is None:
-            return Patient((patient,), Demographics())
-        return Patient((*([encode_did(found.did)] if found.did else ()), *found.numbers), found.person)
+            return PatientIdentity((patient,), Demographics())
+        return PatientIdentity((*([encode_did(found.did)] if found.did else ()), *found.numbers), found.person)
 
-    def find_patients(self, text: str, birth_dates: Collection[str]) -> list[Patient]:
+    def find_patients(self, text: str, birth_dates: Collection[str]) -> list[PatientIdentity]:
         """Return the patients with a complaint's number, an MRN, a DID, a transaction or a name."""
         complaint = self._log.complaint(text)
         ids = [complaint[0]] if complaint else []
-        ids += [each.number for each in self._names.by_typed_number(text)] + self._log.ids_like(text)
+        ids += [each.number for each in self._names.by_typed_mrn(text)] + self._log.ids_like(text)
         ids += [text] if is_did(text) and PEOPLE.get(self._ledger.state, parse_did(text)) else []
         ids += self._patients_in(text.replace(" ", "").lower())
-        words = plain_words(text)[:_NAME_WORDS_MAX]
+        words = name_tokens(text)[:_NAME_WORDS_MAX]
         named = [each for word in {*words} for each in self._names.by_family_word(word)]
         named += [each for day in birth_dates for each in self._names.by_birth_date(day)]
         ranked = [
             (wrong, each.person.name, each.number)
             for each in named
             if (not birth_dates or each.person.birth_date in birth_dates)
-            and (wrong := distance(text, each.person)) is not None
+            and (wrong := name_edit_distance(text, each.person)) is not None
         ]
         ids += [number for *_, number in sorted({*ranked})[: FOUND_MAX + 1]]
         return list({each.ids[0]: each for each in map(self.patient, ids)}.values())
@@ -211,69 +230,71 @@ class Inquiry:
         ledger, patients = self._ledger, list[str]()
         for tx_id in ledger.transactions_matching(number, FOUND_MAX) if _TRANSACTION.fullmatch(number) else ():
             if place := ledger.locate(tx_id):
-                seen = seen_parts(Viewer(self._member), ledger, *place, ledger.outcome(*place))
+                seen = visible_outcomes(LedgerViewer(self._member), ledger, *place, ledger.outcome(*place))
                 lines = (line for part in seen for line in show_outcome(ledger, *place, 0, part))
                 patients += [line.patient for line in lines if line.patient]
         return patients
 
-    def accounts(self) -> list[Account]:
+    def accounts(self) -> list[UserAccount]:
         """Return everybody who has an entry in the log, and the practitioners on this member's staff list."""
-        names = {plain_id(each.id): each.person.name for each in self._log.employees()}
+        names = {normalise_user_id(each.id): each.person.name for each in self._log.employees()}
         logged = self._log.staff()
         dids = [did for did, _ in self._staff.of(self._member).names]
         dids += [parse_did(each.id) for each in logged if each.source == OWN_SOURCE and is_did(each.id)]
         return [
             *(
-                Account(each.id, each.source, each.name or names.get(plain_id(each.id), ""), each.role)
+                UserAccount(each.id, each.source, each.name or names.get(normalise_user_id(each.id), ""), each.role)
                 for each in logged
                 if each.source != OWN_SOURCE
             ),
             *filter(None, map(self._practitioner, dict.fromkeys(dids))),
         ]
 
-    def _practitioner(self, did: bytes) -> Account | None:
+    def _practitioner(self, did: bytes) -> UserAccount | None:
         found = PEOPLE.get(self._ledger.state, did)
         if not isinstance(found, Practitioner):
             return None
-        return Account(encode_did(did), OWN_SOURCE, self._staff.name_of(did, found.member) or "", found.role)
+        return UserAccount(encode_did(did), OWN_SOURCE, self._staff.name_of(did, found.member) or "", found.role)
 
-    def account(self, key: str, known: Sequence[Account]) -> Account | None:
+    def account(self, key: str, known: Sequence[UserAccount]) -> UserAccount | None:
         """Return an account by its key. A practitioner of any hospital has one."""
         did = key.removesuffix(f"@{OWN_SOURCE}")
         return self._practitioner(parse_did(did)) if is_did(did) else next((a for a in known if a.key == key), None)
 
-    def find_accounts(self, text: str) -> list[Account]:
+    def find_accounts(self, text: str) -> list[UserAccount]:
         """Return the accounts with an id or a name, and those of the same name. A key finds only its account."""
         known, words = self.accounts(), _name_words(text)
         exact = self.account(text, known)
         if exact and exact.key == text:
             return [exact]
-        found = [exact] if exact else [each for each in known if plain_id(each.id) == plain_id(text)]
+        found = [exact] if exact else [each for each in known if normalise_user_id(each.id) == normalise_user_id(text)]
         names = {_name_words(each.name) for each in found} - {frozenset()}
         others = (
             each for each in known if (own := _name_words(each.name)) in names or (not found and words and words <= own)
         )
         return list(dict.fromkeys([*found, *others]))
 
-    def unusual(self, scope: Scope, tally: Tally) -> Iterator[Look]:
+    def unusual(self, scope: ReviewScope, tally: AnomalySearchCounts) -> Iterator[AssessedAccess]:
         """Yield the daily accesses in the hospital's systems that have a reason, and that no treatment explains."""
         return (each for each in self._looks(scope, tally, with_treated=False) if each.reasons)
 
-    def cases(self, scope: Scope, tally: Tally) -> tuple[list[OpenCase], list[Service]]:
+    def cases(
+        self, scope: ReviewScope, tally: AnomalySearchCounts
+    ) -> tuple[list[OpenPrivacyCase], list[AncillaryDepartment]]:
         """Return the cases among the daily accesses in the hospital's own systems, and the service departments."""
         looks = list(self._looks(scope, tally, with_treated=True))
-        cases, services = find_cases([each.contact for each in looks])
+        cases, services = find_privacy_cases([each.contact for each in looks])
         listed = ((case, [looks[at]._replace(reasons=why) for at, why in case.looks.items()]) for case in cases)
-        return [OpenCase(case, sorted(own, key=_by_time)) for case, own in listed], services
+        return [OpenPrivacyCase(case, sorted(own, key=_by_time)) for case, own in listed], services
 
-    def _looks(self, scope: Scope, tally: Tally, *, with_treated: bool) -> Iterator[Look]:
-        comparison = _Comparison(Directory(self._log.employees()), self._log.encounter_state(), self._zone, tally)
+    def _looks(self, scope: ReviewScope, tally: AnomalySearchCounts, *, with_treated: bool) -> Iterator[AssessedAccess]:
+        comparison = _Comparison(StaffDirectory(self._log.employees()), self._log.encounter_state(), self._zone, tally)
         directory = comparison.directory
         with self._log.reading(scope) as reader:
             for number, patient_id, rows in reader.patients(
                 lambda who: who.source != OWN_SOURCE and who.role != PROGRAM
             ):
-                visits = fold_visits((row for row in rows if row[4] != LIST), self._zone)
+                visits = group_daily_accesses((row for row in rows if row[4] != LIST), self._zone)
                 tally.visits += len(visits)
                 if not patient_id:
                     tally.gaps["forgotten"] += len(visits)
@@ -288,11 +309,11 @@ class Inquiry:
                     yield from comparison.looks(number, patient, treatments, left)
         tally.gaps = +tally.gaps
 
-    def visits(self, accounts: Sequence[Account], scope: Scope) -> Iterator[tuple[str, list[Visit]]]:
+    def visits(self, accounts: Sequence[UserAccount], scope: ReviewScope) -> Iterator[tuple[str, list[DailyAccess]]]:
         """Yield what some accounts did in a period, by patient id: in the hospital's systems, and through CareTrace.
 
         Raises:
-            HistoryError: this node lacks blocks of the period.
+            HistoryIncompleteError: this node lacks blocks of the period.
         """
         known = {each.key: each for each in accounts}
         on_ledger = defaultdict[str, list[AccessRow]](list)
@@ -304,13 +325,13 @@ class Inquiry:
                 own = [
                     (n, time, known[who.key], act, self._kind(who, what), ok) for n, time, who, act, what, ok in rows
                 ]
-                yield patient, fold_visits(own + on_ledger.pop(patient, []), self._zone)
-        yield from ((patient, fold_visits(rows, self._zone)) for patient, rows in on_ledger.items())
+                yield patient, group_daily_accesses(own + on_ledger.pop(patient, []), self._zone)
+        yield from ((patient, group_daily_accesses(rows, self._zone)) for patient, rows in on_ledger.items())
 
-    def _reads(self, account: Account, scope: Scope) -> Iterator[tuple[str, AccessRow]]:
+    def _reads(self, account: UserAccount, scope: ReviewScope) -> Iterator[tuple[str, AccessRow]]:
         ledger, until_ms = self._ledger, None if scope.until_ms is None else scope.until_ms - 1
-        trail = (Viewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
-        for height, line in audit_for(*trail, from_ms=scope.from_ms, until_ms=until_ms):
+        trail = (LedgerViewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
+        for height, line in audit_trail_for_viewer(*trail, from_ms=scope.from_ms, until_ms=until_ms):
             if not line or line.actor != account.id or line.action not in _ON_LEDGER or not line.patient:
                 continue
             act, is_ok = line.action, line.outcome == "ok"
@@ -318,18 +339,20 @@ class Inquiry:
                 what = _ON_LEDGER[act] or line.category or ""
                 yield line.patient, (0, ledger.header(height).time_ms, account, act, what, is_ok)
 
-    def _kind(self, account: Account, what: str) -> str:
+    def _kind(self, account: UserAccount, what: str) -> str:
         if account.source != OWN_SOURCE:
-            return kind_of(what)
+            return accessed_resource_type(what)
         record = RECORDS.get(self._ledger.state, IdKind.RECORD.parse(what.partition(" ")[0]))
         return record.category if record else ""
 
-    def affected(self, accounts: Sequence[Account], scope: Scope, most: int) -> tuple[list[AffectedPatient], int]:
+    def affected(
+        self, accounts: Sequence[UserAccount], scope: ReviewScope, most: int
+    ) -> tuple[list[AffectedPatient], int]:
         """Return whose data some accounts have reached, by family name, and the number of their failed attempts.
 
         It stops after one patient more than ``most``.
         """
-        directory, has_encounters = Directory(self._log.employees()), self._log.encounter_state() is not None
+        directory, has_encounters = StaffDirectory(self._log.employees()), self._log.encounter_state() is not None
         found, failed = dict[object, AffectedPatient](), 0
         with self._log.reading(scope) as reader:
             for patient_id, visits in self.visits(accounts, scope):
@@ -351,59 +374,71 @@ class Inquiry:
         return sorted(found.values(), key=lambda each: _by_name(each.patient)), failed
 
 
-def _by_name(patient: Patient) -> tuple[object, ...]:
-    return not patient.person.name, plain_words(patient.person.family), patient.person.given, patient.ids
+def _by_name(patient: PatientIdentity) -> tuple[object, ...]:
+    return not patient.person.name, name_tokens(patient.person.family), patient.person.given, patient.ids
 
 
-def kind_of(what: str) -> str:
+def accessed_resource_type(what: str) -> str:
     """Return the kind of data that an entry names: ``Observation`` for ``Observation/5``."""
     found = _RESOURCE.fullmatch(what)
     return found[1] if found else what
 
 
-def points_of(look: Look) -> int:
+def anomaly_score(look: AssessedAccess) -> int:
     """Return how unusual an access is."""
     return sum(POINTS[each] for each in look.reasons)
 
 
-def _by_time(look: Look) -> tuple[int, str]:
+def _by_time(look: AssessedAccess) -> tuple[int, str]:
     return look.visit.first_ms, look.id
 
 
-def _unexplained(visits: list[Visit], directory: Directory, treatments: Sequence[Treatment]) -> list[Visit]:
+def _unexplained(
+    visits: list[DailyAccess], directory: StaffDirectory, treatments: Sequence[TreatmentPeriod]
+) -> list[DailyAccess]:
     return [each for each in visits if not _is_treated(each, directory.staffer(each.account), treatments)]
 
 
-def _is_treated(visit: Visit, staffer: Staffer, treatments: Sequence[Treatment]) -> bool:
-    return all(is_explained(staffer, time_ms, treatments) for time_ms in {visit.first_ms, visit.last_ms})
+def _is_treated(visit: DailyAccess, staffer: StaffMember, treatments: Sequence[TreatmentPeriod]) -> bool:
+    return all(has_treatment_relationship(staffer, time_ms, treatments) for time_ms in {visit.first_ms, visit.last_ms})
 
 
 class _Comparison:
     """Compares daily accesses with the tables of staff and encounters, and counts what was missing for that."""
 
-    def __init__(self, directory: Directory, encounters: EncounterState | None, zone: Zone, tally: Tally) -> None:
+    def __init__(
+        self, directory: StaffDirectory, encounters: EncounterImportState | None, zone: Zone, tally: AnomalySearchCounts
+    ) -> None:
         self.directory = directory
         self._encounters = encounters
         self._zone = zone
         self._tally = tally
         self._group = cache(directory.group)
 
-    def looks(self, number: int, patient: Patient, stays: list[Treatment], visits: list[Visit]) -> Iterator[Look]:
+    def looks(
+        self, number: int, patient: PatientIdentity, stays: list[TreatmentPeriod], visits: list[DailyAccess]
+    ) -> Iterator[AssessedAccess]:
         """Assess each daily access to one patient."""
-        directory, tally, traits = self.directory, self._tally, traits_in(patient.person)
+        directory, tally, traits = self.directory, self._tally, comparable_traits(patient.person)
         employee = directory.employee(traits, patient.ids)
         shown = [each._replace(department=directory.title(each.department)) for each in stays]
         for visit in visits:
             staffer = directory.staffer(visit.account)
             tie = self._tie(visit, staffer, traits, stays)
-            kinship = tuple(reasons_of(staffer, traits, patient.ids, is_employed=employee is not None))
-            reasons = () if tie == Tie.TREATS else kinship if tie == Tie.UNKNOWN else (*kinship, "no-treatment")
-            tally.explained += tie == Tie.TREATS
+            kinship = tuple(find_personal_connections(staffer, traits, patient.ids, is_employed=employee is not None))
+            reasons = (
+                ()
+                if tie == CareRelationship.TREATS
+                else kinship
+                if tie == CareRelationship.UNKNOWN
+                else (*kinship, "no-treatment")
+            )
+            tally.explained += tie == CareRelationship.TREATS
             if reasons:
                 tally.unusual += 1
                 tally.reasons.update(reasons)
             is_team = employee and "colleague" in kinship and employee.departments & staffer.departments
-            contact = Contact(
+            contact = AccessFeatures(
                 staffer=staffer,
                 group=self._group(visit.account),
                 role=visit.account.role,
@@ -411,18 +446,20 @@ class _Comparison:
                 traits=traits,
                 tie=tie,
                 kinship=(*kinship, "team") if is_team else kinship,
-                day=day_of(visit.first_ms, self._zone),
+                day=local_date(visit.first_ms, self._zone),
                 is_night=is_night(visit.first_ms, self._zone),
                 accesses=visit.count,
-                is_unlisted=not staffer.is_listed and is_of_source(visit.account.source),
+                is_unlisted=not staffer.is_listed and is_external_source(visit.account.source),
             )
-            yield Look(number, patient, shown, visit, contact, reasons)
+            yield AssessedAccess(number, patient, shown, visit, contact, reasons)
 
-    def _tie(self, visit: Visit, staffer: Staffer, patient: Traits, stays: Sequence[Treatment]) -> Tie:
+    def _tie(
+        self, visit: DailyAccess, staffer: StaffMember, patient: PersonTraits, stays: Sequence[TreatmentPeriod]
+    ) -> CareRelationship:
         """Return what connects somebody with a patient, and count what is missing to compare them."""
-        tie, gaps, encounters = Tie.UNKNOWN, gaps_of(staffer, patient), self._encounters
+        tie, gaps, encounters = CareRelationship.UNKNOWN, missing_comparison_data(staffer, patient), self._encounters
         if _is_treated(visit, staffer, stays):
-            tie = Tie.TREATS
+            tie = CareRelationship.TREATS
         elif visit.account.source.endswith(OFFICES_SOURCE):
             gaps = []  # These roles treat nobody, and their logins are rarely in the staff table.
         elif encounters is None:
@@ -430,8 +467,8 @@ class _Comparison:
         elif not (staffer.departments or encounters.name_staff):
             gaps.append("staff-department")
         else:
-            tie = Tie.OTHER_DEPARTMENT if is_in_care(visit.first_ms, stays) else Tie.NO_STAY
-            tie = Tie.TREATS_AT_ANOTHER_TIME if treatments_by(staffer, stays) else tie
+            tie = CareRelationship.OTHER_DEPARTMENT if is_in_care(visit.first_ms, stays) else CareRelationship.NO_STAY
+            tie = CareRelationship.TREATS_AT_ANOTHER_TIME if treatments_by(staffer, stays) else tie
             gaps += ["encounters-old"] if visit.first_ms > encounters.imported_ms else []
         for gap in gaps:
             self._tally.gaps["no-staff" if gap == "staff-unknown" and self.directory.is_empty else gap] += 1
@@ -439,7 +476,7 @@ class _Comparison:
 
 
 def _name_words(name: str) -> frozenset[str]:
-    return frozenset(plain_words(split_name(name).name))
+    return frozenset(name_tokens(split_name(name).name))
 
 
 # --- Reviews ----------------------------------------------------------------------------------------------------------
@@ -451,35 +488,37 @@ _REVIEWS_MAX = 1_000_000
 _LISTS_SEARCHED = 2000
 
 
-class Officer(msgspec.Struct, frozen=True):
+class OfficerIdentity(msgspec.Struct, frozen=True):
     """The acting officer. Without a hospital login, the operator's socket has only stated the name."""
 
     id: str
     name: str
     logged_in: bool
 
-    def has(self, account: Account) -> bool:
+    def has(self, account: UserAccount) -> bool:
         """Tell whether an account has this person's id or name."""
         words = _name_words(self.name)
-        return plain_id(account.id) == plain_id(self.id) or (bool(words) and words == _name_words(account.name))
+        return normalise_user_id(account.id) == normalise_user_id(self.id) or (
+            bool(words) and words == _name_words(account.name)
+        )
 
 
-class Note(msgspec.Struct, frozen=True, omit_defaults=True):
+class OfficerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
     """What an officer has queried. ``patients`` are row ids, so the entry names no forgotten patient."""
 
-    officer: Officer
+    officer: OfficerIdentity
     patients: tuple[int, ...] = ()
     accounts: tuple[str, ...] = ()
-    scope: Scope | None = None
+    scope: ReviewScope | None = None
     listed: int = 0
     gaps: dict[str, int] = {}
 
 
-class Finding(msgspec.Struct, frozen=True, kw_only=True):
+class StoredVerdict(msgspec.Struct, frozen=True, kw_only=True):
     """A verdict, with the access as the list showed it."""
 
     judged: Judgement
-    account: Account
+    account: UserAccount
     first_ms: int
     last_ms: int
     count: int
@@ -487,7 +526,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     salt: str = msgspec.field(default_factory=token_hex)
 
 
-class Review(msgspec.Struct, frozen=True, kw_only=True):
+class AccessReview(msgspec.Struct, frozen=True, kw_only=True):
     """The signed content of a privacy officer's review.
 
     Attributes:
@@ -498,9 +537,9 @@ class Review(msgspec.Struct, frozen=True, kw_only=True):
 
     number: int
     time_ms: int
-    officer: Officer
+    officer: OfficerIdentity
     note: str
-    scope: Scope
+    scope: ReviewScope
     list_id: str
     listed_ms: int
     listed: int
@@ -514,8 +553,8 @@ class Review(msgspec.Struct, frozen=True, kw_only=True):
 class LoggedReview(NamedTuple):
     """A review as the log has it. ``review`` is None if its entry cannot be read."""
 
-    review: Review | None
-    stored: StoredLine
+    review: AccessReview | None
+    stored: StoredLogEntry
 
     @property
     def digest(self) -> str:
@@ -523,10 +562,10 @@ class LoggedReview(NamedTuple):
         return sha256(self.stored.line.what.encode()).hexdigest()
 
 
-class Reviews:
+class AccessReviewLog:
     """Signs, stores and verifies one member's reviews, and logs its privacy officers' activity."""
 
-    def __init__(self, log: OwnLog, custodian: Custodian, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, log: AccessLog, custodian: Custodian, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
         """Sign as ``custodian``."""
         self._log = log
         self._custodian = custodian
@@ -534,7 +573,7 @@ class Reviews:
         self._wall_ms = wall_ms
         self._signing = Lock()
 
-    def note(self, act: str, note: Note) -> str:
+    def record_activity(self, act: str, note: OfficerActivity) -> str:
         """Log an officer's query before the node responds. Return the entry's id."""
         now_ms, who = self._wall_ms(), note.officer
         line = Line(
@@ -548,17 +587,17 @@ class Reviews:
             source=OWN_SOURCE,
         )
         self._log.add([(NOTES, line)], now_ms)
-        return line_id(line)
+        return log_entry_id(line)
 
-    def notes(self, from_ms: int, until_ms: int, limit: int) -> list[tuple[Line, Note | None]]:
+    def activities(self, from_ms: int, until_ms: int, limit: int) -> list[tuple[Line, OfficerActivity | None]]:
         """Return the officers' activities of a period, the newest first; None for one that cannot be read."""
-        page = self._log.lines_of([NOTES], from_ms=from_ms, until_ms=until_ms, limit=limit)
-        return [(each.line, _decoded(each.line.what, Note)) for each in page.lines]
+        page = self._log.entries_of([NOTES], from_ms=from_ms, until_ms=until_ms, limit=limit)
+        return [(each.line, _decoded(each.line.what, OfficerActivity)) for each in page.lines]
 
-    def find_list(self, officer: Officer, wanted: str) -> tuple[Line, Note] | None:
+    def find_list(self, officer: OfficerIdentity, wanted: str) -> tuple[Line, OfficerActivity] | None:
         """Return the entry for a list of unusual accesses that this officer has seen: by its id, or the newest."""
-        for line, note in self.notes(0, self._wall_ms() + 1, _LISTS_SEARCHED):
-            if not note or line.act not in ("unusual", "cases") or wanted not in ("", line_id(line)):
+        for line, note in self.activities(0, self._wall_ms() + 1, _LISTS_SEARCHED):
+            if not note or line.act not in ("unusual", "cases") or wanted not in ("", log_entry_id(line)):
                 continue
             # The pages of caretrace web know no name until somebody signs, so there the list's id is enough.
             is_same = note.officer.id == officer.id or (bool(wanted) and not officer.logged_in)
@@ -568,16 +607,20 @@ class Reviews:
 
     def all(self) -> list[LoggedReview]:
         """Return the reviews, the oldest first."""
-        page = self._log.lines_of([REVIEWS], limit=_REVIEWS_MAX)
-        return [LoggedReview(_decoded(each.line.what, Review), each) for each in reversed(page.lines)]
+        page = self._log.entries_of([REVIEWS], limit=_REVIEWS_MAX)
+        return [LoggedReview(_decoded(each.line.what, AccessReview), each) for each in reversed(page.lines)]
 
-    def finding(self, digest: str) -> Finding | None:
+    def finding(self, digest: str) -> StoredVerdict | None:
         """Return a verdict of a review; None unless the log has it as it was signed."""
         content = self._log.finding(digest)
-        return _decoded(content, Finding) if content and sha256(content).hexdigest() == digest else None
+        return _decoded(content, StoredVerdict) if content and sha256(content).hexdigest() == digest else None
 
     def sign(
-        self, officer: Officer, text: str, seen: tuple[Line, Note], found: Sequence[tuple[int, Finding]]
+        self,
+        officer: OfficerIdentity,
+        text: str,
+        seen: tuple[Line, OfficerActivity],
+        found: Sequence[tuple[int, StoredVerdict]],
     ) -> LoggedReview:
         """Sign a review of a list, with each verdict's patient. The same review, sent again, is not signed twice."""
         (listed, note), contents = seen, [(patient, msgspec.json.encode(each)) for patient, each in found]
@@ -587,7 +630,7 @@ class Reviews:
             before, now_ms, period = self.all(), self._wall_ms(), self._log.ehr_period()
             last = before[-1].review if before else None
             if last and (last.list_id, last.officer, last.note, last.scope) == (
-                line_id(listed),
+                log_entry_id(listed),
                 officer,
                 text,
                 note.scope,
@@ -595,13 +638,13 @@ class Reviews:
                 earlier = (self.finding(digest) for _, _, digest in last.findings)
                 if [each and each.judged for each in earlier] == [each.judged for _, each in found]:
                     return before[-1]
-            review = Review(
+            review = AccessReview(
                 number=last.number + 1 if last else len(before) + 1,
                 time_ms=max(now_ms, before[-1].stored.line.time_ms + 1 if before else 0),
                 officer=officer,
                 note=text,
                 scope=note.scope,
-                list_id=line_id(listed),
+                list_id=log_entry_id(listed),
                 listed_ms=listed.time_ms,
                 listed=note.listed,
                 gaps=note.gaps,
@@ -640,7 +683,7 @@ class Reviews:
             problems.append("verdict")
         return problems
 
-    def _is_signed(self, review: Review, line: Line) -> bool:
+    def _is_signed(self, review: AccessReview, line: Line) -> bool:
         try:
             key = bytes.fromhex(review.key)
             verify_signature(key, self._preimage(line.what), bytes.fromhex(line.purpose))
@@ -649,7 +692,7 @@ class Reviews:
         owner = MEMBER_KEYS.get(self._ledger.state, key)
         return owner is not None and (owner.member, owner.kind) == (self._custodian.member, "service")
 
-    def check_seals(self, verify: Callable[[bytes], Proven]) -> tuple[str, bool]:
+    def verify_checkpoints(self, verify: Callable[[bytes], Proven]) -> tuple[str, bool]:
         """Compare the newest reviews with the ledger's checkpoints; their digests cover the older ones.
 
         Return why they differ, or nothing; and whether the log has lost checkpoints.
@@ -658,7 +701,7 @@ class Reviews:
             return "", False
         page = self._log.page(REVIEWS)
         try:
-            check_log(
+            verify_log_pages(
                 [msgspec.structs.replace(page, kept_from=page.sealed[-1].seal) if page.next is not None else page],
                 verify,
             )

@@ -16,22 +16,22 @@ from caretrace.keys.did import DidError, encode_did, is_did, parse_did
 from caretrace.protocol.codec import DecodeError, Uint, encode
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.access_log.checkpoints import (
-    OwnLog,
+    AccessLog,
 )
 from node.hospital.access_log.days import Zone
 from node.hospital.access_log.entries import (
     PROGRAM,
+    IdentityMask,
     Line,
     LogPage,
-    Mask,
-    pass_message,
+    log_pass_preimage,
 )
-from node.hospital.access_log.store import END_MS, StoredLine
+from node.hospital.access_log.store import END_MS, StoredLogEntry
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, Codec, PeerService
+from node.hospital.member.peer_service import RAW, MessageCodec, PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.contracts.signers import reads_as_patient
@@ -51,14 +51,14 @@ _Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
 _Short = Annotated[str, msgspec.Meta(max_length=16)]
 
 
-class NamePolicy(NamedTuple):
+class StaffNamePolicy(NamedTuple):
     """What a hospital tells patients about its staff, and why it withholds the rest."""
 
     names: Names = "name"
     reason: str = ""
 
 
-class LinesQuery(msgspec.Struct, frozen=True, tag="lines"):
+class EntriesQuery(msgspec.Struct, frozen=True, tag="lines"):
     """Requests about ``limit`` entries, from ``from_ms`` and before ``until_ms``. See ``EntriesResponse``."""
 
     from_ms: _Ms
@@ -66,7 +66,7 @@ class LinesQuery(msgspec.Struct, frozen=True, tag="lines"):
     limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_LINES_MAX)]
 
 
-class SealsQuery(msgspec.Struct, frozen=True, tag="seals"):
+class CheckpointsQuery(msgspec.Struct, frozen=True, tag="seals"):
     """Asks for a ``LogPage`` of one of the patient's ids."""
 
     log: _Short
@@ -79,10 +79,10 @@ class ProofQuery(msgspec.Struct, frozen=True, tag="proof"):
     line: _Short
 
 
-Query = LinesQuery | SealsQuery | ProofQuery
+Query = EntriesQuery | CheckpointsQuery | ProofQuery
 
 
-class ShownLine(msgspec.Struct, frozen=True, array_like=True):
+class DisclosedEntry(msgspec.Struct, frozen=True, array_like=True):
     """A masked entry, with the name and the role as far as the hospital tells them."""
 
     log: _Short
@@ -92,7 +92,7 @@ class ShownLine(msgspec.Struct, frozen=True, array_like=True):
     role: str
 
 
-class MemberLines(msgspec.Struct, frozen=True, kw_only=True):
+class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A patient's newest entries at one member. It never ends between two entries of the same time.
 
     Attributes:
@@ -102,7 +102,7 @@ class MemberLines(msgspec.Struct, frozen=True, kw_only=True):
         sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
     """
 
-    lines: tuple[ShownLine, ...]
+    lines: tuple[DisclosedEntry, ...]
     has_more: bool
     period: tuple[Uint, Uint] | None
     knows_number: bool
@@ -128,7 +128,7 @@ def _decode(data: bytes, form: Any = Any) -> Any:
 
 LOG_SERVICE: PeerService[_Request, bytes] = PeerService(
     "custody.log",
-    Codec(partial(_decode, form=_Request), msgspec.msgpack.encode),
+    MessageCodec(partial(_decode, form=_Request), msgspec.msgpack.encode),
     RAW,
     PROOFS_TIMEOUT_S,
     logger=log.name,
@@ -141,11 +141,11 @@ class LogUnavailableError(Exception):
     code = "log.unavailable"
 
 
-class PatientLogs:
+class PatientLogService:
     """Serves one patient's entries and proofs, from this member's access log and from those of other members."""
 
     def __init__(
-        self, context: MemberContext, own_log: OwnLog, policy: NamePolicy, numbers: PatientNumbers, zone: Zone = None
+        self, context: MemberContext, own_log: AccessLog, policy: StaffNamePolicy, numbers: MrnIndex, zone: Zone = None
     ) -> None:
         """Tell patients as much about the staff as ``policy`` says."""
         self._context = context
@@ -162,7 +162,7 @@ class PatientLogs:
             person = PEOPLE.get(self._context.state, signer)
             if person is None or not now_s <= int(until) <= now_s + PASS_S_MAX:
                 return None
-            message = pass_message(self._context.custodian.chain_id, member, patient_did, int(until))
+            message = log_pass_preimage(self._context.custodian.chain_id, member, patient_did, int(until))
             verify_signature(person.signing_key, message, bytes.fromhex(signature))
         except (ValueError, DidError, SignatureError):
             return None
@@ -183,7 +183,7 @@ class PatientLogs:
             LogUnavailableError: it gave no answer.
         """
         request = _Request(signed_pass, self._context.ledger.head.header.height, query)
-        timeout_s = LINES_TIMEOUT_S if isinstance(query, LinesQuery) else None
+        timeout_s = LINES_TIMEOUT_S if isinstance(query, EntriesQuery) else None
         try:
             answer: T | None = _decode(
                 await LOG_SERVICE.request(self._context.peers, member, request, timeout_s), form | None
@@ -207,16 +207,16 @@ class PatientLogs:
             return b""
         return answer if len(answer) <= ANSWER_BYTES_MAX else b""
 
-    def _answer(self, patient: str, query: Query) -> MemberLines | LogPage | bytes | None:
-        numbers = self._numbers.numbers_of(parse_did(patient)) if is_did(patient) else [patient]
+    def _answer(self, patient: str, query: Query) -> EntriesResponse | LogPage | bytes | None:
+        numbers = self._numbers.mrns_of(parse_did(patient)) if is_did(patient) else [patient]
         masks = {each: mask for each in (patient, *numbers) if (mask := self._log.mask_of(each))}
         with_names = self.policy.names == "name"
         match query:
-            case LinesQuery():
+            case EntriesQuery():
                 found, has_more = self._lines(list(masks), query)
                 lines = tuple(self._shown(each, masks[each.patient]) for each in found if each.patient)
                 logs = tuple(mask.log for mask in masks.values())
-                return MemberLines(
+                return EntriesResponse(
                     lines=lines,
                     has_more=has_more,
                     period=self._log.ehr_period(),
@@ -226,25 +226,25 @@ class PatientLogs:
                     reason=self.policy.reason,
                     sources=self._log.coverage(self._zone),
                 )
-            case SealsQuery():
+            case CheckpointsQuery():
                 ids = (each for each, mask in masks.items() if mask.log == query.log)
                 return next((self._log.page(each, query.seal, with_names=with_names) for each in ids), None)
             case ProofQuery():
                 proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
                 return next((encode(proof) for proof in proofs if proof), None)
 
-    def _lines(self, ids: Sequence[str], query: LinesQuery) -> tuple[list[StoredLine], bool]:
+    def _lines(self, ids: Sequence[str], query: EntriesQuery) -> tuple[list[StoredLogEntry], bool]:
         """Return the newest entries, and whether there are older ones."""
-        page = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=query.until_ms, limit=query.limit)
+        page = self._log.entries_of(ids, from_ms=query.from_ms, until_ms=query.until_ms, limit=query.limit)
         if page.next is None:
             return page.lines, False
         last_ms = page.next.time_ms
-        same = self._log.lines_of(ids, from_ms=last_ms, after=page.next, limit=SAME_TIME_LINES_MAX)
-        older = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=last_ms, limit=1)
+        same = self._log.entries_of(ids, from_ms=last_ms, after=page.next, limit=SAME_TIME_LINES_MAX)
+        older = self._log.entries_of(ids, from_ms=query.from_ms, until_ms=last_ms, limit=1)
         return page.lines + same.lines, bool(older.lines)
 
-    def _shown(self, stored: StoredLine, mask: Mask) -> ShownLine:
+    def _shown(self, stored: StoredLogEntry, mask: IdentityMask) -> DisclosedEntry:
         line, names = mask(stored.line), self.policy.names
         name = mask.people.get(line.who) if names == "name" else None
         role = stored.role if names != "withheld" or stored.role == PROGRAM else ""
-        return ShownLine(mask.log, line, stored.seal, name.text if name else None, role)
+        return DisclosedEntry(mask.log, line, stored.seal, name.text if name else None, role)

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import msgspec
 from nacl.utils import random
 
-from node.hospital.access_log.databases import LogFiles, value_of
-from node.hospital.vault.store import ROWS_AT_ONCE, SecretRows, Store
+from node.hospital.access_log.databases import LogDatabases, normalise_patient_id
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
 
 SECRET_BYTES = 32
 
@@ -23,15 +23,15 @@ class LoggedPatient(NamedTuple):
     secret: bytes
 
 
-class LogPatients:
+class LogPatientIndex:
     """The patients of one log. Callers with several threads need the lock of its files."""
 
-    def __init__(self, files: LogFiles, store: Store) -> None:
+    def __init__(self, files: LogDatabases, store: CustodyStore) -> None:
         """Read nothing yet."""
         self._files = files
         self._store = store
-        self._by_number = SecretRows(store, "logpatient")
-        self._by_value = SecretRows(store, "logindex")
+        self._by_number = ErasableRows(store, "logpatient")
+        self._by_value = ErasableRows(store, "logindex")
 
     def get(self, number: int) -> LoggedPatient | None:
         """Return the patient with a row id; None if they are forgotten."""
@@ -48,9 +48,9 @@ class LogPatients:
     def similar(self, patient: str) -> dict[str, int]:
         """Return the ids that differ from one at most in system, letter case and leading zeros, with their row ids."""
         query = "SELECT id, number FROM plain_people WHERE value = ?"
-        return dict(self._files.people.execute(query, (value_of(patient),))) | self._index(patient)
+        return dict(self._files.people.execute(query, (normalise_patient_id(patient),))) | self._index(patient)
 
-    def numbers(self, patients: Collection[str]) -> dict[str, int]:
+    def ensure_row_ids(self, patients: Collection[str]) -> dict[str, int]:
         """Return the row ids of some ids, and add those that are new."""
         found, new = dict[str, int](), dict[int, LoggedPatient]()
         for patient in patients:
@@ -70,7 +70,7 @@ class LogPatients:
         with self._files.people as file:
             for table, column in (("people", "number"), ("plain_people", "number"), ("newest", "patient")):
                 file.executemany(f"DELETE FROM {table} WHERE {column} = ?", zip(found.values()))  # noqa: S608
-        with self._store.together():
+        with self._store.transaction():
             self._by_number.erase(*(number.to_bytes(8) for number in found.values()))
             for patient in found:
                 self._keep_index(patient, {each: n for each, n in self._index(patient).items() if each != patient})
@@ -104,19 +104,21 @@ class LogPatients:
                 return number
 
     def _keep(self, patients: dict[int, LoggedPatient]) -> None:
-        with self._store.together():
+        with self._store.transaction():
             for number, (patient, secret) in patients.items():
                 self._by_number.put(number.to_bytes(8), self._files.cipher.encrypt(secret + patient.encode()))
                 self._keep_index(patient, self._index(patient) | {patient: number})
 
     def _index(self, patient: str) -> dict[str, int]:
         cipher = self._files.cipher
-        row = self._by_value.get(cipher.digest(value_of(patient)))
+        row = self._by_value.get(cipher.digest(normalise_patient_id(patient)))
         return msgspec.msgpack.decode(cipher.decrypt(row), type=dict[str, int]) if row else {}
 
     def _keep_index(self, patient: str, numbers: dict[str, int]) -> None:
         cipher = self._files.cipher
         if numbers:
-            self._by_value.put(cipher.digest(value_of(patient)), cipher.encrypt(msgspec.msgpack.encode(numbers)))
+            self._by_value.put(
+                cipher.digest(normalise_patient_id(patient)), cipher.encrypt(msgspec.msgpack.encode(numbers))
+            )
         else:
-            self._by_value.remove(cipher.digest(value_of(patient)))
+            self._by_value.remove(cipher.digest(normalise_patient_id(patient)))

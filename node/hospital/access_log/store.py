@@ -30,17 +30,24 @@ from typing_extensions import override
 from caretrace.keys.encryption import SealError
 from node.hospital.access_log.anomaly_rules import (
     DAY_MS,
-    Account,
     Employee,
-    Scope,
+    ReviewScope,
     Tables,
-    Treatment,
-    plain_department,
-    plain_id,
+    TreatmentPeriod,
+    UserAccount,
+    normalise_department,
+    normalise_user_id,
 )
 from node.hospital.access_log.cipher import LogCipher
-from node.hospital.access_log.databases import MONTH_SCHEMA, OFFICER, PEOPLE, PEOPLE_SCHEMA, LogFiles, month_of
-from node.hospital.access_log.days import Zone, day_of
+from node.hospital.access_log.databases import (
+    MONTH_SCHEMA,
+    OFFICER,
+    PEOPLE,
+    PEOPLE_SCHEMA,
+    LogDatabases,
+    month_file_name,
+)
+from node.hospital.access_log.days import Zone, local_date
 from node.hospital.access_log.entries import (
     AHEAD_MAX_MS,
     MARK,
@@ -50,12 +57,12 @@ from node.hospital.access_log.entries import (
     ImportedFile,
     Line,
     SourceState,
-    is_of_source,
+    is_external_source,
 )
-from node.hospital.access_log.patients import LogPatients
+from node.hospital.access_log.patients import LogPatientIndex
 from node.hospital.member.custodian import Custodian
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.store import Store
+from node.hospital.vault.store import CustodyStore
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -100,13 +107,13 @@ SELECT patient, place, seal, coalesce(role, ''), time_ms, id, name, act, what, p
 """
 
 
-class LogError(VaultError):
+class AccessLogError(VaultError):
     """The files of the log cannot be read or written."""
 
     code = "log.failed"
 
 
-class Position(NamedTuple):
+class LogPosition(NamedTuple):
     """The place of an entry in the order of all entries. ``month`` is that of its file, such as 202612."""
 
     time_ms: int
@@ -115,24 +122,24 @@ class Position(NamedTuple):
     place: int
 
 
-class StoredLine(NamedTuple):
+class StoredLogEntry(NamedTuple):
     """An entry with its patient's id, which is empty if they are forgotten. ``seal`` is its checkpoint, if any."""
 
     patient: str
     line: Line
     role: str
     seal: int | None
-    position: Position
+    position: LogPosition
 
 
-class LinePage(NamedTuple):
+class LogEntryPage(NamedTuple):
     """Some entries, the newest first. Give ``next`` as ``after`` for the following page."""
 
-    lines: list[StoredLine]
-    next: Position | None
+    lines: list[StoredLogEntry]
+    next: LogPosition | None
 
 
-class Staff(NamedTuple):
+class LoggedUser(NamedTuple):
     """A person or program that has accessed data, as a source names them."""
 
     id: str
@@ -149,7 +156,7 @@ class _Twin(NamedTuple):
     delivery: int | None
 
 
-class LineStore:
+class LogEntryStore:
     """The entries of one member. A patient's id is a DID or an MRN. Several threads may use it.
 
     All methods raise ``AccessLogError`` if the files cannot be used.
@@ -161,10 +168,10 @@ class LineStore:
 
     additions = removals = 0
 
-    def __init__(self, folder: Path, custodian: Custodian, store: Store) -> None:
+    def __init__(self, folder: Path, custodian: Custodian, store: CustodyStore) -> None:
         """Use a folder, and the custody store for the patients' ids and secrets. Nothing is read or created yet."""
-        self._files = LogFiles(folder, custodian)
-        self._patients = LogPatients(self._files, store)
+        self._files = LogDatabases(folder, custodian)
+        self._patients = LogPatientIndex(self._files, store)
         self._custodian = custodian
         self._lock = Lock()
 
@@ -181,7 +188,7 @@ class LineStore:
             except (sqlite3.Error, OSError, SealError, CryptoError, InvalidTag, VaultError) as error:
                 self._drop_caches()
                 why = str(error) or "a row does not decrypt"
-                raise LogError(f"the access log in {self._files.folder} cannot be used: {why}") from None
+                raise AccessLogError(f"the access log in {self._files.folder} cannot be used: {why}") from None
 
     def _drop_caches(self) -> None:
         """Keep nothing of the files, because the operator may replace them."""
@@ -190,10 +197,10 @@ class LineStore:
     def add(self, lines: Sequence[tuple[str, Line]], now_ms: int) -> None:
         """Store entries, each with the id of its patient. They are on the disk when this returns."""
         with self._using():
-            numbers = self._patients.numbers({patient for patient, _ in lines})
+            numbers = self._patients.ensure_row_ids({patient for patient, _ in lines})
             self._insert([Access(*each) for each in lines], numbers, now_ms)
 
-    def take(
+    def ingest(
         self, accesses: Sequence[Access], now_ms: int, imported: ImportedFile | None = None, *, is_delivery: bool = True
     ) -> list[bool]:
         """Store the accesses that are not stored yet, all or none. Return which ones were new.
@@ -203,7 +210,7 @@ class LineStore:
         if not accesses:
             return []
         with self._using():
-            numbers = self._patients.numbers({each.patient for each in accesses})
+            numbers = self._patients.ensure_row_ids({each.patient for each in accesses})
             delivery = imported.number if imported else None
             are_new, twins = self._are_new(accesses, numbers, delivery)
             new = [each for each, is_new in zip(accesses, are_new, strict=True) if is_new]
@@ -213,12 +220,12 @@ class LineStore:
                 self._insert(new, numbers, now_ms, delivery)
             with self._files.people as file:
                 if imported:
-                    name = self._files.cipher.hide(imported.name)
+                    name = self._files.cipher.encrypt_text(imported.name)
                     file.execute(_NOTE_FILE, (delivery, accesses[0].line.source, name, now_ms, len(new)))
                 for source in {each.line.source for each in new if is_delivery}:
                     oldest = min(each.line.time_ms for each in new if each.line.source == source)
                     file.execute(_NOTE_DELIVERY, (source, oldest, now_ms))
-            self.additions += any(is_of_source(each.line.source) for each in new)
+            self.additions += any(is_external_source(each.line.source) for each in new)
         return are_new
 
     def _confirm(self, twins: Sequence[_Twin]) -> None:
@@ -248,13 +255,15 @@ class LineStore:
         times = {(numbers[each.patient], each.line.time_ms) for each in accesses}
         # A corrected extract must bring back the right entries of a mistaken one.
         stored, void = defaultdict[object, list[_Twin | None]](list), self._mistaken_deliveries() - {delivery}
-        first = month_of(min(each.line.time_ms for each in accesses) - AHEAD_MAX_MS)
+        first = month_file_name(min(each.line.time_ms for each in accesses) - AHEAD_MAX_MS)
         for month in (each for each in self._files.months() if each >= first):
             with self._files.month(month) as file:
                 for at in times:
                     for place, came_in, *row in file.execute(_AT_TIME, at):
                         if came_in not in void:
-                            stored[_key_of(at[0], cipher.line(row))].append(_Twin(month, (*at, place), came_in))
+                            stored[_key_of(at[0], cipher.decrypt_entry(row))].append(
+                                _Twin(month, (*at, place), came_in)
+                            )
         are_new, twins = [], []
         for access, key in zip(accesses, keys, strict=True):
             are_new.append(len(stored[key]) < access.nth)
@@ -264,7 +273,7 @@ class LineStore:
                 twins.append(twin)
         return are_new, twins
 
-    def shortened(self, patients: Collection[str]) -> list[str]:
+    def find_mangled_mrns(self, patients: Collection[str]) -> list[str]:
         """Return those MRNs that the log also has as they were before a spreadsheet changed them."""
         if not self._files.folder.exists():
             return []
@@ -280,7 +289,7 @@ class LineStore:
             for known in self._patients.similar(f"{system}|{digits}")
         )
 
-    def adopt(self, old: "LineStore", member: str, renamed: Callable[[str], str], now_ms: int) -> None:
+    def adopt(self, old: "LogEntryStore", member: str, renamed: Callable[[str], str], now_ms: int) -> None:
         """Add the entries of the predecessor ``member`` that are not here yet. ``renamed`` gives a patient's id here.
 
         Their sources get the member's name, because two hospitals' systems may use the same ids for different staff.
@@ -297,23 +306,23 @@ class LineStore:
                 seen[_key_of(0, line)] += 1
                 accesses.append(Access(own_id, line, stored.role, seen[_key_of(0, line)]))
                 if len(accesses) == _ADOPTED_AT_ONCE:
-                    self.take(accesses, now_ms, is_delivery=False)
+                    self.ingest(accesses, now_ms, is_delivery=False)
                     accesses = []
-        self.take(accesses, now_ms, is_delivery=False)
+        self.ingest(accesses, now_ms, is_delivery=False)
 
-    def _all_lines_of(self, patient: str) -> Iterator[StoredLine]:
-        page = self.lines_of([patient], limit=_ADOPTED_AT_ONCE)
+    def _all_lines_of(self, patient: str) -> Iterator[StoredLogEntry]:
+        page = self.entries_of([patient], limit=_ADOPTED_AT_ONCE)
         yield from page.lines
         while page.next is not None:
-            page = self.lines_of([patient], after=page.next, limit=_ADOPTED_AT_ONCE)
+            page = self.entries_of([patient], after=page.next, limit=_ADOPTED_AT_ONCE)
             yield from page.lines
 
-    def note_refused(self, source: str, count: int, reason: str, now_ms: int) -> None:
+    def record_rejected(self, source: str, count: int, reason: str, now_ms: int) -> None:
         """Record that events of a source were refused, because its operator may not see the responses."""
         with self._using(), self._files.people as file:
-            file.execute(_NOTE_REFUSED, (source, count, self._files.cipher.hide(reason), now_ms))
+            file.execute(_NOTE_REFUSED, (source, count, self._files.cipher.encrypt_text(reason), now_ms))
 
-    def note_gap(self, sources: Sequence[str], gap: Gap) -> None:
+    def record_gap(self, sources: Sequence[str], gap: Gap) -> None:
         """Record that messages of some sources may have been lost. The same gap is recorded once."""
         with self._using(), self._files.people as file:
             for source in sources:
@@ -336,7 +345,7 @@ class LineStore:
                     delivered_ms=delivered_ms,
                     refused=refused,
                     refused_ms=refused_ms,
-                    refusal=self._files.cipher.show(refusal),
+                    refusal=self._files.cipher.decrypt_text(refusal),
                     gaps=tuple(Gap(*each) for each in file.execute(_GAPS, (name,))),
                 )
                 for name, since_ms, delivered_ms, refused, refused_ms, refusal in rows
@@ -351,7 +360,7 @@ class LineStore:
             staff = {person[:3]: _staff_number(file, cipher, *person) for person in people}
             for patient, line, _, _ in accesses:
                 key, who = (numbers[patient], line.time_ms), staff[line.who, line.name, line.source]
-                details = cipher.hide_details(line.act, line.what, line.purpose, line.outcome)
+                details = cipher.encrypt_details(line.act, line.what, line.purpose, line.outcome)
                 file.execute(_INSERT, (*key, who, details, delivery))
                 file.execute(_INSERT_KEY, key)
 
@@ -379,65 +388,65 @@ class LineStore:
         with self._using():
             return int(self._note("expired", -1))
 
-    def lines_of(
+    def entries_of(
         self,
         patients: Collection[str],
         *,
         from_ms: int = 0,
         until_ms: int = END_MS,
-        after: Position | None = None,
+        after: LogPosition | None = None,
         limit: int = 100,
-    ) -> LinePage:
+    ) -> LogEntryPage:
         """Return a page of the entries of some DIDs and MRNs, from ``from_ms`` and before ``until_ms``."""
         if not self.is_begun():
-            return LinePage([], None)
+            return LogEntryPage([], None)
         with self._using():
             numbers = [{"patient": number} for number in map(self._patients.find, set(patients)) if number]
             return self._page(numbers, from_ms, _bound(until_ms, after), limit)
 
-    def _page(self, choices: Sequence[dict[str, Any]], from_ms: int, after: Position, limit: int) -> LinePage:
+    def _page(self, choices: Sequence[dict[str, Any]], from_ms: int, after: LogPosition, limit: int) -> LogEntryPage:
         """Return the newest entries before a position for some patients. Each choice has one row id."""
         values = {f"after_{name}": value for name, value in after._asdict().items()}
         values |= {"from_ms": from_ms, "last_ms": after.time_ms, "limit": limit + 1}
-        found = list[tuple[Position, Any]]()
+        found = list[tuple[LogPosition, Any]]()
         for name in reversed(self._files.months()):
             month = values["month"] = int(name[:4] + name[5:7])
             with self._files.month(name) as file:
                 for choice in choices:
                     rows = file.execute(_PAGE, values | choice)
-                    found += ((Position(row[4], month, row[0], row[1]), row) for row in rows)
+                    found += ((LogPosition(row[4], month, row[0], row[1]), row) for row in rows)
             found = sorted(found, reverse=True)[: limit + 1]
             if len(found) > limit:
                 values["from_ms"] = found[-1][0].time_ms
         settled, cipher = self._note("settled", -1), self._files.cipher
         ids = {number: self._id_of(number) for number in {position.patient for position, _ in found}}
         lines = [
-            StoredLine(
+            StoredLogEntry(
                 ids[patient],
-                cipher.line(line),
-                cipher.show(role),
+                cipher.decrypt_entry(line),
+                cipher.decrypt_text(role),
                 None if seal is None or seal > settled else seal,
                 position,
             )
             for position, (patient, _, seal, role, *line) in found[:limit]
         ]
-        return LinePage(lines, lines[-1].position if len(found) > limit else None)
+        return LogEntryPage(lines, lines[-1].position if len(found) > limit else None)
 
     def _id_of(self, number: int) -> str:
         found = self._patients.get(number)
         return found.id if found else ""
 
-    def staff(self) -> list[Staff]:
+    def staff(self) -> list[LoggedUser]:
         """Return everybody who has an entry, with the newest name and role that each source has given."""
         query = "SELECT id, name, coalesce(role, ''), source FROM staff LEFT JOIN roles ON who = number ORDER BY number"
-        found: dict[tuple[str, str], Staff] = {}
+        found: dict[tuple[str, str], LoggedUser] = {}
         with self._using():
             for month in self._files.months():
                 with self._files.month(month) as file:
                     for row in file.execute(query).fetchall():
-                        who, name, role, source = map(self._files.cipher.show, row)
-                        old = found.get((who, source), Staff(who, "", "", source))
-                        found[who, source] = Staff(who, name or old.name, role or old.role, source)
+                        who, name, role, source = map(self._files.cipher.decrypt_text, row)
+                        old = found.get((who, source), LoggedUser(who, "", "", source))
+                        found[who, source] = LoggedUser(who, name or old.name, role or old.role, source)
         return sorted(found.values())
 
     def forget(self, patients: Collection[str]) -> int:
@@ -480,7 +489,7 @@ class LineStore:
 
     def expire(self, now_ms: int, years: int) -> list[str]:
         """Delete the months that ended more than some years ago. Return the names of their files."""
-        current = month_of(now_ms)
+        current = month_file_name(now_ms)
         first_kept = f"{int(current[:4]) - years:04}{current[4:]}"
         with self._using():
             old = [month for month in self._files.months() if month < first_kept]
@@ -503,23 +512,23 @@ def _key_of(patient: int, line: Line) -> tuple[int | str, ...]:
 def _days_of(accesses: Sequence[Access], delivery: int) -> Iterator[tuple[str, int, int, int, int]]:
     """Yield the rows of the table ``days`` for some accesses."""
     times = defaultdict[tuple[str, int], list[int]](list)
-    for line in (each.line for each in accesses if is_of_source(each.line.source)):
+    for line in (each.line for each in accesses if is_external_source(each.line.source)):
         times[line.source, line.time_ms // DAY_MS].append(line.time_ms)
     return ((source, delivery, day, min(each), max(each)) for (source, day), each in times.items())
 
 
-def _bound(until_ms: int, after: Position | None) -> Position:
-    end = Position(until_ms, 0, 0, 0)
-    return min(end, Position(*after)) if after else end
+def _bound(until_ms: int, after: LogPosition | None) -> LogPosition:
+    end = LogPosition(until_ms, 0, 0, 0)
+    return min(end, LogPosition(*after)) if after else end
 
 
 def _staff_number(file: sqlite3.Connection, cipher: LogCipher, who: str, name: str, source: str, role: str) -> int:
-    person = (cipher.hide(who), cipher.hide(name), source)
+    person = (cipher.encrypt_text(who), cipher.encrypt_text(name), source)
     query = "SELECT number, role FROM staff LEFT JOIN roles ON who = number WHERE id = ? AND name = ? AND source = ?"
     found = file.execute(query, person).fetchone()
     number, known = found or (file.execute("INSERT INTO staff VALUES (NULL, ?, ?, ?)", person).lastrowid, None)
-    if role and cipher.hide(role) != known:
-        file.execute("INSERT OR REPLACE INTO roles VALUES (?, ?)", (number, cipher.hide(role)))
+    if role and cipher.encrypt_text(role) != known:
+        file.execute("INSERT OR REPLACE INTO roles VALUES (?, ?)", (number, cipher.encrypt_text(role)))
     return int(number or 0)
 
 
@@ -540,15 +549,15 @@ SELECT patient, time_ms, place, who, act, what, purpose, outcome FROM lines NOT 
 """
 _TREATMENTS = "SELECT start_ms, end_ms, department, who FROM encounters WHERE patient = ?"
 
-AccessRow = tuple[int, int, Account, str, str, bool]
+AccessRow = tuple[int, int, UserAccount, str, str, bool]
 """An access: the patient's row id, the time, who, the act, the data, and whether it succeeded."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Visit:
+class DailyAccess:
     """What one account did with one patient's data on one local day. ``whats`` leaves out failed attempts."""
 
-    account: Account
+    account: UserAccount
     first_ms: int
     last_ms: int
     count: int = 0
@@ -557,13 +566,13 @@ class Visit:
     whats: set[str] = field(default_factory=set)
 
 
-def fold_visits(rows: Iterable[AccessRow], zone: Zone) -> list[Visit]:
+def group_daily_accesses(rows: Iterable[AccessRow], zone: Zone) -> list[DailyAccess]:
     """Group the accesses to one patient by account and local day."""
-    visits: dict[tuple[str, str, date], Visit] = {}
+    visits: dict[tuple[str, str, date], DailyAccess] = {}
     for _, time_ms, account, act, what, is_ok in rows:
-        key = account.id, account.source, day_of(time_ms, zone)
+        key = account.id, account.source, local_date(time_ms, zone)
         if (visit := visits.get(key)) is None:
-            visit = visits[key] = Visit(account=account, first_ms=time_ms, last_ms=time_ms)
+            visit = visits[key] = DailyAccess(account=account, first_ms=time_ms, last_ms=time_ms)
         else:
             visit.first_ms, visit.last_ms = min(visit.first_ms, time_ms), max(visit.last_ms, time_ms)
         visit.count += 1
@@ -579,7 +588,7 @@ class LogReader:
     """Reads the entries of one scope. It has connections of its own, so that the log can take entries meanwhile."""
 
     def __init__(
-        self, store: "OfficerStore", cipher: LogCipher, files: Sequence[sqlite3.Connection], scope: Scope
+        self, store: "PrivacyOfficerStore", cipher: LogCipher, files: Sequence[sqlite3.Connection], scope: ReviewScope
     ) -> None:
         """``files`` are the patient database, and those of the months that may have entries of the scope."""
         self._store = store
@@ -588,7 +597,7 @@ class LogReader:
         self._scope = scope
         self._current = "", 0
 
-    def patients(self, is_wanted: Callable[[Account], bool]) -> Iterator[tuple[int, str, Iterator[AccessRow]]]:
+    def patients(self, is_wanted: Callable[[UserAccount], bool]) -> Iterator[tuple[int, str, Iterator[AccessRow]]]:
         """Yield each patient's row id, their id, and the accesses of the wanted accounts.
 
         The id is empty if the patient is forgotten. Mistaken entries and their marks are left out.
@@ -600,9 +609,9 @@ class LogReader:
             if patient.rpartition(":")[2] not in (REVIEWS, NOTES):
                 yield number, patient, rows
 
-    def _rows(self, file: sqlite3.Connection, is_wanted: Callable[[Account], bool]) -> Iterator[AccessRow]:
-        scope, show, details = self._scope, self._cipher.show, self._cipher.details
-        every = {number: Account(*map(show, row)) for number, *row in file.execute(_ACCOUNTS)}
+    def _rows(self, file: sqlite3.Connection, is_wanted: Callable[[UserAccount], bool]) -> Iterator[AccessRow]:
+        scope, show, details = self._scope, self._cipher.decrypt_text, self._cipher.decrypt_details
+        every = {number: UserAccount(*map(show, row)) for number, *row in file.execute(_ACCOUNTS)}
         wanted = json.dumps([number for number, account in every.items() if is_wanted(account)])
         mistaken = {*file.execute("SELECT patient, time_ms, place FROM mistakes")}
         if scope.after_seal is None:
@@ -611,16 +620,18 @@ class LogReader:
             rows = file.execute(_BY_SEAL, (wanted, scope.after_seal))
         for patient, time_ms, place, who, *stored in rows:
             act, what, _, outcome = details(*stored)
-            is_mark = act == MARK and not is_of_source(every[who].source)
+            is_mark = act == MARK and not is_external_source(every[who].source)
             if not is_mark and (patient, time_ms, place) not in mistaken:
                 yield patient, time_ms, every[who], act, what, outcome == "ok"
 
-    def treatments(self, patients: Iterable[str]) -> list[Treatment]:
+    def treatments(self, patients: Iterable[str]) -> list[TreatmentPeriod]:
         """Return the encounters under some DIDs and MRNs."""
-        show, (current, number) = self._cipher.show, self._current
-        numbers = [number if each == current else self._store.number_of(each) for each in patients]
+        show, (current, number) = self._cipher.decrypt_text, self._current
+        numbers = [number if each == current else self._store.row_id_of(each) for each in patients]
         rows = (row for each in numbers for row in self._people.execute(_TREATMENTS, (each,)))
-        return [Treatment(start_ms, end_ms, show(department), show(who)) for start_ms, end_ms, department, who in rows]
+        return [
+            TreatmentPeriod(start_ms, end_ms, show(department), show(who)) for start_ms, end_ms, department, who in rows
+        ]
 
 
 # --- For the officer: staff, encounters, complaints and verdicts ------------------------------------------------------
@@ -641,14 +652,14 @@ class Complaint(msgspec.Struct, frozen=True):
     is_answered: bool = False
 
 
-class EncounterState(NamedTuple):
+class EncounterImportState(NamedTuple):
     """When encounters last came in, and whether any of them names a member of staff."""
 
     imported_ms: int
     name_staff: bool
 
 
-class OfficerStore(LineStore):
+class PrivacyOfficerStore(LogEntryStore):
     """The officer's tables. All methods block on the disk, and raise ``AccessLogError`` if the files cannot be used.
 
     The tables are in the patient database of the log, so every backup has them. They name a patient only by the row id
@@ -659,18 +670,18 @@ class OfficerStore(LineStore):
     def keep_tables(self, tables: Tables, now_ms: int) -> None:
         """Store staff and encounters. A row replaces one with the same id, or with the same start and parties."""
         with self._using():
-            hide, secrets = cache(self._files.cipher.hide), self._files.cipher.secrets
+            hide, secrets = cache(self._files.cipher.encrypt_text), self._files.cipher.secrets
             staff = [
-                (hide(plain_id(each.id)), bytes(secrets.encrypt(msgspec.json.encode(each), OFFICER)))
+                (hide(normalise_user_id(each.id)), bytes(secrets.encrypt(msgspec.json.encode(each), OFFICER)))
                 for each in tables.staff
             ]
-            numbers = self._patients.numbers({each.patient for each in tables.encounters})
+            numbers = self._patients.ensure_row_ids({each.patient for each in tables.encounters})
             encounters = [
                 (
                     numbers[each.patient],
                     each.start_ms,
-                    hide(plain_department(each.department)),
-                    hide(plain_id(each.who)),
+                    hide(normalise_department(each.department)),
+                    hide(normalise_user_id(each.who)),
                     each.end_ms,
                 )
                 for each in tables.encounters
@@ -705,29 +716,31 @@ class OfficerStore(LineStore):
             secrets = self._files.cipher.secrets
             return [msgspec.json.decode(secrets.decrypt(content, OFFICER), type=Employee) for (content,) in rows]
 
-    def encounter_state(self) -> EncounterState | None:
+    def encounter_state(self) -> EncounterImportState | None:
         """Return what is known of the encounters as a whole; None if none were imported."""
         with self._using():
             imported_ms = self._note("encounters_ms", None)
             return (
                 None
                 if imported_ms is None
-                else EncounterState(imported_ms, bool(self._note("encounters_name_staff", 0)))
+                else EncounterImportState(imported_ms, bool(self._note("encounters_name_staff", 0)))
             )
 
     def keep_complaint(self, patient: str, complaint: Complaint) -> None:
         """Store a complaint about a patient. It replaces one with the same number."""
         with self._using():
-            number, key = self._patients.numbers([patient])[patient], _complaint_key(complaint.number)
+            number, key = self._patients.ensure_row_ids([patient])[patient], _complaint_key(complaint.number)
             content = self._encrypt(msgspec.json.encode(complaint), number)
             with self._files.people as file:
-                row = (self._files.cipher.hide(key), number, complaint.time_ms, content)
+                row = (self._files.cipher.encrypt_text(key), number, complaint.time_ms, content)
                 file.execute("INSERT OR REPLACE INTO complaints VALUES (?, ?, ?, ?)", row)
 
     def complaint(self, number: str) -> tuple[str, Complaint] | None:
         """Return a complaint with its patient's id. Letter case and separators in its number do not count."""
         with self._using():
-            return next(iter(self._complaints("key = ?", self._files.cipher.hide(_complaint_key(number)))), None)
+            return next(
+                iter(self._complaints("key = ?", self._files.cipher.encrypt_text(_complaint_key(number)))), None
+            )
 
     def complaints_of(self, patients: Collection[str]) -> list[Complaint]:
         """Return the complaints under some DIDs and MRNs."""
@@ -759,7 +772,7 @@ class OfficerStore(LineStore):
                 query = "INSERT INTO findings SELECT ?1, number, ?3, ?4 FROM people WHERE number = ?2"
                 file.executemany(query, rows)
 
-    def adopt_findings(self, old: "OfficerStore", member: str, renamed: Callable[[str], str]) -> None:
+    def adopt_findings(self, old: "PrivacyOfficerStore", member: str, renamed: Callable[[str], str]) -> None:
         """Add a predecessor's complaints, and the verdicts of its reviews. ``renamed`` gives a patient's id here."""
         with old._using():
             complaints = old._complaints("true")
@@ -770,7 +783,7 @@ class OfficerStore(LineStore):
                 self.keep_complaint(renamed(patient), msgspec.structs.replace(complaint, number=number))
         for digest, patient, time_ms in findings:
             if (content := old.finding(digest)) and self.finding(digest) is None:
-                self.keep_findings({digest: (self.numbers_in_log([renamed(patient)])[0], content)}, time_ms)
+                self.keep_findings({digest: (self.ensure_row_ids([renamed(patient)])[0], content)}, time_ms)
 
     def finding(self, digest: str) -> bytes | None:
         """Return a stored verdict; None if it is missing or was changed."""
@@ -782,17 +795,17 @@ class OfficerStore(LineStore):
             except (CryptoError, TypeError):
                 return None
 
-    def numbers_in_log(self, patients: Sequence[str]) -> list[int]:
+    def ensure_row_ids(self, patients: Sequence[str]) -> list[int]:
         """Return the patients' row ids, which do not reveal who they are. New patients get one."""
         with self._using():
-            return list(self._patients.numbers(patients).values())
+            return list(self._patients.ensure_row_ids(patients).values())
 
     def id_of(self, number: int) -> str:
         """Return the DID or MRN for a row id; empty if the patient is forgotten."""
         with self._using():
             return self._id_of(number)
 
-    def number_of(self, patient: str) -> int | None:
+    def row_id_of(self, patient: str) -> int | None:
         """Return the row id for a DID or an MRN."""
         with self._using():
             return self._patients.find(patient)
@@ -823,7 +836,7 @@ class OfficerStore(LineStore):
         return old
 
     @contextmanager
-    def reading(self, scope: Scope) -> Iterator[LogReader]:
+    def reading(self, scope: ReviewScope) -> Iterator[LogReader]:
         """Read the entries of a scope, without holding up other users of the log."""
         with self._using():
             cipher, folder, names = self._files.cipher, self._files.folder, self._months_of(scope)
@@ -835,17 +848,17 @@ class OfficerStore(LineStore):
                 months = [stack.enter_context(closing(MONTH_SCHEMA.open_read_only(folder / name))) for name in names]
                 yield LogReader(self, cipher, [people, *months], scope)
         except sqlite3.Error as error:
-            raise LogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
+            raise AccessLogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
-    def _months_of(self, scope: Scope) -> list[str]:
+    def _months_of(self, scope: ReviewScope) -> list[str]:
         months = self._files.months()
         if scope.after_seal is None:
-            return [each for each in months if each >= month_of(scope.from_ms - AHEAD_MAX_MS)]
+            return [each for each in months if each >= month_file_name(scope.from_ms - AHEAD_MAX_MS)]
         for month in reversed(months):
             with self._files.month(month) as file:
                 sealed = file.execute("SELECT max(time_ms) FROM seals WHERE number <= ?", (scope.after_seal,))
                 if time_ms := sealed.fetchone()[0]:
-                    return [each for each in months if each >= month_of(time_ms - DAY_MS)]
+                    return [each for each in months if each >= month_file_name(time_ms - DAY_MS)]
         return months
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import msgspec
 
 from caretrace.answers.access_log import EhrLook, LedgerLook, LookGroup, RepeatLook
-from node.hospital.access_log.entries import EHR, MARK, Entry, fold_of, with_marks
+from node.hospital.access_log.entries import EHR, MARK, AccessItem, attach_error_marks, collapsed_group_of
 
 
 def summarize(looks: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGroup]:
@@ -14,19 +14,19 @@ def summarize(looks: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGr
 
     Entries that a hospital has marked as mistaken are left out, and so are the marks.
     """
-    groups: dict[object, list[Entry]] = {}
-    for each in with_marks(msgspec.to_builtins(look) | {"look": look} for look in looks):
+    groups: dict[object, list[AccessItem]] = {}
+    for each in attach_error_marks(msgspec.to_builtins(look) | {"look": look} for look in looks):
         if "mistaken" not in each and each["action"] != MARK:
             groups.setdefault((each["origin"], each["member"], each["actor"], _kind(each)), []).append(each)
     return [LookGroup(newest=same[0]["look"], count=len(same), records=_records(same)) for same in groups.values()]
 
 
-def _kind(entry: Entry) -> tuple[object, ...]:
+def _kind(entry: AccessItem) -> tuple[object, ...]:
     if entry["origin"] == EHR:
-        return entry["source"], entry["outcome"], fold_of(entry)
+        return entry["source"], entry["outcome"], collapsed_group_of(entry)
     return entry["patient"], *map(entry.get, ("action", "state", "code", "emergency", "ground")), "repeats" in entry
 
 
-def _records(entries: Iterable[Entry]) -> dict[str, int]:
+def _records(entries: Iterable[AccessItem]) -> dict[str, int]:
     categories = {each["record"]: each["category"] or "" for each in entries if each.get("record")}
     return dict(Counter(categories.values()))

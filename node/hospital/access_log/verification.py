@@ -13,13 +13,13 @@ from node.hospital.access_log.cipher import LogCipher
 from node.hospital.access_log.databases import MONTH_SCHEMA
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
+    IdentityMask,
     Line,
     LogMismatchError,
-    Mask,
     Seal,
-    build_tree,
-    hour_key,
-    hour_value,
+    build_checkpoint_tree,
+    hourly_tree_key,
+    hourly_tree_value,
 )
 
 _ALL_LINES = (
@@ -31,18 +31,18 @@ _ENTRY = "SELECT value_hash, link FROM entries WHERE seal = ? AND key_hash = ?"
 _ROWS_PER_TURN = 1000
 
 
-class LogState(NamedTuple):
+class LogSnapshot(NamedTuple):
     """The state of ``people.db`` when a verification starts. ``seals`` are the checkpoints that should exist."""
 
     months: Sequence[Path]
     seals: range
     lost: Sequence[tuple[int, int]]
     newest: dict[int, int | None]
-    mask_of: Callable[[int], Mask | None]
+    mask_of: Callable[[int], IdentityMask | None]
     cipher: LogCipher
 
 
-class LogReport(NamedTuple):
+class LogVerificationReport(NamedTuple):
     """The result of verifying the whole log.
 
     Attributes:
@@ -58,10 +58,12 @@ class LogReport(NamedTuple):
     changed: dict[int, str]
 
 
-class Inspection:
+class LogVerifier:
     """Verifies the whole log once. It has its own connections, so that the log can accept entries meanwhile."""
 
-    def __init__(self, log: LogState, verify: Callable[[Seal], object], progress: Callable[[int, int], None]) -> None:
+    def __init__(
+        self, log: LogSnapshot, verify: Callable[[Seal], object], progress: Callable[[int, int], None]
+    ) -> None:
         """``verify`` raises ``LogMismatchError`` if the ledger lacks a checkpoint. ``progress`` gets done and total."""
         self._log = log
         self._verify = verify
@@ -74,7 +76,7 @@ class Inspection:
         # A month's last entries are in the first checkpoint of a later month.
         self._carried = defaultdict[tuple[int, int], list[Line]](list)
 
-    def run(self) -> LogReport:
+    def run(self) -> LogVerificationReport:
         """Check every checkpoint and every checkpointed entry."""
         for path in self._log.months:
             with closing(MONTH_SCHEMA.open_read_only(path)) as file:
@@ -88,7 +90,7 @@ class Inspection:
             if (self._log.newest.get(patient) or 0) < seal:
                 self._changed.setdefault(seal, "a patient's entries are hidden from their list")
         changed = dict(sorted(self._changed.items()))
-        return LogReport(len(self._found), self._lines, self._forgotten, self._log.lost, changed)
+        return LogVerificationReport(len(self._found), self._lines, self._forgotten, self._log.lost, changed)
 
     def _check_month(self, file: sqlite3.Connection) -> None:
         seals = {row[0]: Seal(*row) for row in file.execute(_SEALS, self._bounds)}
@@ -105,7 +107,7 @@ class Inspection:
                 self._verify(stored)
             except LogMismatchError:
                 self._changed[number] = "the ledger has another root"
-            if build_tree((row[:2] for row in rows), HOUR_DEPTH).root != stored.hour_root:
+            if build_checkpoint_tree((row[:2] for row in rows), HOUR_DEPTH).root != stored.hour_root:
                 self._changed.setdefault(number, "a patient was added or removed, or their digest was changed")
             if sum(row[2] in self._log.newest for row in rows) > compared[number]:
                 self._changed.setdefault(number, "all entries of a patient were removed")
@@ -117,7 +119,7 @@ class Inspection:
         for patient, rows in groupby(file.execute(_ALL_LINES, self._bounds), lambda row: row[0]):
             numbers = set[int]()
             for _, seal, *line in rows:
-                self._carried[patient, seal].append(self._log.cipher.line(line))
+                self._carried[patient, seal].append(self._log.cipher.decrypt_entry(line))
                 numbers.add(seal)
             yield from ((patient, seal, self._carried.pop((patient, seal))) for seal in numbers if seal in seals)
         yield from ((*key, self._carried.pop(key)) for key in list(self._carried) if key[1] in seals)
@@ -128,10 +130,10 @@ class Inspection:
             self._forgotten += len(lines)
             return False
         self._newest[patient] = max(seal, self._newest.get(patient, seal))
-        entry = file.execute(_ENTRY, (seal, sha256(hour_key(mask.secret, seal)).digest())).fetchone()
+        entry = file.execute(_ENTRY, (seal, sha256(hourly_tree_key(mask.secret, seal)).digest())).fetchone()
         if entry is None:
             self._changed.setdefault(seal, "entries were added")
-        elif sha256(hour_value(mask.secret, seal, [*map(mask, lines)], entry[1])).digest() != entry[0]:
+        elif sha256(hourly_tree_value(mask.secret, seal, [*map(mask, lines)], entry[1])).digest() != entry[0]:
             self._changed.setdefault(seal, "an entry was changed, added or removed")
         else:
             self._lines += len(lines)

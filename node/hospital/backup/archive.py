@@ -14,13 +14,13 @@ from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFile
 from node.config import Config, parse_config
-from node.home import CONFIG_BYTES_MAX, OWN_LOG_FILE, Home
-from node.hospital.backup.encryption import opened
-from node.hospital.backup.packing import add_entry, extract
-from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, Backups, name_in_home
-from node.hospital.backup.shared_files import MONTH_NAME, SharedFiles, assemble, parse_parts
-from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, checked_copy, is_read_only
-from node.hospital.vault.folder import Folder
+from node.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home
+from node.hospital.backup.encryption import decrypting_reader
+from node.hospital.backup.packing import add_tar_entry, extract_private_file
+from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, BackupFolder, name_in_home
+from node.hospital.backup.shared_files import MONTH_NAME, SharedFileWriter, parse_chunk_list, reassemble_file
+from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, is_read_only, open_checked_copy
+from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.mounts import ROW_KEYS, UNPACKED_KEYS
 
 Progress = Callable[[int, int], None]
@@ -46,7 +46,7 @@ PathsFor = Callable[[Config], PathOf]
 """Returns the function for that, once the settings are known; it may reject them."""
 
 
-def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFiles, lacks: dict[str, str]) -> None:
+def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFileWriter, lacks: dict[str, str]) -> None:
     """Write everything that exists only in this home, except store and ciphertext; its node may keep running.
 
     The files in ``lacks`` are left out, and damaged ones are added to it, with the reason.
@@ -56,9 +56,11 @@ def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFil
     databases |= {f"{TRADE}/{name}": trade / name for name in _DATABASES}
     # The patients' database comes first, then the newest month. So no file refers to a checkpoint that a later one
     # lacks.
-    log = (path for path in sorted(home.own_log_folder.glob("*.db"), reverse=True) if OWN_LOG_FILE.match(path.name))
+    log = (
+        path for path in sorted(home.access_log_folder.glob("*.db"), reverse=True) if ACCESS_LOG_FILE.match(path.name)
+    )
     databases |= {f"keys/{LOG_PREFIX}{path.name}": path for path in log}
-    for folder in (home.path, trade, home.own_log_folder):
+    for folder in (home.path, trade, home.access_log_folder):
         for leftover in folder.glob(f"{SCRATCH}*"):
             shutil.rmtree(leftover, ignore_errors=is_read_only(folder))
     with tarfile.open(fileobj=file, mode="w|") as archive:
@@ -67,7 +69,7 @@ def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFil
                 if name in lacks:
                     continue
                 try:
-                    if parts := shared.keep(path, name):
+                    if parts := shared.back_up(path, name):
                         _add_parts(archive, parts, name)
                     else:
                         add(archive, path, name)
@@ -86,24 +88,24 @@ def _add_small_file(archive: tarfile.TarFile, path: Path, name: str) -> None:
         raise DamagedFileError(UNREADABLE) from None
     # A file that is being erased was overwritten already.
     if any(content):
-        add_entry(archive, name, BytesIO(content))
+        add_tar_entry(archive, name, BytesIO(content))
 
 
 def _add_database(archive: tarfile.TarFile, path: Path, name: str) -> None:
     if path.exists():
-        with checked_copy(path) as copy:
-            add_entry(archive, name, copy)
+        with open_checked_copy(path) as copy:
+            add_tar_entry(archive, name, copy)
 
 
 def _add_parts(archive: tarfile.TarFile, parts: Sequence[str], name: str) -> None:
     if len(parts) == 1 and MONTH_NAME.match(parts[0]):
-        add_entry(archive, f"keys/{parts[0]}", BytesIO())  # The form that earlier releases know.
+        add_tar_entry(archive, f"keys/{parts[0]}", BytesIO())  # The form that earlier releases know.
     else:
-        add_entry(archive, _PARTS + name, BytesIO(msgspec.json.encode(parts)))
+        add_tar_entry(archive, _PARTS + name, BytesIO(msgspec.json.encode(parts)))
 
 
-def unpack(
-    backups: Backups,
+def unpack_set(
+    backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
     place_of: PathsFor,
@@ -120,31 +122,31 @@ def unpack(
         BackupError: it cannot be decrypted, or does not contain a home.
         ConfigError: its settings are invalid.
     """
-    path = backups.sealed_file(name)
+    path = backups.archive_file(name)
     try:
-        with path.open("rb") as file, opened(file, identities) as archive:
+        with path.open("rb") as file, decrypting_reader(file, identities) as archive:
             settings, shared = _read_archive(archive, place_of, only)
     except FileNotFoundError:
         raise BackupError("backup.not_found", f"{path} is missing") from None
     for entry, (parts, target) in shared.items():
-        for part, why in assemble(backups, entry, parts, identities, target).items():
+        for part, why in reassemble_file(backups, entry, parts, identities, target).items():
             if missing is None:
                 raise BackupError("backup.damaged", why)
             missing[part] = why
     return settings
 
 
-def unpack_all(
-    backups: Backups, name: str, identities: Sequence[x25519.Identity], place_of: PathsFor, missing: dict[str, str]
+def unpack_set_with_fallback(
+    backups: BackupFolder, name: str, identities: Sequence[x25519.Identity], place_of: PathsFor, missing: dict[str, str]
 ) -> bytes:
     """Like ``unpack_set``, but take each missing file from an earlier set, and report it in ``missing``."""
-    settings = unpack(backups, name, identities, place_of, missing=missing)
+    settings = unpack_set(backups, name, identities, place_of, missing=missing)
     place = place_of(parse_config(settings, {}))
-    for entry in filter(_is_known, backups.lacks(name)):
+    for entry in filter(_is_known, backups.missing_files(name)):
         why = "it was damaged or missing when the backup was made"
         if earlier := backups.last_with(entry, name):
             try:
-                unpack(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
+                unpack_set(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
             except BackupError:
                 place(entry).unlink(missing_ok=True)
         source = f"restored from the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
@@ -174,19 +176,19 @@ def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes
                 if month := MONTH_NAME.match(name.removeprefix("keys/")):
                     name, parts = f"keys/{month[1]}.db", [month[0]]
                 elif name != entry.name:
-                    parts = parse_parts(source.read(_LIST_BYTES_MAX), entry.name)
+                    parts = parse_chunk_list(source.read(_LIST_BYTES_MAX), entry.name)
                 if only not in ("", name):
                     continue
                 if parts:
                     shared[name] = parts, place(name)
                 else:
-                    extract(place(name), source)
+                    extract_private_file(place(name), source)
     except tarfile.TarError as error:
         raise BackupError("backup.damaged", f"the backup does not contain an archive: {error}") from None
     return settings, shared
 
 
-def place_in(home: Home, config: Config) -> PathOf:
+def restore_paths_for(home: Home, config: Config) -> PathOf:
     """Return where files of an archive belong in a home with these settings."""
     folders = {DATA_KEYS: home.resolve(config.data_keys), TRADE: home.resolve(config.trade)}
 
@@ -203,7 +205,7 @@ def _is_known(name: str) -> bool:
         return False
     folder, rest = match.groups()
     if folder == OWN_LOG:  # Only the first builds with a log wrote this folder.
-        return OWN_LOG_FILE.match(rest) is not None
+        return ACCESS_LOG_FILE.match(rest) is not None
     return rest in _DATABASES if folder == TRADE else folder is not None or name in _FILES
 
 
@@ -220,6 +222,10 @@ def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
         listed = {ROW_KEYS, UNPACKED_KEYS}
         # Twice, because a running node of release 0.5.0 renames the key of a record when its block is committed.
         for _ in range(2 if path.is_dir() else 0):
-            names = [name for name in Folder.of_others(path).names() if name not in listed and not name.startswith(".")]
+            names = [
+                name
+                for name in PrivateFolder.open_read_only(path).names()
+                if name not in listed and not name.startswith(".")
+            ]
             listed.update(names)
             yield from ((f"{folder}/{name}", path / name) for name in names if (path / name).is_file())

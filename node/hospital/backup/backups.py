@@ -28,23 +28,31 @@ from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.ids import IdKind
 from node.config import BucketSettings, Config, parse_config
 from node.home import Home
-from node.hospital.backup.archive import OpenKeys, PathOf, Progress, place_in, unpack, unpack_all, write_archive
-from node.hospital.backup.encryption import seal
+from node.hospital.backup.archive import (
+    OpenKeys,
+    PathOf,
+    Progress,
+    restore_paths_for,
+    unpack_set,
+    unpack_set_with_fallback,
+    write_archive,
+)
+from node.hospital.backup.encryption import encrypt_to_file
 from node.hospital.backup.sets import (
     OLD_KEY_FILE,
     BackupError,
-    Backups,
+    BackupFolder,
     BackupSet,
     StoreCopy,
-    digest_of,
+    file_sha256,
     move_restored_log,
     name_in_archive,
     name_in_home,
 )
-from node.hospital.backup.shared_files import SharedFiles, damaged_parts, remove_unneeded_parts
+from node.hospital.backup.shared_files import SharedFileWriter, find_damaged_chunks, remove_unneeded_chunks
 from node.hospital.backup.snapshots import SCRATCH
 from node.hospital.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
-from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import (
     BlobDamagedError,
     BlobNotFoundError,
@@ -52,18 +60,18 @@ from node.hospital.vault.errors import (
     VaultFullError,
     VaultUnreachableError,
 )
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory, kind_of_file, read_records
-from node.hospital.vault.mounts import MARKER, mounts_of
-from node.hospital.vault.rows import shared
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory, kind_of_file, read_record_ids
+from node.hospital.vault.mounts import MARKER, mount_guards
+from node.hospital.vault.rows import shared_lock
 from node.hospital.vault.small_files import move_restored_files
-from node.hospital.vault.store import Store
-from node.hospital.vault.store_files import StoreFiles, StorePlace, count_records, has_row, is_unused
+from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.store_files import StoreFiles, StorePaths, count_records, has_row, is_store_unused
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
 from node.hospital.vault.tombstones import TombstoneFile
-from node.hospital.vault.vault import Vault, without_checksums
-from storage.files import make_folder, note_lost_votes, rename_durably
-from storage.sqlite import damage_of
+from node.hospital.vault.vault import Vault, size_without_checksums
+from storage.files import make_folder, mark_votes_lost, rename_durably
+from storage.sqlite import find_corruption
 
 # --- Creating ---------------------------------------------------------------------------------------------------------
 # Only what is new since the last backup is copied.
@@ -93,11 +101,11 @@ class CreatedBackup(Struct, frozen=True, kw_only=True):
     slot: int
 
 
-def create(
+def create_backup(
     home: Home,
     config: Config,
     chain_id: bytes,
-    backups: Backups,
+    backups: BackupFolder,
     recipients: Sequence[x25519.Recipient],
     now: datetime,
     oldest: datetime,
@@ -119,10 +127,10 @@ def create(
     name = now.strftime(TIME_FORMAT)
     load_key_file(home.key_file)
     _check_mounted(home, config)
-    place = StorePlace.of(home, config)
+    place = StorePaths.of(home, config)
     # The migration waits, so that no file becomes a row between the copies of both.
-    with backups.writing(), shared(place.keys) if place.keys.is_dir() else nullcontext():
-        _check_whose(backups, config.name, chain_id)
+    with backups.writing(), shared_lock(place.keys) if place.keys.is_dir() else nullcontext():
+        _check_owner(backups, config.name, chain_id)
         if name in backups.names():
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
         gone: tuple[str, ...] = ()
@@ -131,11 +139,11 @@ def create(
             try:
                 made = _write_set(home, config, chain_id, backups, recipients, now, progress, is_frequent=thins)
             except (VaultFullError, OSError) as error:
-                backups.sealed_file(name).unlink(missing_ok=True)
+                backups.archive_file(name).unlink(missing_ok=True)
                 if isinstance(error, OSError) and error.errno not in _DISK_FULL:
                     raise
                 gone += _remove_oldest(backups, may=makes_room)
-        surplus = thinned_out(backups.names(), now) if thins else ()
+        surplus = sets_to_thin_out(backups.names(), now) if thins else ()
         expired = gone + _expire(backups, oldest.strftime(TIME_FORMAT), name, surplus)
     return replace(made, expired=expired)
 
@@ -144,20 +152,22 @@ def _write_set(
     home: Home,
     config: Config,
     chain_id: bytes,
-    backups: Backups,
+    backups: BackupFolder,
     recipients: Sequence[x25519.Recipient],
     now: datetime,
     progress: Progress,
     *,
     is_frequent: bool,
 ) -> CreatedBackup:
-    name, place = now.strftime(TIME_FORMAT), StorePlace.of(home, config)
-    logs = SharedFiles(backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None)
+    name, place = now.strftime(TIME_FORMAT), StorePaths.of(home, config)
+    logs = SharedFileWriter(
+        backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None
+    )
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
-    lacks = _unusable_files(Inventory(home, config), now)
+    lacks = _unusable_files(FileInventory(home, config), now)
     write = partial(write_archive, home=home, config=config, shared=logs, lacks=lacks)
-    digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
-    stored = None if is_unused(place) else copy_store(place, backups, recipients)
+    digest, size_bytes = _write_encrypted_archive(backups.archive_file(name), recipients, write)
+    stored = None if is_store_unused(place) else copy_store(place, backups, recipients)
     blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None)
     content = BackupSet(
         member=config.name,
@@ -171,14 +181,14 @@ def _write_set(
         content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
         copied, damaged = copied + stored.copied, damaged | stored.damaged
     damaged |= {name_in_home(entry): why for entry, why in lacks.items()}
-    if missing := read_records(home.path / MISSING_RECORDS) - read_records(home.path / LOST_RECORDS):
+    if missing := read_record_ids(home.path / MISSING_RECORDS) - read_record_ids(home.path / LOST_RECORDS):
         damaged[MISSING_RECORDS] = f"the node has lost the records in this list: {len(missing)}"
-    if (home.path / TOMBSTONES).exists() and (why := damage_of(home.path / TOMBSTONES)):
+    if (home.path / TOMBSTONES).exists() and (why := find_corruption(home.path / TOMBSTONES)):
         damaged[TOMBSTONES] = f"it is damaged: {why}"
     else:
         TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
     logs.save()
-    backups.save_lacks(name, lacks)
+    backups.save_missing_files(name, lacks)
     backups.save(name, content)
     slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
     return CreatedBackup(
@@ -192,7 +202,7 @@ def _write_set(
     )
 
 
-def _unusable_files(inventory: Inventory, now: datetime) -> dict[str, str]:
+def _unusable_files(inventory: FileInventory, now: datetime) -> dict[str, str]:
     """Return lost files and damaged keys by their names in an archive. Databases are checked when they are copied."""
     keys = [name for name, _ in inventory.files() if name.startswith("keys/")]
     found = dict.fromkeys(inventory.lost(f"{now:%Y-%m}"), "it is missing, or was replaced by another file")
@@ -202,11 +212,11 @@ def _unusable_files(inventory: Inventory, now: datetime) -> dict[str, str]:
 
 def _check_mounted(home: Home, config: Config) -> None:
     """Refuse to back up a home without its disks: such backups would replace complete ones."""
-    for mount in mounts_of(home, config).values():
+    for mount in mount_guards(home, config).values():
         mount.require()
 
 
-def _check_whose(backups: Backups, member: str, chain_id: bytes) -> None:
+def _check_owner(backups: BackupFolder, member: str, chain_id: bytes) -> None:
     if backups.names():
         before = backups.outline(backups.newest())
         if (before.member, before.chain_id) != (member, chain_id.hex()):
@@ -214,37 +224,37 @@ def _check_whose(backups: Backups, member: str, chain_id: bytes) -> None:
             raise BackupError("backup.other_home", detail)
 
 
-def _seal_home(
+def _write_encrypted_archive(
     path: Path, recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]
 ) -> tuple[str, int]:
     """Write the encrypted archive; returns its digest and its length."""
     try:
         with private_writer(path, replace=False) as file:
-            seal(file, recipients, write)
+            encrypt_to_file(file, recipients, write)
     except FileExistsError:
         raise BackupError("backup.busy", f"there is already a backup from this second: {path.stem}") from None
     except OSError as error:
         # The error does not say which disk is full: the home's or that of the backups.
         error.filename = error.filename or str(path)
         raise
-    return digest_of(path), path.stat().st_size
+    return file_sha256(path), path.stat().st_size
 
 
 def _copy_vault(
-    home: Home, config: Config, backups: Backups, progress: Progress, store: StoreCopy | None
+    home: Home, config: Config, backups: BackupFolder, progress: Progress, store: StoreCopy | None
 ) -> tuple[dict[str, int], int, dict[str, str]]:
     """Copy new files of ciphertext; returns every blob with its length, how many are new, and which are damaged."""
     if isinstance(config.vault, BucketSettings):
         return {}, 0, {}
-    path, place = home.resolve(config.vault), StorePlace.of(home, config)
+    path, place = home.resolve(config.vault), StorePaths.of(home, config)
     # An unmounted disk must not look like a hospital without records.
     if not os.access(path, os.R_OK | os.X_OK):
         raise VaultUnreachableError(f"{path} is missing, or cannot be read")
-    folder = BlobFolder(Folder.of_others(path))
+    folder = BlobFolder(PrivateFolder.open_read_only(path))
     keyed = _key_files(place)
-    source, target = Vault(folder), Vault(Folder(backups.folder / "vault"))
-    names, saved = folder.lengths(), BlobFolder(Folder.of_others(backups.folder / "vault")).lengths()
-    blobs = {name: without_checksums(length) for name, length in names.items() if saved.get(name) == length}
+    source, target = Vault(folder), Vault(PrivateFolder(backups.folder / "vault"))
+    names, saved = folder.lengths(), BlobFolder(PrivateFolder.open_read_only(backups.folder / "vault")).lengths()
+    blobs = {name: size_without_checksums(length) for name, length in names.items() if saved.get(name) == length}
     damaged: dict[str, str] = {}
     copied = 0
     for count, name in enumerate(sorted(names.keys() - blobs.keys()), len(blobs) + 1):
@@ -278,16 +288,16 @@ def _copy_vault(
     return blobs, copied, damaged
 
 
-def _key_files(place: StorePlace) -> set[str]:
+def _key_files(place: StorePaths) -> set[str]:
     """Return the data keys that are files of an earlier release, and not rows yet."""
-    names = {name for name in Folder.of_others(place.keys).names() if _RECORD.match(name)}
-    if not names or is_unused(place):
+    names = {name for name in PrivateFolder.open_read_only(place.keys).names() if _RECORD.match(name)}
+    if not names or is_store_unused(place):
         return names
     with closing(StoreFiles(place, writable=False)) as files:
         return {name for name in names if not has_row(files.reader, files.keys, name)}
 
 
-def _remove_oldest(backups: Backups, *, may: bool) -> tuple[str, ...]:
+def _remove_oldest(backups: BackupFolder, *, may: bool) -> tuple[str, ...]:
     """Remove the oldest set to make room on a full disk; returns its name.
 
     Raises:
@@ -301,33 +311,33 @@ def _remove_oldest(backups: Backups, *, may: bool) -> tuple[str, ...]:
     raise BackupError("backup.disk_full", detail) from None
 
 
-def _dispensable(backups: Backups, newest: str) -> list[str]:
+def _dispensable(backups: BackupFolder, newest: str) -> list[str]:
     """Return all sets except the newest, and those with the last copy of a file that the newest lacks."""
-    needed = {newest, *(backups.last_with(entry, newest) for entry in backups.lacks(newest))}
+    needed = {newest, *(backups.last_with(entry, newest) for entry in backups.missing_files(newest))}
     return [name for name in backups.names() if name not in needed]
 
 
-def thinned_out(names: Sequence[str], now: datetime) -> set[str]:
+def sets_to_thin_out(names: Sequence[str], now: datetime) -> set[str]:
     """Return the sets that may go: after an hour all but the first of each hour, and after a day of each day."""
     hour_ago, day_ago = ((now - timedelta(hours=hours)).strftime(TIME_FORMAT) for hours in (1, 24))
     periods = groupby(names, lambda name: name[: 8 if name < day_ago else 11 if name < hour_ago else None])
     return {name for _, sets in periods for name in [*sets][1:]}
 
 
-def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] = ()) -> tuple[str, ...]:
+def _expire(backups: BackupFolder, oldest: str, newest: str, surplus: Container[str] = ()) -> tuple[str, ...]:
     """Remove ``surplus`` sets and those older than ``oldest``, and the files that no remaining set needs."""
     expired = tuple(name for name in _dispensable(backups, newest) if name < oldest or name in surplus)
     for name in expired:
         backups.remove(name)
     outlines = [backups.outline(name) for name in reversed(backups.names())]
-    unneeded, folder = set(backups.blobs()), Folder(backups.folder / "vault")
+    unneeded, folder = set(backups.blobs()), PrivateFolder(backups.folder / "vault")
     for outline in outlines:
         # Usually the newest set needs them all.
         if unneeded:
             unneeded -= outline.blob_names()
     for blob in unneeded:
         folder.remove(blob)
-    remove_unneeded_parts(backups)
+    remove_unneeded_chunks(backups)
     remove_unneeded_store_files(backups, outlines)
     return expired
 
@@ -337,7 +347,7 @@ def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] 
 
 
 @dataclass(frozen=True, slots=True)
-class Findings:
+class BackupVerification:
     """How much was checked, and the name and fault of each damaged set, ciphertext or record."""
 
     sets: int
@@ -346,7 +356,7 @@ class Findings:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenedRecords:
+class DecryptionReport:
     """How many records a set has, and which cannot be decrypted, with the reason.
 
     ``vault`` names the bucket with the large ciphertexts, which was not read; empty if the backup has it.
@@ -357,13 +367,13 @@ class OpenedRecords:
     bad: dict[str, str]
 
 
-def verify(backups: Backups, progress: Progress) -> Findings:
+def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerification:
     """Read everything, and compare it with the checksums and with each set's description.
 
     Raises:
         BackupError: a description is damaged itself.
     """
-    bad = damaged_parts(backups) | damaged_store_files(backups)
+    bad = find_damaged_chunks(backups) | damaged_store_files(backups)
     sizes: dict[str, int] = {}
     rows = 0
     names = backups.names()
@@ -371,24 +381,24 @@ def verify(backups: Backups, progress: Progress) -> Findings:
         content = backups.load(name)
         sizes |= content.blobs
         rows = content.ciphertexts - len(content.blobs)
-        if digest_of(backups.sealed_file(name)) != content.sealed_sha256:
+        if file_sha256(backups.archive_file(name)) != content.sealed_sha256:
             bad[name] = "its encrypted archive is missing or damaged"
-    for entry, why in backups.lacks(names[-1]).items() if names else ():
+    for entry, why in backups.missing_files(names[-1]).items() if names else ():
         bad[name_in_home(entry)] = f"the newest backup lacks it, because {why}"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)
         try:
-            for _ in backups.vault.pieces(blob, size_bytes):
+            for _ in backups.vault.chunks(blob, size_bytes):
                 pass
         except (BlobNotFoundError, BlobDamagedError) as error:
             bad[name] = str(error)
         progress(count, len(sizes))
-    return Findings(len(names), len(sizes) + rows, bad)
+    return BackupVerification(len(names), len(sizes) + rows, bad)
 
 
-def open_records(
-    backups: Backups, name: str, identities: Sequence[x25519.Identity], open_keys: OpenKeys, progress: Progress
-) -> OpenedRecords:
+def verify_decryption(
+    backups: BackupFolder, name: str, identities: Sequence[x25519.Identity], open_keys: OpenKeys, progress: Progress
+) -> DecryptionReport:
     """Decrypt every record of a set, without a node. Its store is unpacked into a temporary folder.
 
     Raises:
@@ -398,30 +408,30 @@ def open_records(
     with TemporaryDirectory(prefix="caretrace-") as scratch:
         home = Home(Path(scratch))
         bad: dict[str, str] = {}
-        unpack_all(backups, name, identities, lambda _: home.path.joinpath, bad)
+        unpack_set_with_fallback(backups, name, identities, lambda _: home.path.joinpath, bad)
         files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
-        secrets, content, place = open_keys(files), backups.load(name), StorePlace.unpacked_in(home.path)
-        bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := damage_of(path))}
+        secrets, content, place = open_keys(files), backups.load(name), StorePaths.unpacked_in(home.path)
+        bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := find_corruption(path))}
         if content.store:
             bad |= restore_store(backups, content.store, identities, place)
-        with closing(Store(place)) as store:
-            data_keys = DataKeys(store, files[0].public["encryption"], secrets)
+        with closing(CustodyStore(place)) as store:
+            data_keys = DataKeyStore(store, files[0].public["encryption"], secrets)
             records, vault = {*data_keys.records()} - data_keys.half_erased(), Vault(backups.vault.files, store)
             for count, record in enumerate(records, 1):
                 try:
                     data_key = data_keys.get(record)
                     if not content.vault or vault.is_row(data_key.blob):
-                        _open(vault, data_key)
+                        _decrypt_record(vault, data_key)
                 except (BlobError, VaultError) as error:
                     bad[IdKind.RECORD.id(record)] = str(error)
                 progress(count, len(records))
-    return OpenedRecords(content.vault, len(records), bad)
+    return DecryptionReport(content.vault, len(records), bad)
 
 
-def _open(vault: Vault, data_key: DataKey) -> None:
+def _decrypt_record(vault: Vault, data_key: DataKey) -> None:
     size_bytes = vault.size_bytes(data_key.blob)
     try:
-        for _ in decrypt_stream(data_key.key, vault.pieces(data_key.blob, size_bytes), bytes(32)):
+        for _ in decrypt_stream(data_key.key, vault.chunks(data_key.blob, size_bytes), bytes(32)):
             pass
     except CommitmentMismatchError:
         return  # Every byte is authentic. Whether it matches the ledger's commitment, only the ledger can say.
@@ -445,8 +455,8 @@ class RestoredHome:
     missing_files: dict[str, str]
 
 
-def restore(
-    backups: Backups,
+def restore_home(
+    backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
     home: Home,
@@ -462,29 +472,29 @@ def restore(
 
     def place_of(config: Config) -> PathOf:
         _check_empty(home, config, name)
-        return place_in(home, config)
+        return restore_paths_for(home, config)
 
     months: dict[str, str] = {}
-    settings = unpack_all(backups, name, identities, place_of, months)
-    move_restored_log(home.key_file.parent, home.own_log_folder)
+    settings = unpack_set_with_fallback(backups, name, identities, place_of, months)
+    move_restored_log(home.key_file.parent, home.access_log_folder)
     move_restored_files(home.key_file.parent, *home.databases)
     # Also those that came with newer sets.
     TombstoneFile(home.path).add_all(TombstoneFile(backups.folder))
     config = parse_config(settings, {})
-    missing, lost, place = {}, {}, StorePlace.of(home, config)
+    missing, lost, place = {}, {}, StorePaths.of(home, config)
     if isinstance(config.vault, str):
         # The node's migration then makes rows of the small ones, and moves the others into subfolders.
-        missing = _fill_vault(Vault(Folder(home.resolve(config.vault))), backups.vault, content, progress)
+        missing = _fill_vault(Vault(PrivateFolder(home.resolve(config.vault))), backups.vault, content, progress)
     if content.store:
         lost = restore_store(backups, content.store, identities, place)
         # Release 0.5.0 must take the folder for a missing disk, even before this release has run here.
         (place.keys / MARKER).unlink(missing_ok=True)
-        mounts_of(home, config)["datakeys"].claim()
+        mount_guards(home, config)["datakeys"].claim()
     records = len(_key_files(place) if place.keys.is_dir() else ()) + (content.store.records if content.store else 0)
     if isinstance(config.vault, str) and (count := records - content.ciphertexts) > 0:
         lost[f"{count} of {records} records"] = "there is a data key but no ciphertext"
     node_key = load_key_file(home.key_file).public["node"]
-    note_lost_votes(home.resolve(config.data), node_key, f"this home was restored from the backup {name}")
+    mark_votes_lost(home.resolve(config.data), node_key, f"this home was restored from the backup {name}")
     # One sync for everything: an older backup has a file for each of a million records.
     os.sync()
     # Last, so that a home with settings is complete.
@@ -494,7 +504,7 @@ def restore(
 
 
 def restore_file(
-    backups: Backups, newest: str, identities: Sequence[x25519.Identity], home: Home, config: Config, name: str
+    backups: BackupFolder, newest: str, identities: Sequence[x25519.Identity], home: Home, config: Config, name: str
 ) -> tuple[str, Path | None, dict[str, str]]:
     """Restore one file into the home of a stopped node, from the last set up to ``newest`` that has it.
 
@@ -506,10 +516,10 @@ def restore_file(
     content, entry = backups.load(newest), name_in_archive(name)
     if content.member != config.name:
         raise BackupError("backup.other_home", f"{backups.folder} has the backups of {content.member}")
-    path, chosen = Inventory(home, config).path_of(name), backups.last_with(entry, newest)
+    path, chosen = FileInventory(home, config).path_of(name), backups.last_with(entry, newest)
     if kind_of_file(name) is None or ".." in name or chosen is None:
         raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
-    if path == home.key_file and path.exists() and not Inventory(home, config).damaged([name]):
+    if path == home.key_file and path.exists() and not FileInventory(home, config).damaged([name]):
         raise BackupError(
             "backup.not_found", f"{name} is intact, and a backup may have older keys: it was not replaced"
         )
@@ -517,7 +527,7 @@ def restore_file(
     make_folder(path.parent)
     with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:
         unpacked, missing = Path(scratch, path.name), dict[str, str]()
-        unpack(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
+        unpack_set(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
         if not unpacked.exists():
             why = "".join(missing.values()) or f"the backup {chosen} has no file {name}"
             raise BackupError("backup.not_found", f"{why}: choose another backup with --set")
@@ -531,7 +541,7 @@ def restore_file(
                 shutil.move(f"{path}{ending}", f"{aside}{ending}")
             Path(f"{path}{ending}").unlink(missing_ok=True)
         rename_durably(unpacked, path)
-    Inventory(home, config).forget(name)
+    FileInventory(home, config).forget(name)
     return chosen, aside, missing
 
 
@@ -585,8 +595,8 @@ class AdoptedBackup(NamedTuple):
     bucket: str
 
 
-def adopt(
-    backups: Backups,
+def adopt_backup(
+    backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
     *,
@@ -624,7 +634,7 @@ def adopt(
     unpacked.path.mkdir(mode=0o700)
     try:
         missing: dict[str, str] = {}
-        unpack_all(backups, name, identities, place_of, missing)
+        unpack_set_with_fallback(backups, name, identities, place_of, missing)
         files = [load_key_file(path) for path in (unpacked.key_file, *unpacked.retired_key_files)]
         secrets = open_keys(files)
         # The old node's signing keys must not stay on this machine.
@@ -632,7 +642,7 @@ def adopt(
             path.unlink()
         lost = _fill_vault(vault, backups.vault, content, progress)
         if content.store:
-            missing |= restore_store(backups, content.store, identities, StorePlace.unpacked_in(unpacked.path))
+            missing |= restore_store(backups, content.store, identities, StorePaths.unpacked_in(unpacked.path))
         for secret in secrets:
             if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
                 create_key_file(path, "retired", {"encryption": secret}, own_passphrase)

@@ -18,11 +18,11 @@ from caretrace.keys.private_file import PrivateFileError, read_private, write_pr
 from node.hospital.backup.sets import BackupError
 
 _KEY_BYTES_MAX = 64 * 1024
-_SEALED = b"age-encryption.org/"
+_AGE_HEADER = b"age-encryption.org/"
 _ESTIMATES_MAX = 50
 
 
-def create_key(path: Path, passphrase: bytes | None) -> str:
+def create_backup_key(path: Path, passphrase: bytes | None) -> str:
     """Write a new private backup key, mode 0600. Return its public key, to which backups are encrypted.
 
     Raises:
@@ -38,7 +38,7 @@ def create_key(path: Path, passphrase: bytes | None) -> str:
     return str(identity.to_public())
 
 
-def load_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
+def load_backup_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
     """Read a private backup key; ``ask`` gives the passphrase, if the file is encrypted with one.
 
     Raises:
@@ -46,8 +46,8 @@ def load_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
     """
     try:
         data = read_private(path, _KEY_BYTES_MAX)
-        if data.startswith(_SEALED):
-            data = _unseal(path, data, _passphrase_text(ask()))
+        if data.startswith(_AGE_HEADER):
+            data = _decrypt_key_file(path, data, _passphrase_text(ask()))
         lines = [line.strip() for line in data.decode().splitlines()]
         identities = [x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
     except PrivateFileError as error:
@@ -61,7 +61,7 @@ def load_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
     return identities
 
 
-def _unseal(path: Path, data: bytes, passphrase: str) -> bytes:
+def _decrypt_key_file(path: Path, data: bytes, passphrase: str) -> bytes:
     """Decrypt a key file with its passphrase.
 
     The library first times a few milliseconds of work, and refuses a file that would then take over 16 seconds. On a
@@ -91,7 +91,9 @@ def parse_recipient(text: str) -> x25519.Recipient:
         raise BackupError("backup.recipient", f"{text!r} is not a backup's public key: those begin with age1") from None
 
 
-def seal(file: IO[bytes], recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]) -> None:
+def encrypt_to_file(
+    file: IO[bytes], recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]
+) -> None:
     """Encrypt into ``file`` what ``write`` writes; no unencrypted copy touches a disk."""
     reading, writing = os.pipe()
 
@@ -107,7 +109,7 @@ def seal(file: IO[bytes], recipients: Sequence[x25519.Recipient], write: Callabl
 
 
 @contextmanager
-def opened(file: IO[bytes], identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
+def decrypting_reader(file: IO[bytes], identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
     """Yield a stream of the plaintext. Only a normal exit from the context proves that all of it is authentic.
 
     Raises:

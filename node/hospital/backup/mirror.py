@@ -14,14 +14,14 @@ import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
 from node.hospital.backup.archive import Progress
-from node.hospital.backup.sets import BackupError, Backups
+from node.hospital.backup.sets import BackupError, BackupFolder
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
 from storage.files import make_folder
 
 if TYPE_CHECKING:
-    from node.hospital.vault.bucket import Bucket
+    from node.hospital.vault.bucket import S3Bucket
 
-_NOTE = "uploaded.json"
+_JOURNAL = "uploaded.json"
 _FOLDERS = ("", "sets/", "log/", "datakeys/", "vault/", "vault/rows/")
 _FILE = re.compile(
     r"\A(?:sets/[0-9]{8}T[0-9]{6}Z\.[a-z]+|log/[a-z0-9_.-]+\.[0-9a-f]{32}\.(?:age|json)"
@@ -34,14 +34,14 @@ _State = tuple[int, int]
 """A file's length, and the time of its last change."""
 
 
-def upload(backups: Backups, bucket: "Bucket", progress: Progress) -> int:
+def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress) -> int:
     """Send the files that the bucket lacks, and remove those that have expired. Return how many were sent.
 
     Raises:
         BackupError: the bucket has sets that this folder has never had. Nothing was changed.
         VaultError: the object store refuses, or does not answer. The next call continues.
     """
-    with backups.writing(), _note_of(backups) as note:
+    with backups.writing(), _transfer_journal(backups) as note:
         here, there = _files(backups), _objects(bucket)
         if foreign := sorted(filter(_is_description, there.keys() - here.keys() - note.keys())):
             detail = f"the bucket has backups that {backups.folder} lacks, such as {foreign[-1]}"
@@ -62,7 +62,7 @@ def upload(backups: Backups, bucket: "Bucket", progress: Progress) -> int:
     return len(new)
 
 
-def download(bucket: "Bucket", backups: Backups, progress: Progress) -> int:
+def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progress) -> int:
     """Fetch the files that a folder lacks. Return how many.
 
     Raises:
@@ -73,7 +73,7 @@ def download(bucket: "Bucket", backups: Backups, progress: Progress) -> int:
     if not any(map(_is_description, there)):
         raise BackupError("backup.not_found", "the bucket has no backup below this prefix")
     make_folder(backups.folder)
-    with backups.writing(), _note_of(backups) as note:
+    with backups.writing(), _transfer_journal(backups) as note:
         lengths = {name: length for name, (length, _) in _files(backups).items() if name != TOMBSTONES}
         new = _in_order(name for name, length in there.items() if lengths.get(name) != length)
         for count, name in enumerate(new, 1):
@@ -93,11 +93,11 @@ def _in_order(names: Iterable[str]) -> list[str]:
     return sorted(names, key=lambda name: (_is_description(name), name))
 
 
-def _objects(bucket: "Bucket") -> dict[str, int]:
+def _objects(bucket: "S3Bucket") -> dict[str, int]:
     return {name: length for name, length in bucket.lengths().items() if _FILE.match(name)}
 
 
-def _files(backups: Backups) -> dict[str, _State]:
+def _files(backups: BackupFolder) -> dict[str, _State]:
     found: dict[str, _State] = {}
     for folder in _FOLDERS:
         with suppress(FileNotFoundError), os.scandir(backups.folder / folder) as entries:
@@ -110,9 +110,9 @@ def _state(found: os.stat_result) -> _State:
 
 
 @contextmanager
-def _note_of(backups: Backups) -> Iterator[dict[str, _State]]:
+def _transfer_journal(backups: BackupFolder) -> Iterator[dict[str, _State]]:
     """Yield the transfer journal, and save it even after an error. Without it, all files are sent again."""
-    path, note = backups.folder / _NOTE, dict[str, _State]()
+    path, note = backups.folder / _JOURNAL, dict[str, _State]()
     with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
         note = msgspec.json.decode(path.read_bytes(), type=dict[str, _State])
     try:

@@ -18,20 +18,20 @@ DIGEST_BYTES = 16
 _NUMBER_BYTES = 8
 
 
-def length_of(file: IO[bytes]) -> int:
+def file_length(file: IO[bytes]) -> int:
     """Return the length that an open file has now."""
     return file.seek(0, os.SEEK_END)
 
 
-def add_entry(archive: tarfile.TarFile, name: str, content: IO[bytes], size_bytes: int | None = None) -> None:
+def add_tar_entry(archive: tarfile.TarFile, name: str, content: IO[bytes], size_bytes: int | None = None) -> None:
     """Add a private file to an archive: all of ``content``, or its first ``size_bytes``."""
     entry = tarfile.TarInfo(name)
-    entry.size, entry.mode = length_of(content) if size_bytes is None else size_bytes, 0o600
+    entry.size, entry.mode = file_length(content) if size_bytes is None else size_bytes, 0o600
     content.seek(0)
     archive.addfile(entry, content)
 
 
-def extract(path: Path, source: IO[bytes]) -> None:
+def extract_private_file(path: Path, source: IO[bytes]) -> None:
     """Write a private file from an archive."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.unlink(missing_ok=True)
@@ -68,7 +68,7 @@ def apply_changes(changes: IO[bytes], file: IO[bytes]) -> None:
     """
 
     def within(number: bytes) -> int:
-        if len(number) != _NUMBER_BYTES or int.from_bytes(number) > length_of(file):
+        if len(number) != _NUMBER_BYTES or int.from_bytes(number) > file_length(file):
             raise BackupError("backup.damaged", "the incremental changes do not fit the earlier copy")
         return int.from_bytes(number)
 

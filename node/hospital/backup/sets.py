@@ -26,8 +26,8 @@ import msgspec
 
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import MemberName
-from node.home import OWN_LOG_FILE, Home
-from node.hospital.vault.folder import BLOB_NAME, Folder
+from node.home import ACCESS_LOG_FILE, Home
+from node.hospital.vault.folder import BLOB_NAME, PrivateFolder
 from node.hospital.vault.rows import SEGMENTS
 from node.hospital.vault.vault import Vault
 from storage.files import make_folder
@@ -63,7 +63,7 @@ class BackupError(Exception):
         self.code = code
 
 
-class Segment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class RowSegment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A file with the rows that follow the segment before, up to the slot ``last``. Its digest is its name."""
 
     sha256: _Digest
@@ -71,7 +71,7 @@ class Segment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     last: _Size
 
 
-class KeyPiece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class KeyFileChunk(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """An encrypted chunk of the key file. ``content`` is a digest of its keys and recipients."""
 
     sha256: _Digest
@@ -85,8 +85,8 @@ class StoreCopy(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     id: _Blob
     records: _Size
     blobs: _Size
-    segments: list[Segment]
-    keys: list[KeyPiece]
+    segments: list[RowSegment]
+    keys: list[KeyFileChunk]
 
 
 class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -134,7 +134,7 @@ class SetOutline(msgspec.Struct, frozen=True):
         return set(_BLOB_IN_JSON.findall(str(self.blobs, "latin-1")))
 
 
-class Backups:
+class BackupFolder:
     """A folder of backups of one home."""
 
     def __init__(self, folder: Path) -> None:
@@ -144,7 +144,7 @@ class Backups:
     @property
     def vault(self) -> Vault:
         """The ciphertext in this folder, for reading."""
-        return Vault(Folder.of_others(self.folder / "vault"))
+        return Vault(PrivateFolder.open_read_only(self.folder / "vault"))
 
     @property
     def rows_folder(self) -> Path:
@@ -165,7 +165,7 @@ class Backups:
         """Return where the list of a set's months is. Earlier releases would refuse it in the set's description."""
         return self.folder / "sets" / f"{name}.months"
 
-    def lacks(self, name: str) -> dict[str, str]:
+    def missing_files(self, name: str) -> dict[str, str]:
         """Return the files that a set lacks, by their names in its archive, each with the reason.
 
         Raises:
@@ -178,14 +178,16 @@ class Backups:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BackupError("backup.damaged", f"{self._lacks_file(name)} is damaged: {error}") from None
 
-    def save_lacks(self, name: str, lacks: Mapping[str, str]) -> None:
+    def save_missing_files(self, name: str, lacks: Mapping[str, str]) -> None:
         """Store the list of missing files. Earlier releases would refuse them in the set's description."""
         if lacks:
             write_private(self._lacks_file(name), msgspec.json.encode(lacks), replace=True)
 
     def last_with(self, entry: str, name: str) -> str | None:
         """Return the newest set up to ``name`` that does not lack a file."""
-        return next((each for each in reversed(self.names()) if each <= name and entry not in self.lacks(each)), None)
+        return next(
+            (each for each in reversed(self.names()) if each <= name and entry not in self.missing_files(each)), None
+        )
 
     def _lacks_file(self, name: str) -> Path:
         return self.folder / "sets" / f"{name}.lacks"
@@ -193,7 +195,11 @@ class Backups:
     def blobs(self) -> list[str]:
         """Return the ids of all ciphertext in this folder."""
         folder = self.folder / "vault"
-        return [name for name in Folder.of_others(folder).names() if BLOB_NAME.match(name)] if folder.is_dir() else []
+        return (
+            [name for name in PrivateFolder.open_read_only(folder).names() if BLOB_NAME.match(name)]
+            if folder.is_dir()
+            else []
+        )
 
     def names(self) -> list[str]:
         """Return the names of all complete sets, oldest first."""
@@ -210,7 +216,7 @@ class Backups:
             raise BackupError("backup.not_found", f"{self.folder} contains no backup")
         return names[-1]
 
-    def sealed_file(self, name: str) -> Path:
+    def archive_file(self, name: str) -> Path:
         """Return the path of a set's encrypted archive."""
         return self.folder / "sets" / f"{name}.age"
 
@@ -245,7 +251,7 @@ class Backups:
     def remove(self, name: str) -> None:
         """Remove a set, but not its ciphertext and months, which other sets may need."""
         self._file(name).unlink(missing_ok=True)
-        self.sealed_file(name).unlink(missing_ok=True)
+        self.archive_file(name).unlink(missing_ok=True)
         self.months_file(name).unlink(missing_ok=True)
         self._lacks_file(name).unlink(missing_ok=True)
 
@@ -275,7 +281,7 @@ class Backups:
         return self.folder / "sets" / f"{name}.json"
 
 
-def digest_of(path: Path) -> str:
+def file_sha256(path: Path) -> str:
     """Return the SHA-256 of a file of any length; empty if it is missing."""
     try:
         with path.open("rb") as file:
@@ -303,7 +309,7 @@ def move_restored_log(keys: Path, folder: Path) -> None:
     """Move the access log's files from ``keys``, where a set has them, to their folder. No file is replaced."""
     for path in sorted(keys.glob(f"{LOG_PREFIX}*.db")):
         name = path.name.removeprefix(LOG_PREFIX)
-        if OWN_LOG_FILE.match(name) and not (folder / name).exists():
+        if ACCESS_LOG_FILE.match(name) and not (folder / name).exists():
             make_folder(folder)
             shutil.move(path, folder / name)
 
@@ -312,7 +318,7 @@ def move_restored_log(keys: Path, folder: Path) -> None:
 # ``backup create`` and ``restore`` write these files, so that the node can alert its operator.
 
 
-class BackupNote(msgspec.Struct, frozen=True):
+class BackupStatus(msgspec.Struct, frozen=True):
     """When the last backup began, and the error code of the last attempt; empty if that succeeded.
 
     ``slot`` is the last row of the store that the backup has.
@@ -323,28 +329,32 @@ class BackupNote(msgspec.Struct, frozen=True):
     slot: int = 0
 
 
-def read_note(home: Home) -> BackupNote:
+def read_backup_status(home: Home) -> BackupStatus:
     """Return the status of the last backup. A missing or damaged file means that no backup is known."""
     try:
-        return msgspec.json.decode(_note_file(home).read_bytes(), type=BackupNote)
+        return msgspec.json.decode(_status_file(home).read_bytes(), type=BackupStatus)
     except (OSError, ValueError, msgspec.DecodeError):
-        return BackupNote()
+        return BackupStatus()
 
 
-def write_note(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> None:
+def write_backup_status(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> None:
     """Record a backup attempt. ``made_ms`` is None if it made no backup.
 
     Raises:
         OSError: the home is not writable.
     """
-    note = BackupNote(made_ms, failure, slot) if made_ms else msgspec.structs.replace(read_note(home), failure=failure)
-    write_private(_note_file(home), msgspec.json.encode(note), replace=True)
+    note = (
+        BackupStatus(made_ms, failure, slot)
+        if made_ms
+        else msgspec.structs.replace(read_backup_status(home), failure=failure)
+    )
+    write_private(_status_file(home), msgspec.json.encode(note), replace=True)
 
 
-def restored_file(home: Home) -> Path:
+def restore_marker_file(home: Home) -> Path:
     """Return the file that exists from a restoration until the node has checked all its records."""
     return home.path / "restored"
 
 
-def _note_file(home: Home) -> Path:
+def _status_file(home: Home) -> Path:
     return home.path / "backup.json"

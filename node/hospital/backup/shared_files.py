@@ -20,29 +20,29 @@ import msgspec
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
-from node.hospital.backup.encryption import opened, seal
+from node.hospital.backup.encryption import decrypting_reader, encrypt_to_file
 from node.hospital.backup.packing import (
     DIGEST_BYTES,
-    add_entry,
+    add_tar_entry,
     apply_changes,
     changed_offsets,
-    extract,
-    length_of,
+    extract_private_file,
+    file_length,
     page_digests,
     write_changes,
 )
-from node.hospital.backup.sets import LOG_PREFIX, BackupError, Backups, digest_of, name_in_home
-from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, checked_copy, frozen
-from storage.sqlite import damage_of
+from node.hospital.backup.sets import LOG_PREFIX, BackupError, BackupFolder, file_sha256, name_in_home
+from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, open_checked_copy, open_frozen_database
+from storage.sqlite import find_corruption
 
-PART_NAME = re.compile(r"\A([a-z][a-z0-9_.-]{0,127})\.[0-9a-f]{32}\.age\Z")
+CHUNK_NAME = re.compile(r"\A([a-z][a-z0-9_.-]{0,127})\.[0-9a-f]{32}\.age\Z")
 """Matches the name of a chunk: the stem of its file, and digits. Those of a file at rest stand for its state."""
 MONTH_NAME = re.compile(rf"\A({re.escape(LOG_PREFIX)}[0-9]{{4}}-[0-9]{{2}})\.[0-9a-f]{{32}}\.age\Z")
 """Matches the name of a chunk of a month of the access log."""
 AT_REST_S = 600
 """How long a file must be unchanged. The time of a newer change does not prove that the change is complete."""
 LARGE_BYTES = 4 << 20
-_FILE_OF_PART = re.compile(r"\.[0-9a-f]{32}\.(?:age|json|pages)\b")
+_FILE_OF_CHUNK = re.compile(r"\.[0-9a-f]{32}\.(?:age|json|pages)\b")
 # Not the keys of goods: nothing can replace them, so each backup checks them.
 _GROWING = re.compile(rf"\A(?:keys/{re.escape(LOG_PREFIX)}.*|trade/events\.db|logins/.*\.(?:jsonl|sealed))\Z")
 
@@ -52,11 +52,16 @@ class _Checksum(msgspec.Struct, frozen=True):
     sealed_sha256: str
 
 
-class SharedFiles:
+class SharedFileWriter:
     """Adds the chunks of one new set to ``log/``."""
 
     def __init__(
-        self, backups: Backups, name: str, recipients: Sequence[x25519.Recipient], now_s: float, secret: bytes | None
+        self,
+        backups: BackupFolder,
+        name: str,
+        recipients: Sequence[x25519.Recipient],
+        now_s: float,
+        secret: bytes | None,
     ) -> None:
         """Encrypt chunks to ``recipients``. With a ``secret`` of the home, copy only the changes of large files."""
         self._backups = backups
@@ -70,9 +75,9 @@ class SharedFiles:
         today = [each for each in backups.names() if each[:8] == name[:8]]
         self._is_first_of_hour = not any(each[:11] == name[:11] for each in today)
         with suppress(BackupError):  # A damaged list is named when the new set is complete.
-            self._earlier = _parts_of(backups, today[-1:])
+            self._earlier = _chunks_of(backups, today[-1:])
 
-    def keep(self, source: Path, entry: str) -> list[str]:
+    def back_up(self, source: Path, entry: str) -> list[str]:
         """Return the chunks of the file with the archive name ``entry``; none if it belongs in the archive itself.
 
         A file at rest whose copy exists is not even opened.
@@ -80,8 +85,8 @@ class SharedFiles:
         state = _state_of(source) if _GROWING.match(entry) else []
         is_at_rest = bool(state) and max(changed_ns for _, changed_ns in state) <= (self._now_s - AT_REST_S) * 1e9
         mark = sha256(msgspec.json.encode([state, self._sealed_to])).hexdigest()[:32] if is_at_rest else None
-        whole = _part_name(entry, mark)
-        is_followed = self._salt and sum(size for size, _ in state) >= LARGE_BYTES and PART_NAME.match(whole)
+        whole = _chunk_name(entry, mark)
+        is_followed = self._salt and sum(size for size, _ in state) >= LARGE_BYTES and CHUNK_NAME.match(whole)
         if not (is_followed or (is_at_rest and MONTH_NAME.match(whole))):
             return []
         if _find_checksum(self._path(whole)):
@@ -101,29 +106,29 @@ class SharedFiles:
 
     def _begin(self, source: Path, entry: str, name: str) -> list[str]:
         """Add a copy of a whole file."""
-        with checked_copy(source) as file:
-            size_bytes = length_of(file)
+        with open_checked_copy(source) as file:
+            size_bytes = file_length(file)
 
             def write(part: IO[bytes]) -> None:
                 with tarfile.open(fileobj=part, mode="w|") as archive:
-                    add_entry(archive, entry, file, size_bytes)
+                    add_tar_entry(archive, entry, file, size_bytes)
 
             self._add(name, write, self._digests(file, size_bytes) if self._salt else [])
         return [name]
 
     def _continue(self, source: Path, entry: str) -> list[str]:
         """Add the changes since the last set of today. Return no chunks if that set has none to build on."""
-        chain = [name for name in self._earlier if PART_NAME.sub(r"\1", name) == Path(entry).stem]
+        chain = [name for name in self._earlier if CHUNK_NAME.sub(r"\1", name) == Path(entry).stem]
         before = self._find_digests(chain[-1]) if chain else b""
         if not before or not all(_find_checksum(self._path(name)) for name in chain):
             return []
-        with (checked_copy if self._is_first_of_hour else frozen)(source) as file:
-            size_bytes = length_of(file)
+        with (open_checked_copy if self._is_first_of_hour else open_frozen_database)(source) as file:
+            size_bytes = file_length(file)
             digests = self._digests(file, size_bytes)
             offsets = changed_offsets(before, digests)
             if not offsets and len(before) == len(digests) * DIGEST_BYTES:
                 return chain
-            name = _part_name(entry)
+            name = _chunk_name(entry)
 
             def write(part: IO[bytes]) -> None:
                 part.write(name.encode())
@@ -137,8 +142,8 @@ class SharedFiles:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         _checksum_file(path).unlink(missing_ok=True)
         with private_writer(path, replace=True) as file:
-            seal(file, self._recipients, write)
-        checksum = _Checksum(path.stat().st_size, digest_of(path))
+            encrypt_to_file(file, self._recipients, write)
+        checksum = _Checksum(path.stat().st_size, file_sha256(path))
         write_private(_checksum_file(path), msgspec.json.encode(checksum), replace=True)
         if joined := b"".join(digests):
             write_private(self._digests_file(name), self._tag(joined) + joined, replace=True)
@@ -170,11 +175,11 @@ class SharedFiles:
         return self._path(name).with_suffix(".pages")
 
 
-def _part_name(entry: str, mark: str | None = None) -> str:
+def _chunk_name(entry: str, mark: str | None = None) -> str:
     return f"{Path(entry).stem}.{mark or token_hex(16)}.age"
 
 
-def parse_parts(listed: bytes, origin: object) -> list[str]:
+def parse_chunk_list(listed: bytes, origin: object) -> list[str]:
     """Read a list of chunks.
 
     Raises:
@@ -184,37 +189,37 @@ def parse_parts(listed: bytes, origin: object) -> list[str]:
         names = msgspec.json.decode(listed, type=list[str])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise BackupError("backup.damaged", f"{origin} is damaged: {error}") from None
-    if not (names and all(map(PART_NAME.match, names))):
+    if not (names and all(map(CHUNK_NAME.match, names))):
         raise BackupError("backup.damaged", f"{origin} is damaged: it does not list files of log/")
     return names
 
 
-def _parts_of(backups: Backups, names: Collection[str]) -> list[str]:
+def _chunks_of(backups: BackupFolder, names: Collection[str]) -> list[str]:
     """Return the chunks that some sets need, in their order."""
     lists = (path for path in map(backups.months_file, names) if path.exists())
-    return [*dict.fromkeys(part for path in lists for part in parse_parts(path.read_bytes(), path))]
+    return [*dict.fromkeys(part for path in lists for part in parse_chunk_list(path.read_bytes(), path))]
 
 
-def damaged_parts(backups: Backups) -> dict[str, str]:
+def find_damaged_chunks(backups: BackupFolder) -> dict[str, str]:
     """Read all chunks that a set needs. Return those that are missing or damaged, with advice."""
-    paths = [backups.months_folder / name for name in sorted(_parts_of(backups, backups.names()))]
+    paths = [backups.months_folder / name for name in sorted(_chunks_of(backups, backups.names()))]
     return {
         f"{path.parent.name}/{path.name}": "it is missing or damaged; remove it, and the next backup copies its file"
         for path in paths
-        if (checksum := _find_checksum(path)) is None or checksum.sealed_sha256 != digest_of(path)
+        if (checksum := _find_checksum(path)) is None or checksum.sealed_sha256 != file_sha256(path)
     }
 
 
-def remove_unneeded_parts(backups: Backups) -> None:
+def remove_unneeded_chunks(backups: BackupFolder) -> None:
     """Remove the chunks that no set needs, and the remains of interrupted copies."""
-    needed = {Path(name).stem for name in _parts_of(backups, backups.names())}
+    needed = {Path(name).stem for name in _chunks_of(backups, backups.names())}
     for path in backups.months_folder.glob("*"):
-        if _FILE_OF_PART.search(path.name) and path.stem not in needed:
+        if _FILE_OF_CHUNK.search(path.name) and path.stem not in needed:
             path.unlink()
 
 
-def assemble(
-    backups: Backups, entry: str, chain: Sequence[str], identities: Sequence[x25519.Identity], target: Path
+def reassemble_file(
+    backups: BackupFolder, entry: str, chain: Sequence[str], identities: Sequence[x25519.Identity], target: Path
 ) -> dict[str, str]:
     """Rebuild a file from as many chunks as give an intact result. Return the first unused chunk, and why."""
     paths = [backups.months_folder / name for name in chain]
@@ -227,7 +232,7 @@ def assemble(
         except BackupError as error:
             return str(error)
         # Changes were copied without a check, so they may have brought damage from the home.
-        damage = count > 1 and entry.endswith(".db") and damage_of(target)
+        damage = count > 1 and entry.endswith(".db") and find_corruption(target)
         return f"the file was damaged in the home: {damage}" if damage else ""
 
     if not (why := fault_of(len(chain))):
@@ -241,27 +246,27 @@ def assemble(
 
 
 @contextmanager
-def _opened_part(path: Path, identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
+def _decrypted_chunk(path: Path, identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
     if not path.is_file():
         raise BackupError("backup.not_found", f"{path} is missing")
-    with path.open("rb") as file, opened(file, identities) as plain:
+    with path.open("rb") as file, decrypting_reader(file, identities) as plain:
         yield plain
 
 
 def _unpack_whole(path: Path, name: str, identities: Sequence[x25519.Identity], target: Path) -> None:
     try:
-        with _opened_part(path, identities) as plain, tarfile.open(fileobj=plain, mode="r|") as archive:
+        with _decrypted_chunk(path, identities) as plain, tarfile.open(fileobj=plain, mode="r|") as archive:
             entry = archive.next()
             source = archive.extractfile(entry) if entry and entry.isreg() and entry.name == name else None
             if source is None:
                 raise BackupError("backup.damaged", f"{path} does not contain {name_in_home(name)}")
-            extract(target, source)
+            extract_private_file(target, source)
     except tarfile.TarError as error:
         raise BackupError("backup.damaged", f"{path} does not contain an archive: {error}") from None
 
 
 def _unpack_changes(path: Path, identities: Sequence[x25519.Identity], target: Path) -> None:
-    with _opened_part(path, identities) as changes, target.open("r+b") as file:
+    with _decrypted_chunk(path, identities) as changes, target.open("r+b") as file:
         if changes.read(len(path.name)) != path.name.encode():
             raise BackupError("backup.damaged", f"{path} contains the wrong chunk")
         apply_changes(changes, file)

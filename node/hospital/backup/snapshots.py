@@ -10,8 +10,8 @@ from tempfile import TemporaryDirectory
 from typing import IO
 
 from node.hospital.backup.sets import BackupError
-from node.hospital.vault.folder import write_error
-from storage.sqlite import BUSY_S, damage_of, is_damage
+from node.hospital.vault.folder import probe_write_error
+from storage.sqlite import BUSY_S, find_corruption, is_corruption_error
 
 SCRATCH = ".backup-"
 """Begins the name of a folder with a temporary copy."""
@@ -24,7 +24,7 @@ class DamagedFileError(Exception):
 
 
 @contextmanager
-def checked_copy(path: Path) -> Iterator[IO[bytes]]:
+def open_checked_copy(path: Path) -> Iterator[IO[bytes]]:
     """Open a copy of a database after checking all of it. Another file only grows, and is opened as it is.
 
     Raises:
@@ -42,13 +42,13 @@ def checked_copy(path: Path) -> Iterator[IO[bytes]]:
                 original = path if beside else _copy_files(path, copy.with_name("original"))
                 with closing(sqlite3.connect(original)) as source, closing(sqlite3.connect(copy)) as target:
                     source.backup(target)
-                if damage := damage_of(copy):
+                if damage := find_corruption(copy):
                     raise DamagedFileError(damage)
         yield stack.enter_context(copy.open("rb"))
 
 
 @contextmanager
-def frozen(path: Path) -> Iterator[IO[bytes]]:
+def open_frozen_database(path: Path) -> Iterator[IO[bytes]]:
     """Open a database's own file, without a check. It has all commits so far, and new ones wait in its WAL.
 
     If that is not possible now, this is ``open_checked_copy``. It raises the same errors.
@@ -61,7 +61,7 @@ def frozen(path: Path) -> Iterator[IO[bytes]]:
             if is_frozen:
                 yield file
                 return
-    with checked_copy(path) as copy:
+    with open_checked_copy(path) as copy:
         yield copy
 
 
@@ -85,7 +85,7 @@ def _naming_errors(database: Path) -> Iterator[None]:
     except UnicodeDecodeError:  # SQLite's message quotes a damaged definition of a table.
         raise DamagedFileError("malformed database schema") from None
     except (OSError, sqlite3.Error) as error:
-        if is_damage(error) or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_ERROR:
+        if is_corruption_error(error) or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_ERROR:
             raise DamagedFileError(error) from None
         # If the home's disk is full, this must not look like a full disk of backups.
         raise BackupError("backup.database", f"{database} cannot be copied: {error}") from None
@@ -93,7 +93,7 @@ def _naming_errors(database: Path) -> Iterator[None]:
 
 def is_read_only(folder: Path) -> bool:
     """Tell whether a folder is on a read-only file system."""
-    error = write_error(folder)
+    error = probe_write_error(folder)
     return error is not None and error.errno == errno.EROFS
 
 

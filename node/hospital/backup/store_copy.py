@@ -19,9 +19,17 @@ from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
-from node.hospital.backup.sets import Backups, BackupSet, KeyPiece, Segment, SetOutline, StoreCopy, digest_of
+from node.hospital.backup.sets import (
+    BackupFolder,
+    BackupSet,
+    KeyFileChunk,
+    RowSegment,
+    SetOutline,
+    StoreCopy,
+    file_sha256,
+)
 from node.hospital.vault.errors import RowDamagedError
-from node.hospital.vault.folder import shred
+from node.hospital.vault.folder import shred_files
 from node.hospital.vault.rows import (
     BLOB,
     FIRST_SLOT,
@@ -29,26 +37,26 @@ from node.hospital.vault.rows import (
     NAMES_KEY,
     NO_KEY,
     SCHEMA,
-    RowKeys,
-    key_file_head,
-    kind_of,
-    open_row,
+    RowKeyFile,
+    decrypt_row,
+    new_key_file_header,
     pack_rows,
-    shared,
-    tag_of,
+    row_kind,
+    row_tag,
+    shared_lock,
     unpack_rows,
 )
 from node.hospital.vault.store_files import (
     StoreFiles,
-    StorePlace,
+    StorePaths,
+    bind_database_to_key_file,
     count_records,
     create_database,
     dead_slots,
-    join,
-    read_note,
-    store_errors,
+    read_store_metadata,
+    translate_store_errors,
 )
-from node.hospital.vault.store_repair import keep_row
+from node.hospital.vault.store_repair import insert_recovered_row
 from storage.files import make_folder
 
 PIECE_BYTES = 256 << 10
@@ -70,18 +78,18 @@ class CopiedStore(NamedTuple):
     damaged: dict[str, str]
 
 
-def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.Recipient]) -> CopiedStore:
+def copy_store(place: StorePaths, backups: BackupFolder, recipients: Sequence[x25519.Recipient]) -> CopiedStore:
     """Copy a store as it is at one moment. Its node may keep running; only its erasures wait for the keys' copy.
 
     Raises:
         VaultError: the store cannot be read, its files do not belong together, or the disk of the backups is full.
     """
-    with store_errors(), closing(StoreFiles(place, writable=False)) as files:
+    with translate_store_errors(), closing(StoreFiles(place, writable=False)) as files:
         earlier = _set_to_continue(files.reader, backups)
         database, rows = files.reader, _Rows(files, backups, earlier)
         while rows.copy_segment(only_full=True):
             pass
-        with shared(place.key_file):
+        with shared_lock(place.key_file):
             with database:
                 database.execute("BEGIN")
                 dead = dead_slots(database, files.keys)
@@ -96,11 +104,11 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
     if not rows.damaged:
         # Without this entry, as on a read-only disk, the next backup copies more.
         with suppress(sqlite3.Error, OSError), SCHEMA.transaction(place.database) as database:
-            _note_set(database, copy)
+            _record_set(database, copy)
     return CopiedStore(copy, rows.blobs, rows.damaged)
 
 
-def _set_to_continue(database: sqlite3.Connection, backups: Backups) -> StoreCopy | None:
+def _set_to_continue(database: sqlite3.Connection, backups: BackupFolder) -> StoreCopy | None:
     """Return the newest copy that this database knows. One that was restored or set back uses later slots again."""
     known = {each for (each,) in database.execute("SELECT id FROM backups")}
     name = next((each for each in reversed(backups.names()) if backups.outline(each).store.id in known), None)
@@ -110,10 +118,10 @@ def _set_to_continue(database: sqlite3.Connection, backups: Backups) -> StoreCop
 class _Rows:
     """The rows of a new set."""
 
-    def __init__(self, files: StoreFiles, backups: Backups, continued: StoreCopy | None) -> None:
+    def __init__(self, files: StoreFiles, backups: BackupFolder, continued: StoreCopy | None) -> None:
         self._files = files
         self._folder = backups.rows_folder
-        self.segments: list[Segment] = []
+        self.segments: list[RowSegment] = []
         self.blobs = 0
         self.damaged: dict[str, str] = {}
         self._continued = continued
@@ -141,8 +149,8 @@ class _Rows:
                     break
         if not rows or (only_full and size_bytes < SEGMENT_BYTES):
             return False
-        data = pack_rows(row for row in rows if self._opens(*row))
-        self.segments.append(Segment(sha256=_keep(self._folder, data), size_bytes=len(data), last=rows[-1][0]))
+        data = pack_rows(row for row in rows if self._decrypts(*row))
+        self.segments.append(RowSegment(sha256=_keep(self._folder, data), size_bytes=len(data), last=rows[-1][0]))
         return True
 
     def find_unlisted(self, dead: Iterable[int]) -> None:
@@ -157,8 +165,8 @@ class _Rows:
     def _explains_new_slots(self, dead: Iterable[int]) -> bool:
         """Tell whether each new slot is a listed or a removed row. That spares the search of the whole index."""
         database, keys = self._files.reader, self._files.keys
-        commits, _, last = str(read_note(database, "last slot")).partition(" ")
-        if commits != str(read_note(database, "commits")) or not last.isdecimal():
+        commits, _, last = str(read_store_metadata(database, "last slot")).partition(" ")
+        if commits != str(read_store_metadata(database, "commits")) or not last.isdecimal():
             return False
         new = range(self._last_before + 1, max(int(last), self.last) + 1)
         if new.stop - new.start > _EXPLAINED_SLOTS_MAX:
@@ -166,7 +174,7 @@ class _Rows:
         listed = (slot for (slot,) in database.execute("SELECT slot FROM items WHERE slot > ?", (self._last_before,)))
         return all(keys.key(slot) == NO_KEY for slot in {*new}.difference(listed, dead))
 
-    def check_keys(self, pieces: Sequence[KeyPiece]) -> None:
+    def check_keys(self, pieces: Sequence[KeyFileChunk]) -> None:
         """Decrypt the rows of earlier sets whose chunk of the key file has changed. The change may be damage."""
         checked = {piece.content for piece in self._continued.keys} if self._continued else set()
         slots, query = PIECE_BYTES // KEY_BYTES, "SELECT slot, sealed FROM items WHERE slot BETWEEN ? AND ?"
@@ -176,15 +184,15 @@ class _Rows:
                 for row in self._files.reader.execute(query, (number * slots, last)).fetchall():
                     self._name_of(*row)
 
-    def _opens(self, slot: int, sealed: bytes) -> bool:
+    def _decrypts(self, slot: int, sealed: bytes) -> bool:
         name = self._name_of(slot, sealed)
-        self.blobs += kind_of(name) == BLOB
+        self.blobs += row_kind(name) == BLOB
         return bool(name)
 
     def _name_of(self, slot: int, sealed: bytes) -> str:
         """Return the name of a row; empty if it cannot be decrypted."""
         try:
-            return open_row(self._files.keys.key(slot), sealed)[0]
+            return decrypt_row(self._files.keys.key(slot), sealed)[0]
         except RowDamagedError as error:
             # Otherwise it was just erased.
             if self._files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
@@ -193,13 +201,13 @@ class _Rows:
 
 
 def _copy_keys(
-    keys: RowKeys,
+    keys: RowKeyFile,
     last: int,
     dead: Iterable[int],
-    backups: Backups,
+    backups: BackupFolder,
     recipients: Sequence[x25519.Recipient],
     earlier: StoreCopy | None,
-) -> list[KeyPiece]:
+) -> list[KeyFileChunk]:
     sealed_to = " ".join(sorted(map(str, recipients))).encode()
     known = {piece.content: piece for piece in earlier.keys} if earlier else {}
     blanks: dict[int, list[int]] = {}
@@ -217,7 +225,7 @@ def _copy_keys(
         piece = known.get(content := _fingerprint(plain, sealed_to))
         if piece is None or not _is_there(backups.keys_folder, piece):
             sealed = pyrage.encrypt(bytes(plain), list(recipients))
-            piece = KeyPiece(sha256=_keep(backups.keys_folder, sealed), size_bytes=len(sealed), content=content)
+            piece = KeyFileChunk(sha256=_keep(backups.keys_folder, sealed), size_bytes=len(sealed), content=content)
         pieces.append(piece)
     return pieces
 
@@ -238,14 +246,14 @@ def _keep(folder: Path, data: bytes) -> str:
     return name
 
 
-def _is_there(folder: Path, part: Segment | KeyPiece) -> bool:
+def _is_there(folder: Path, part: RowSegment | KeyFileChunk) -> bool:
     try:
         return (folder / part.sha256).stat().st_size == part.size_bytes
     except FileNotFoundError:
         return False
 
 
-def _note_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
+def _record_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
     added = database.execute("INSERT INTO backups VALUES (?)", (copy.id,)).lastrowid or 0
     database.execute("DELETE FROM backups WHERE rowid <= ?", (added - _KNOWN_SETS_MAX,))
 
@@ -253,22 +261,22 @@ def _note_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
 # --- Verifying and expiring -------------------------------------------------------------------------------------------
 
 
-def _needed_files(backups: Backups, sets: Sequence[BackupSet] | Sequence[SetOutline]) -> set[Path]:
+def _needed_files(backups: BackupFolder, sets: Sequence[BackupSet] | Sequence[SetOutline]) -> set[Path]:
     copies = [each.store for each in sets if each.store]
     segments = {each.sha256 for copy in copies for each in copy.segments}
     pieces = {each.sha256 for copy in copies for each in copy.keys}
     return {backups.rows_folder / name for name in segments} | {backups.keys_folder / name for name in pieces}
 
 
-def damaged_store_files(backups: Backups) -> dict[str, str]:
+def damaged_store_files(backups: BackupFolder) -> dict[str, str]:
     """Read all rows and keys that a set needs. Return the files that are missing or damaged, with advice."""
     advice = "it is missing or damaged; remove it, and the next backup copies what the node still has of it"
     needed = _needed_files(backups, [backups.load(name) for name in backups.names()])
-    damaged = (path for path in sorted(needed) if digest_of(path) != path.name)
+    damaged = (path for path in sorted(needed) if file_sha256(path) != path.name)
     return {str(path.relative_to(backups.folder)): advice for path in damaged}
 
 
-def remove_unneeded_store_files(backups: Backups, sets: Sequence[SetOutline]) -> None:
+def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[SetOutline]) -> None:
     """Remove the rows and keys that none of ``sets`` needs, and the remains of interrupted copies."""
     for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups, sets):
         path.unlink()
@@ -278,7 +286,7 @@ def remove_unneeded_store_files(backups: Backups, sets: Sequence[SetOutline]) ->
 
 
 def restore_store(
-    backups: Backups, copy: StoreCopy, identities: Sequence[x25519.Identity], place: StorePlace
+    backups: BackupFolder, copy: StoreCopy, identities: Sequence[x25519.Identity], place: StorePaths
 ) -> dict[str, str]:
     """Make a store from a copy, in place of what an interrupted call has left. Return the damaged files of the backup.
 
@@ -295,10 +303,10 @@ def restore_store(
             bad[str(path.relative_to(backups.folder))] = "it is missing or damaged, so records or names are lost"
         return data
 
-    with store_errors():
+    with translate_store_errors():
         make_folder(place.keys)
         place.remove_database()
-        shred([*place.keys.glob(f".{place.key_file.name}*")])
+        shred_files([*place.keys.glob(f".{place.key_file.name}*")])
         with private_writer(place.key_file, replace=True) as file:
             for number, piece in enumerate(copy.keys):
                 try:
@@ -309,25 +317,28 @@ def restore_store(
                 file.seek(number * PIECE_BYTES)
                 file.write(plain)
             file.seek(0)
-            file.write(key_file_head())
-        with closing(RowKeys(place.key_file, writable=True)) as keys, closing(create_database(place.database)) as rows:
+            file.write(new_key_file_header())
+        with (
+            closing(RowKeyFile(place.key_file, writable=True)) as keys,
+            closing(create_database(place.database)) as rows,
+        ):
             # The index is built much faster at the end.
             rows.execute("DROP INDEX by_tag")
             for segment in copy.segments:
                 with rows:
-                    found = _living(keys, read(backups.rows_folder / segment.sha256), bad)
+                    found = _live_rows(keys, read(backups.rows_folder / segment.sha256), bad)
                     rows.executemany("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", found)
             try:
                 rows.executescript(SCHEMA.tables)
             except sqlite3.IntegrityError:
                 _drop_doubles(rows, keys, bad)
             if not bad:
-                _note_set(rows, copy)
-            join(rows, keys)
+                _record_set(rows, copy)
+            bind_database_to_key_file(rows, keys)
     return bad
 
 
-def _drop_doubles(rows: sqlite3.Connection, keys: RowKeys, bad: dict[str, str]) -> None:
+def _drop_doubles(rows: sqlite3.Connection, keys: RowKeyFile, bad: dict[str, str]) -> None:
     """Keep one row of each name, and build the index. A store with a damaged index may have written a name twice."""
     doubled = "FROM items WHERE tag IN (SELECT tag FROM items GROUP BY tag HAVING count(*) > 1)"
     with rows:
@@ -336,16 +347,16 @@ def _drop_doubles(rows: sqlite3.Connection, keys: RowKeys, bad: dict[str, str]) 
     rows.executescript(SCHEMA.tables)
     with rows:
         for slot, tag, sealed in doubles:
-            name, _ = open_row(keys.key(slot), sealed)
-            keep_row(rows, slot, tag, name, sealed)
+            name, _ = decrypt_row(keys.key(slot), sealed)
+            insert_recovered_row(rows, slot, tag, name, sealed)
             if name == NAMES_KEY:
                 bad[name] = "the store had two; names, MRNs and objections that came after the second one are lost"
 
 
-def _living(keys: RowKeys, segment: bytes, bad: dict[str, str]) -> Iterable[tuple[int, bytes, bytes]]:
+def _live_rows(keys: RowKeyFile, segment: bytes, bad: dict[str, str]) -> Iterable[tuple[int, bytes, bytes]]:
     for slot, sealed in unpack_rows(segment):
         if (key := keys.key(slot)) != NO_KEY:
             try:
-                yield slot, tag_of(keys.index_key, open_row(key, sealed)[0]), sealed
+                yield slot, row_tag(keys.index_key, decrypt_row(key, sealed)[0]), sealed
             except RowDamagedError as error:
                 bad[f"row {slot}"] = str(error)

@@ -18,15 +18,24 @@ import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.codes import CATEGORIES
-from node.config import SOURCE_SEARCHES
-from node.formats.analysis.bundles import PART_TYPES
+from node.config import EHR_SEARCHES
+from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
-from node.formats.analysis.identity_keys import addresses_in, short_name, without_version
+from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference, without_version
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
-from node.formats.fhir.patient_matching import one_line, references_of
-from node.hospital.ehr.ehr import NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, EhrTransientError, Reply, decoded
-from node.hospital.ehr.outcomes import issues_of, may_withhold, words_of
+from node.formats.fhir.patient_matching import sanitise_text, subject_references_of
+from node.hospital.ehr.client import (
+    NAME,
+    EhrClient,
+    EhrDownError,
+    EhrError,
+    EhrRefusedError,
+    EhrResponse,
+    EhrTransientError,
+    decode_ehr_response,
+)
+from node.hospital.ehr.outcomes import issue_message, issues_of, may_have_missing_results
 from storage.sqlite import FileSchema
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------
@@ -53,7 +62,7 @@ class _Manifest(msgspec.Struct, rename="camel", kw_only=True):
     link: list[dict[str, Any]] | None = None
 
 
-class ExportWish(NamedTuple):
+class BulkExportRequest(NamedTuple):
     """What to export: the patients of a ``group`` or all, some types, and only what has changed ``since``."""
 
     group: str
@@ -61,7 +70,9 @@ class ExportWish(NamedTuple):
     since: str
 
 
-def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[float], object]) -> tuple[str, int]:
+def fetch_export(
+    ehr: EhrClient, wish: BulkExportRequest, folder: Path, sleep: Callable[[float], object]
+) -> tuple[str, int]:
     """Have the EHR export into a folder. Return its time of the export, and the number of files.
 
     After an interruption, the same call continues with the job that the folder names.
@@ -78,7 +89,7 @@ def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[floa
             raise EhrRefusedError(f"the EHR has not started an export: status {reply.status} without Content-Location")
         write_private(job, urljoin(url, reply.headers["Content-Location"]).encode(), replace=False)
     body = _finished(ehr, job.read_text(), sleep).body
-    manifest = decoded(body, _Manifest, "the manifest of an export")
+    manifest = decode_ehr_response(body, _Manifest, "the manifest of an export")
     if any(each.get("relation") == "next" for each in manifest.link or ()):
         raise EhrRefusedError("the EHR has split the export's manifest into pages, which is not supported")
     lists = {"output": manifest.output, "deleted": manifest.deleted, "error": manifest.error}
@@ -98,7 +109,7 @@ def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[floa
     return manifest.transaction_time, len(files)
 
 
-def _finished(ehr: Ehr, url: str, sleep: Callable[[float], object]) -> Reply:
+def _finished(ehr: EhrClient, url: str, sleep: Callable[[float], object]) -> EhrResponse:
     """Wait for the manifest. By Bulk Data, a transient error concerns only the request, not the export."""
     pause_s, failures = 0.5, 0
     while True:
@@ -112,7 +123,7 @@ def _finished(ehr: Ehr, url: str, sleep: Callable[[float], object]) -> Reply:
             continue
         if reply.status != 202:
             return reply
-        sleep(ehr.pause_of(reply) or pause_s)
+        sleep(ehr.retry_after_s(reply) or pause_s)
 
 
 def _require_count(path: Path, count: int | None) -> None:
@@ -132,7 +143,7 @@ PARCEL_BYTES_MAX = 16 << 20
 FAULTS_SHOWN = 20
 _RANKS = {"EpisodeOfCare": 0, "Encounter": 1, "AllergyIntolerance": 2, "DiagnosticReport": 3}
 """Stays and reports come first, because they pass their labels on."""
-_KINDS = {*SOURCE_SEARCHES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
+_KINDS = {*EHR_SEARCHES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
 _NARROWING = ("_since", "_until", "_typeFilter")
 ALL_KINDS = "Patient"
 _SCHEMA = FileSchema(
@@ -145,11 +156,11 @@ _SCHEMA = FileSchema(
 )
 
 
-class ExportError(Exception):
+class InvalidExportError(Exception):
     """The files are not a valid Bulk Data export."""
 
 
-class Extent(NamedTuple):
+class ExportScope(NamedTuple):
     """What an export covers, by its manifest: the types ``kinds``, or all; a ``group``, or all patients.
 
     ``since_ms`` is 0 for a whole export, and None if that is not known.
@@ -175,20 +186,20 @@ class ExportIndex:
         """Read a file, or all NDJSON files of a folder.
 
         Raises:
-            ExportError: there is none, or one is not text in UTF-8.
+            InvalidExportError: there is none, or one is not text in UTF-8.
         """
         listed = sorted(path.iterdir()) if path.is_dir() else []
         self._paths = [each for each in listed if each.suffix.lower() in SUFFIXES] if listed else [path]
         if packed := [each.name for each in listed if each.suffix.lower() in (".gz", ".zip")]:
-            raise ExportError(f"{path} has the compressed file {packed[0]}; unpack it first")
+            raise InvalidExportError(f"{path} has the compressed file {packed[0]}; unpack it first")
         if path / JOB in listed:
-            raise ExportError(f"{path} has only a part of an export; run caretrace source export again")
+            raise InvalidExportError(f"{path} has only a part of an export; run caretrace source export again")
         if path / MANIFEST not in listed and (not self._paths or self._paths[0].is_dir()):
-            raise ExportError(f"{path} contains no .ndjson file")
+            raise InvalidExportError(f"{path} contains no .ndjson file")
         self.faults, self.fault_count, self.skipped = list[str](), 0, Counter[str]()
         self.failures, self._kinds = dict[str, str](), set[str]()
         has_manifest = path / MANIFEST in listed
-        self.extent = _extent_in(path / MANIFEST) if has_manifest else Extent(min(map(_changed_ms, self._paths)))
+        self.extent = _extent_in(path / MANIFEST) if has_manifest else ExportScope(min(map(_changed_ms, self._paths)))
         self._database = _SCHEMA.open(index_file)
         try:
             with self._database:
@@ -219,7 +230,7 @@ class ExportIndex:
         """Return the types that the export was asked for. Without a manifest, return those that it has."""
         return sorted(self.extent.kinds or (self._kinds if self.extent.since_ms is None else {*_KINDS, "Patient"}))
 
-    def may_be_whole(self) -> bool:
+    def may_be_full(self) -> bool:
         """Tell whether the export may have all records. Without a manifest: if it has patients, and no deletions."""
         if self.extent.since_ms is not None:
             return self.extent.since_ms == 0
@@ -237,7 +248,7 @@ class ExportIndex:
                 return _plain(file.read(length))
         return b""
 
-    def parcels(self, patient: str) -> Iterator[dict[str, bytes]]:
+    def batches(self, patient: str) -> Iterator[dict[str, bytes]]:
         """Yield a patient's resources in groups, each with the Binaries and Medications that it refers to."""
         parcel, size_bytes = dict[str, bytes](), 0
         query = "SELECT name FROM lines WHERE patient = ? ORDER BY rank, file, start"
@@ -250,8 +261,10 @@ class ExportIndex:
                 if each not in parcel and (content := self.content(each)):
                     parcel[each] = content
                     size_bytes += len(content)
-                    referred = (short_name(address).removeprefix("/") for address in addresses_in(content))
-                    waiting += [part for part in referred if part.partition("/")[0] in PART_TYPES]
+                    referred = (
+                        to_relative_reference(address).removeprefix("/") for address in references_and_urls_in(content)
+                    )
+                    waiting += [part for part in referred if part.partition("/")[0] in INLINED_TYPES]
         yield parcel
 
     def _rows(self, query: str, *values: object) -> sqlite3.Cursor:
@@ -261,19 +274,19 @@ class ExportIndex:
         path = self._paths[number]
         with path.open("rb") as file:
             if file.peek(4).startswith((b"\x1f\x8b", b"PK\x03\x04")):
-                raise ExportError(f"{path} is a compressed file; unpack it first")
+                raise InvalidExportError(f"{path} is a compressed file; unpack it first")
             if file.peek(4).startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-                raise ExportError(f"{path} is saved as UTF-16; save it as UTF-8")
+                raise InvalidExportError(f"{path} is saved as UTF-16; save it as UTF-8")
             start, place = 0, 0
             while line := file.readline(RESOURCE_BYTES_MAX + 1):
                 if len(line) > RESOURCE_BYTES_MAX:
-                    raise ExportError(f"{path} has a line of more than {RESOURCE_BYTES_MAX} bytes")
+                    raise InvalidExportError(f"{path} has a line of more than {RESOURCE_BYTES_MAX} bytes")
                 place += 1
                 try:
                     if content := _plain(line):
                         self._add(msgspec.json.decode(content, type=dict[str, Any]), (number, start, len(line)))
                 except (ValueError, RecursionError) as error:
-                    self._add_fault(f"{path.name}, line {place}: {one_line(str(error))}", line)
+                    self._add_fault(f"{path.name}, line {place}: {sanitise_text(str(error))}", line)
                 start += len(line)
 
     def _add_fault(self, fault: str, line: bytes) -> None:
@@ -295,15 +308,15 @@ class ExportIndex:
         kind, name = str(resource.get("resourceType")), f"{resource.get('resourceType')}/{resource.get('id', '')}"
         self._kinds |= {kind} & {*_KINDS, "Patient", "Bundle"}
         if kind == "OperationOutcome":
-            if issue := next(filter(may_withhold, issues_of(resource)), None):
-                raise ValueError(f"the EHR reports: {words_of(issue)}")
+            if issue := next(filter(may_have_missing_results, issues_of(resource)), None):
+                raise ValueError(f"the EHR reports: {issue_message(issue)}")
         elif kind == "Bundle":
             self._add_deletions(resource)
         elif kind in PEOPLE_AND_PLACES - {"Patient"}:
             return
         elif not NAME.fullmatch(name):
             raise ValueError("it is not a resource with a type and an id")
-        elif (patient := "" if kind in {"Patient", *PART_TYPES} else _patient_of(resource)) is None:
+        elif (patient := "" if kind in {"Patient", *INLINED_TYPES} else _patient_of(resource)) is None:
             self.skipped[kind] += 1
         else:
             self._rows("REPLACE INTO lines VALUES (?, ?, ?, ?, ?, ?)", name, patient, _RANKS.get(kind, 4), *position)
@@ -311,26 +324,30 @@ class ExportIndex:
     def _add_deletions(self, bundle: dict[str, Any]) -> None:
         for entry in values_at(bundle, "entry"):
             request = entry.get("request") if isinstance(entry, dict) else None
-            name = short_name(without_version(str(request.get("url")))).lstrip("/") if isinstance(request, dict) else ""
+            name = (
+                to_relative_reference(without_version(str(request.get("url")))).lstrip("/")
+                if isinstance(request, dict)
+                else ""
+            )
             if not request or not NAME.fullmatch(name) or str(request.get("method")).upper() != "DELETE":
                 raise ValueError("a Bundle in an export may only delete resources by type and id")
             self._rows("REPLACE INTO deleted VALUES (?)", name)
 
 
-def _extent_in(path: Path) -> Extent:
+def _extent_in(path: Path) -> ExportScope:
     try:
-        manifest = decoded(path.read_bytes(), _Manifest, "the manifest of an export")
+        manifest = decode_ehr_response(path.read_bytes(), _Manifest, "the manifest of an export")
         time_ms, request = _time_ms(manifest.transaction_time), urlsplit(manifest.request)
         if not manifest.request:
-            return Extent(time_ms)
+            return ExportScope(time_ms)
         query = parse_qsl(request.query.replace("+", "%2B"))
         kinds = [kind.strip() for name, value in query if name == "_type" for kind in value.split(",")]
         # A filter leaves resources out, as if they had not changed.
         since = (_time_ms(value) if name == "_since" else time_ms for name, value in query if name in _NARROWING)
         group = request.path.partition("Group/")[2].partition("/")[0]
-        return Extent(time_ms, max(since, default=0), (*sorted({*kinds} & {*_KINDS, "Patient"}),), group)
+        return ExportScope(time_ms, max(since, default=0), (*sorted({*kinds} & {*_KINDS, "Patient"}),), group)
     except (EhrError, ValueError) as error:
-        raise ExportError(f"{path} is not the manifest of an export; correct or remove it: {error}") from None
+        raise InvalidExportError(f"{path} is not the manifest of an export; correct or remove it: {error}") from None
 
 
 def _time_ms(text: str) -> int:
@@ -347,6 +364,6 @@ def _plain(line: bytes) -> bytes:
 
 
 def _patient_of(resource: dict[str, Any]) -> str | None:
-    texts = (each.get("reference") for _, each in references_of(resource) if isinstance(each, dict))
-    names = (short_name(without_version(each)).removeprefix("/") for each in texts if isinstance(each, str))
+    texts = (each.get("reference") for _, each in subject_references_of(resource) if isinstance(each, dict))
+    names = (to_relative_reference(without_version(each)).removeprefix("/") for each in texts if isinstance(each, str))
     return next((each for each in names if each.startswith("Patient/") and NAME.fullmatch(each)), None)

@@ -8,74 +8,74 @@ from weakref import WeakValueDictionary
 import trio
 from msgspec.structs import replace
 
-from node.hospital.ehr.former_copies import FormerCopies
-from node.hospital.ehr.ingest import NO_FILE, Intake, Target
+from node.hospital.ehr.former_copies import FormerCopyIndexes
+from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.progress import Copies, ProgressStore
+from node.hospital.ehr.progress import CopyIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
 from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
 """The placeholder person of a task that ingests nothing."""
 
 
-class Targets:
+class ChartLocks:
     """Gives tasks exclusive access to the charts of one member's patients."""
 
     def __init__(
         self,
         context: MemberContext,
         system: str,
-        numbers: PatientNumbers,
-        intake: Intake,
-        progress: ProgressStore,
-        former: FormerCopies,
+        numbers: MrnIndex,
+        intake: EhrIngester,
+        progress: SyncStateStore,
+        former: FormerCopyIndexes,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         self._context, self._system, self._numbers = context, system, numbers
         self._intake, self._progress, self._former = intake, progress, former
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
-    async def numbers_of(self, patient: bytes) -> tuple[str, ...]:
+    async def mrns_of(self, patient: bytes) -> tuple[str, ...]:
         """Return a patient's MRNs in the EHR. An MRN entered without a system counts as the hospital's."""
-        numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
+        numbers = await in_thread(self._numbers.mrns_of, patient, reads_only=True)
         parts = (each.rpartition("|") for each in numbers if self._numbers.may_identify(each))
         own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
         return tuple(dict.fromkeys(own))
 
     @asynccontextmanager
-    async def open(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[Target]:
+    async def lock(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[SyncTarget]:
         """Lock a chart, and store its index afterwards. Unmerged EHR patients are removed from ``person``."""
         async with self._locks.setdefault(patient, trio.Lock()):
-            stored, numbers = await self._progress.copies(patient), await self.numbers_of(patient)
+            stored, numbers = await self._progress.copies(patient), await self.mrns_of(patient)
             copies = self._current(patient, stored, numbers)
             await in_thread(self._former.add_to, patient, copies)
-            labels = {each: person.number_of(each, self._system) for each in person.ids}
+            labels = {each: person.mrn_of(each, self._system) for each in person.ids}
             copies.patients |= labels
             person = person.without({each for each, number in labels.items() if number in copies.separated})
             try:
-                yield Target(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
+                yield SyncTarget(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
             finally:
                 # Also after an error: a record that this list lacks would not be withdrawn.
                 if copies != stored:
                     with trio.CancelScope(shield=True):
-                        await self._progress.keep_copies(patient, copies)
+                        await self._progress.store_copies(patient, copies)
 
-    async def withdraw(self, target: Target, name: str, record: str, belongs_to: bytes | None = None) -> bool:
+    async def withdraw(self, target: SyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
         """Withdraw the record of a resource, like ``EhrIngester.withdraw``."""
         was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
         return was_current
 
-    async def other_file(self, target: Target, numbers: Iterable[str]) -> bytes:
+    async def other_chart(self, target: SyncTarget, numbers: Iterable[str]) -> bytes:
         """Return another chart of this hospital with one of these MRNs, or ``NO_FILE``."""
         owners = await in_thread(lambda: [*map(self._numbers.owner, numbers)], reads_only=True)
         return next((each for each in owners if each and each != target.patient), NO_FILE)
 
-    def _current(self, patient: bytes, stored: Copies, numbers: tuple[str, ...]) -> Copies:
+    def _current(self, patient: bytes, stored: CopyIndex, numbers: tuple[str, ...]) -> CopyIndex:
         """Return a mutable copy of the index, without the data that new MRNs or a new consent have invalidated."""
         entry = PEOPLE.get(self._context.state, patient)
         consent = entry.newest_consent if isinstance(entry, Patient) else None

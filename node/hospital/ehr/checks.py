@@ -4,16 +4,16 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from node.formats.analysis.bundles import PART_TYPES
-from node.formats.analysis.identity_keys import addresses_in
+from node.formats.analysis.bundles import INLINED_TYPES
+from node.formats.analysis.identity_keys import references_and_urls_in
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.demographic_search import find_by_birth
-from node.hospital.ehr.ehr import NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, Matches
+from node.hospital.ehr.client import NAME, EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
+from node.hospital.ehr.demographic_search import search_by_birth_date
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.searches import joined, search_kind
+from node.hospital.ehr.searches import merge_search_results, search_resource_type
 
 
-class Check(NamedTuple):
+class SearchCheck(NamedTuple):
     """The result of one search. ``found`` is None if it has failed."""
 
     search: str
@@ -21,7 +21,7 @@ class Check(NamedTuple):
     problem: str | None
 
 
-def check_file(ehr: Ehr, person: EhrPerson) -> Iterator[Check]:
+def check_chart_searches(ehr: EhrClient, person: EhrPerson) -> Iterator[SearchCheck]:
     """Try each search, and read one resource of each type that the results refer to.
 
     Raises:
@@ -36,54 +36,58 @@ def check_file(ehr: Ehr, person: EhrPerson) -> Iterator[Check]:
         if all(conditions):
             _, found = _tried(kind, partial(_search, ehr, person, kind, ""))
             if missed := len(found.keys() - resources.keys()):
-                yield Check(
+                yield SearchCheck(
                     kind, len(found), f"source.searches misses {missed} of them; list {kind} without parameters"
                 )
     for kind, name in _referred(ehr, resources.values()).items():
         yield _tried(f"{kind}/ID", partial(_read, ehr, name))[0]
 
 
-def check_emergency(ehr: Ehr, patient: dict[str, Any]) -> Check:
+def check_emergency_search(ehr: EhrClient, patient: dict[str, Any]) -> SearchCheck:
     """Search for a patient by name and birth date.
 
     Raises:
         EhrDownError: the EHR does not answer.
     """
     if not (day := str(patient.get("birthDate", ""))):
-        return Check("Patient?birthdate", None, "this patient has no birth date; try another one")
+        return SearchCheck("Patient?birthdate", None, "this patient has no birth date; try another one")
     try:
-        born, doubt = find_by_birth(ehr, day, demographics_of([patient]).name)
+        born, doubt = search_by_birth_date(ehr, day, demographics_of([patient]).name)
     except EhrDownError:
         raise
     except EhrError as error:
-        return Check("Patient?birthdate", None, str(error))
+        return SearchCheck("Patient?birthdate", None, str(error))
     if all(each["id"] != patient["id"] for each in born):
         doubt = doubt or "the search does not find this patient, so an emergency search would not either"
-    return Check("Patient?birthdate", len(born), doubt or None)
+    return SearchCheck("Patient?birthdate", len(born), doubt or None)
 
 
-def _tried(search: str, ask: Callable[[], Matches]) -> tuple[Check, dict[str, bytes]]:
+def _tried(search: str, ask: Callable[[], EhrSearchResult]) -> tuple[SearchCheck, dict[str, bytes]]:
     try:
         found, doubt = ask()
     except EhrDownError:
         raise
     except EhrError as error:
-        return Check(search, None, str(error)), {}
-    return Check(search, len(found), doubt or None), found
+        return SearchCheck(search, None, str(error)), {}
+    return SearchCheck(search, len(found), doubt or None), found
 
 
-def _search(ehr: Ehr, person: EhrPerson, kind: str, condition: str) -> Matches:
-    return joined(search_kind(ehr, kind, each, condition) for each in person.ids)
+def _search(ehr: EhrClient, person: EhrPerson, kind: str, condition: str) -> EhrSearchResult:
+    return merge_search_results(search_resource_type(ehr, kind, each, condition) for each in person.ids)
 
 
-def _read(ehr: Ehr, name: str) -> Matches:
+def _read(ehr: EhrClient, name: str) -> EhrSearchResult:
     if (content := ehr.read(name)) is None:
         raise EhrRefusedError("a record refers to a resource that the EHR does not return")
-    return Matches({name: content}, "")
+    return EhrSearchResult({name: content}, "")
 
 
-def _referred(ehr: Ehr, contents: Iterable[bytes]) -> dict[str, str]:
+def _referred(ehr: EhrClient, contents: Iterable[bytes]) -> dict[str, str]:
     """Return one Medication, Binary and Encounter that resources refer to, by type."""
-    names = (address.removeprefix(ehr.base).removeprefix("/") for each in contents for address in addresses_in(each))
+    names = (
+        address.removeprefix(ehr.base).removeprefix("/")
+        for each in contents
+        for address in references_and_urls_in(each)
+    )
     found = {name.partition("/")[0]: name for name in names if NAME.fullmatch(name)}
-    return {kind: name for kind, name in found.items() if kind in (*PART_TYPES, "Encounter")}
+    return {kind: name for kind, name in found.items() if kind in (*INLINED_TYPES, "Encounter")}

@@ -5,24 +5,24 @@ from collections.abc import Collection, Mapping, Sequence
 import trio
 
 from caretrace.answers.gaps import RecordGap
-from node.config import SourceSettings
+from node.config import EhrSettings
 from node.formats.fhir.search import DOCUMENT
-from node.hospital.ehr.ehr import Ehr
+from node.hospital.ehr.client import EhrClient
 from node.hospital.ehr.gap_messages import (
     FRESH_KINDS,
-    FileCoverage,
-    Lack,
-    Question,
-    lack_of,
-    lacks_by_problems,
-    shown_gap,
+    ChartCoverage,
+    CoverageGap,
+    CoverageQuery,
+    gaps_for_types,
+    gaps_from_problems,
+    to_record_gap,
 )
-from node.hospital.ehr.inventories import Inventories
-from node.hospital.ehr.progress import FileProgress, ProgressStore
-from node.hospital.ehr.refresh import Rereads
-from node.hospital.ehr.sync import Pulls
-from node.hospital.ehr.sync_triggers import ANY_TIME, Since, kinds_of, outdated
-from node.hospital.ehr.workers import FirstFacts, WholeFiles
+from node.hospital.ehr.inventories import ExportReconciler
+from node.hospital.ehr.progress import ChartSyncState, SyncStateStore
+from node.hospital.ehr.refresh import OnReadRefresher
+from node.hospital.ehr.sync import ChartSynchroniser
+from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, outdated_types, types_in_categories
+from node.hospital.ehr.workers import FullSyncWorker, PrioritySyncWorker
 from node.hospital.member.context import MemberContext
 
 STALE_PERIODS = 2
@@ -30,26 +30,26 @@ STALE_PERIODS = 2
 STUDY_POLL_S = 0.1
 
 
-class Coverage:
+class CoverageReporter:
     """Compares the resource types that readers may access in a chart with those that were copied."""
 
     def __init__(
         self,
         context: MemberContext,
-        settings: SourceSettings,
-        ehr: Ehr,
-        pulls: Pulls,
-        progress: ProgressStore,
-        first: FirstFacts,
-        files: WholeFiles,
-        inventories: Inventories,
+        settings: EhrSettings,
+        ehr: EhrClient,
+        pulls: ChartSynchroniser,
+        progress: SyncStateStore,
+        first: PrioritySyncWorker,
+        files: FullSyncWorker,
+        inventories: ExportReconciler,
     ) -> None:
         """``first`` and ``files`` copy what is missing."""
         self._context, self._settings, self._ehr, self._pulls, self._progress = context, settings, ehr, pulls, progress
         self._first, self._files, self._inventories = first, files, inventories
-        self.rereads = Rereads(context, pulls, settings.fresh_seconds)
+        self.rereads = OnReadRefresher(context, pulls, settings.fresh_seconds)
 
-    async def of(self, patient: bytes, question: Question) -> FileCoverage:
+    async def of(self, patient: bytes, question: CoverageQuery) -> ChartCoverage:
         """Return a chart's gaps, and prioritise its sync. This covers consents that predate the EHR connection.
 
         A sync triggered by the patient's own access is visible only to the patient, and a study's to nobody.
@@ -57,8 +57,8 @@ class Coverage:
         pulls = self._pulls
         if question.is_own:
             pulls.occasions.demand(patient, pulls.occasions.kinds, self._just_now_ms() if question.is_export else 0)
-        if not (wanted := await pulls.wanted(patient, with_demands=question.is_own)):
-            return await self._unfollowed(patient, question)
+        if not (wanted := await pulls.wanted_types(patient, with_demands=question.is_own)):
+            return await self._of_unsynced(patient, question)
         progress = await self._progress.of(patient)
         if self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress):
             self.rereads.start(patient, self._to_reread(wanted, progress, FRESH_KINDS))
@@ -68,82 +68,88 @@ class Coverage:
         # A chart whose sync has failed waits for its retry.
         if self._due(wanted, progress) and not (patient in pulls.failures and patient in self._files.pending):
             self._files.turns.urgent.add(patient)
-            self._first.want(patient)
+            self._first.enqueue(patient)
         old = self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress)
         is_failing = bool(self._ehr.outage) or self.rereads.has_failed(patient)
-        return FileCoverage(
+        return ChartCoverage(
             lacks=(
-                *self._lacks(patient, wanted, progress),
-                *lack_of("unreachable" if is_failing else "outdated", old, progress),
+                *self._gaps(patient, wanted, progress),
+                *gaps_for_types("unreachable" if is_failing else "outdated", old, progress),
             ),
             read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
             is_rereading=bool(old) and not is_failing and self.rereads.is_worth_waiting(patient),
         )
 
-    async def of_exports(self, patient: bytes, question: Question) -> FileCoverage | None:
+    async def of_exports(self, patient: bytes, question: CoverageQuery) -> ChartCoverage | None:
         """Return the coverage at a hospital that only imports exports; None before its first import."""
         if not await self._inventories.has_any():
             return None
         pulls = self._pulls
-        is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.obstacle(patient)
-        wanted = pulls.occasions.kinds if is_own else await pulls.wanted(patient)
+        is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.why_blocked(patient)
+        wanted = pulls.occasions.kinds if is_own else await pulls.wanted_types(patient)
         if not wanted:
-            return await self._unfollowed(patient, question)
+            return await self._of_unsynced(patient, question)
         return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
 
-    async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
+    async def _of_unsynced(self, patient: bytes, question: CoverageQuery) -> ChartCoverage:
         """Return the coverage of a chart that is not synchronised."""
         is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
-        return FileCoverage(lacks=await self._lacks_of_unfollowed(patient, is_own=question.is_own) if is_read else ())
+        return ChartCoverage(lacks=await self._gaps_of_unsynced(patient, is_own=question.is_own) if is_read else ())
 
-    async def _lacks_of_unfollowed(self, patient: bytes, *, is_own: bool = False) -> tuple[Lack, ...]:
-        return (Lack(cause, ()),) if (cause := await self._pulls.why_unfollowed(patient, is_own_look=is_own)) else ()
+    async def _gaps_of_unsynced(self, patient: bytes, *, is_own: bool = False) -> tuple[CoverageGap, ...]:
+        return (
+            (CoverageGap(cause, ()),) if (cause := await self._pulls.why_unsynced(patient, is_own_look=is_own)) else ()
+        )
 
-    async def copy_for_study(
+    async def sync_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float
     ) -> dict[bytes, list[RecordGap]]:
         """Synchronise the participants' charts, and return the gaps of the incomplete ones.
 
         Empty ``categories`` means all. The sync continues after ``timeout_s``, so a later export gets more.
         """
-        kinds, since_ms = kinds_of(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
+        kinds, since_ms = types_in_categories(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
         if not self._settings.fhir:
-            exported = {each: await self.of_exports(each, Question(is_own=True)) for each in patients}
-            return self._shown({patient: each.lacks for patient, each in exported.items() if each}, kinds)
+            exported = {each: await self.of_exports(each, CoverageQuery(is_own=True)) for each in patients}
+            return self._record_gaps({patient: each.lacks for patient, each in exported.items() if each}, kinds)
         for patient in patients:
             self._pulls.occasions.demand(patient, kinds, since_ms)
-        followed = [each for each in patients if await self._pulls.wanted(each)]
+        followed = [each for each in patients if await self._pulls.wanted_types(each)]
         for patient in followed:
             self._pulls.failures.pop(patient, None)
-        self._files.want(*followed)
-        wanted = dict.fromkeys(kinds, Since(0, since_ms))
+        self._files.enqueue(*followed)
+        wanted = dict.fromkeys(kinds, RequiredFreshness(0, since_ms))
         with trio.move_on_after(timeout_s):
             for patient in followed:
                 while patient in self._files.pending and self._is_copying(patient, wanted):  # noqa: ASYNC110
                     await trio.sleep(STUDY_POLL_S)
         # A stale copy is not a gap. Otherwise a study too large for the timeout could never export completely.
         wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
-        found = {each: self._lacks(each, wanted, files.get(each) or FileProgress()) for each in followed}
-        unfollowed = {each: await self._lacks_of_unfollowed(each) for each in patients if each not in found}
-        return self._shown({**found, **unfollowed}, kinds)
+        found = {each: self._gaps(each, wanted, files.get(each) or ChartSyncState()) for each in followed}
+        unfollowed = {each: await self._gaps_of_unsynced(each) for each in patients if each not in found}
+        return self._record_gaps({**found, **unfollowed}, kinds)
 
-    def _shown(self, found: Mapping[bytes, Sequence[Lack]], kinds: Collection[str]) -> dict[bytes, list[RecordGap]]:
+    def _record_gaps(
+        self, found: Mapping[bytes, Sequence[CoverageGap]], kinds: Collection[str]
+    ) -> dict[bytes, list[RecordGap]]:
         gaps = {
-            patient: [shown_gap(self._context.member, each) for each in lacks if each.concerns(kinds)]
+            patient: [to_record_gap(self._context.member, each) for each in lacks if each.concerns(kinds)]
             for patient, lacks in found.items()
         }
         return {patient: each for patient, each in gaps.items() if each}
 
-    def _is_copying(self, patient: bytes, wanted: Mapping[str, Since]) -> bool:
-        progress = self._progress.files.get(patient) or FileProgress()
+    def _is_copying(self, patient: bytes, wanted: Mapping[str, RequiredFreshness]) -> bool:
+        progress = self._progress.files.get(patient) or ChartSyncState()
         return bool(self._due(wanted, progress)) and patient not in self._pulls.failures
 
-    def _lacks(self, patient: bytes, wanted: Mapping[str, Since], progress: FileProgress) -> list[Lack]:
+    def _gaps(
+        self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState
+    ) -> list[CoverageGap]:
         is_failing = bool(self._ehr.outage) or patient in self._pulls.failures
         return [
-            *lack_of("unreachable" if is_failing else "copying", self._due(wanted, progress), progress),
-            *lacks_by_problems(progress.problems),
-            *lack_of("not_copied", self._left_out(wanted), FileProgress()),
+            *gaps_for_types("unreachable" if is_failing else "copying", self._due(wanted, progress), progress),
+            *gaps_from_problems(progress.problems),
+            *gaps_for_types("not_copied", self._left_out(wanted), ChartSyncState()),
         ]
 
     def _left_out(self, wanted: Collection[str]) -> list[str]:
@@ -152,10 +158,12 @@ class Coverage:
         usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
 
-    def _due(self, wanted: Mapping[str, Since], progress: FileProgress) -> list[str]:
-        return outdated(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(STALE_PERIODS))
+    def _due(self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState) -> list[str]:
+        return outdated_types(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(STALE_PERIODS))
 
-    def _to_reread(self, wanted: Mapping[str, Since], progress: FileProgress, kinds: Collection[str]) -> list[str]:
+    def _to_reread(
+        self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, kinds: Collection[str]
+    ) -> list[str]:
         """Return those of ``kinds`` that are refreshed for each reader, unless a sync of them is due anyway."""
         copied = {*self._pulls.kinds} & {*wanted} - {*self._due(wanted, progress)}
         return [kind for kind in FRESH_KINDS if kind in kinds and kind in copied]

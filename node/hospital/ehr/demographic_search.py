@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
-from node.hospital.ehr.ehr import Ehr, EhrRefusedError, Matches, parameter
+from node.hospital.ehr.client import EhrClient, EhrRefusedError, EhrSearchResult, escape_search_value
 from node.hospital.ehr.patients import is_replaced
 from node.hospital.ehr.presets import BirthSearch
-from node.hospital.ehr.searches import joined
+from node.hospital.ehr.searches import merge_search_results
 
 WORDS_MAX = 4
 SEARCHES_AT_ONCE = 8
@@ -23,34 +23,36 @@ _WRITTEN_OUT = str.maketrans(_UMLAUTS | {"Ä": "Ae", "Ö": "Oe", "Ü": "Ue"})
 _AS_UMLAUT = {letters: umlaut for umlaut, letters in _UMLAUTS.items()}
 
 
-class Born(NamedTuple):
+class BirthDateMatches(NamedTuple):
     """Patient resources with one birth date. ``doubt`` says why somebody may be missing."""
 
     patients: list[dict[str, Any]]
     doubt: str
 
 
-def find_by_birth(ehr: Ehr, day: str, name: str) -> Born:
+def search_by_birth_date(ehr: EhrClient, day: str, name: str) -> BirthDateMatches:
     """Return the current patients who were born on a day. ``name`` narrows the search only if the EHR requires that.
 
     Raises:
         EhrError: it does not answer.
     """
     query, ways = f"Patient?birthdate={day}", ehr.plan.preset.births
-    found = Matches({}, "the EHR requires the given name and the family name")
+    found = EhrSearchResult({}, "the EHR requires the given name and the family name")
     if "birthdate" in ways:
         answer = _search(ehr, query)
-        found = answer if isinstance(answer, Matches) else Matches({}, str(answer))
+        found = answer if isinstance(answer, EhrSearchResult) else EhrSearchResult({}, str(answer))
     if found.doubt or not found.resources:
         found = _search_by_name(ehr, query, name, found)
     try:
         patients = [*map(parse_resource, found.resources.values())]
     except (FhirError, ValueError, RecursionError) as error:
-        return Born([], f"a Patient of the EHR cannot be read: {error}")
-    return Born([each for each in patients if not is_replaced(each) and each.get("birthDate") == day], found.doubt)
+        return BirthDateMatches([], f"a Patient of the EHR cannot be read: {error}")
+    return BirthDateMatches(
+        [each for each in patients if not is_replaced(each) and each.get("birthDate") == day], found.doubt
+    )
 
 
-def _search_by_name(ehr: Ehr, query: str, name: str, before: Matches) -> Matches:
+def _search_by_name(ehr: EhrClient, query: str, name: str, before: EhrSearchResult) -> EhrSearchResult:
     """Try each form of name search. If the EHR accepts one, drop the warning of the search ``before``."""
     spellings = [each.replace(",", " ").split()[-WORDS_MAX:] for each in _spellings(name)]
     asked = {
@@ -61,14 +63,19 @@ def _search_by_name(ehr: Ehr, query: str, name: str, before: Matches) -> Matches
     }
     with ThreadPoolExecutor(SEARCHES_AT_ONCE) as threads:
         answers = dict(zip(asked, threads.map(lambda each: _search(ehr, each), asked), strict=True))
-    refusals = {asked[each]: answer for each, answer in answers.items() if not isinstance(answer, Matches)}
-    found = joined([Matches(before.resources, ""), *(each for each in answers.values() if isinstance(each, Matches))])
+    refusals = {asked[each]: answer for each, answer in answers.items() if not isinstance(answer, EhrSearchResult)}
+    found = merge_search_results(
+        [
+            EhrSearchResult(before.resources, ""),
+            *(each for each in answers.values() if isinstance(each, EhrSearchResult)),
+        ]
+    )
     if {*asked.values()} - refusals.keys() or not before.doubt:
         return found
-    return Matches(found.resources, str(next(iter(refusals.values()), before.doubt)))
+    return EhrSearchResult(found.resources, str(next(iter(refusals.values()), before.doubt)))
 
 
-def _search(ehr: Ehr, query: str) -> Matches | EhrRefusedError:
+def _search(ehr: EhrClient, query: str) -> EhrSearchResult | EhrRefusedError:
     try:
         return ehr.search(query)
     except EhrRefusedError as error:
@@ -86,9 +93,9 @@ def _parameters(way: BirthSearch, words: Sequence[str]) -> Iterator[str]:
     if way == "given and family":
         for place in range(1, len(words)):
             for given, family in ((words[0], words[place:]), (words[place], words[:place])):
-                yield f"given={parameter(given)}&family={parameter(' '.join(family))}"
+                yield f"given={escape_search_value(given)}&family={escape_search_value(' '.join(family))}"
     elif way == "family":
         parts = (" ".join(part) for place in range(2, len(words)) for part in (words[:place], words[-place:]))
-        yield from (f"family={parameter(each)}" for each in (*words, *parts))
+        yield from (f"family={escape_search_value(each)}" for each in (*words, *parts))
     elif way == "name":
-        yield from (f"name={parameter(each)}" for each in (*words, " ".join(words)) if each)
+        yield from (f"name={escape_search_value(each)}" for each in (*words, " ".join(words)) if each)

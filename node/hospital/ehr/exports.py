@@ -5,21 +5,21 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from node.formats.analysis.identity_keys import addresses_in, short_name
+from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.ehr import NAME, Ehr, name_of
-from node.hospital.ehr.ingest import SYSTEM, Intake, Tally
-from node.hospital.ehr.inventories import Inventories, Inventory
-from node.hospital.ehr.merges import Merges
-from node.hospital.ehr.patients import EhrPerson, is_replaced, successor_of
-from node.hospital.ehr.sync import Pulls, ask
+from node.hospital.ehr.client import NAME, EhrClient, relative_reference_of
+from node.hospital.ehr.ingest import SYSTEM, EhrIngester, SyncResult
+from node.hospital.ehr.inventories import ExportReconciler, Inventory
+from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.patients import EhrPerson, is_replaced, merge_survivor_of
+from node.hospital.ehr.sync import ChartSynchroniser, run_ehr_request
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.people.protections import FORGOTTEN, PROTECTED, marks_of_ehr
-from node.hospital.people.unclaimed import Registrar, RegistrationError
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.protections import FORGOTTEN, PROTECTED, protection_flags_from_ehr
+from node.hospital.people.unclaimed import PatientRegistrar, RegistrationError
+from node.hospital.vault.data_keys import DataKeyStore
 
 UNKNOWN_SERVER = "https://ehr.invalid"
 """Stands for the address of an EHR that gives only exports."""
@@ -27,28 +27,28 @@ _PATIENT = b"number at the source of "
 _MEDICATION = b"medicine at the source: "
 
 
-class ExportedFile(NamedTuple):
+class ChartImportResult(NamedTuple):
     """The result of importing one patient. Without a ``patient``, ``standing`` is the code of the reason."""
 
     patient: bytes | None
     standing: str
-    tally: Tally
+    tally: SyncResult
 
 
-class Exports:
+class BulkImporter:
     """Ingests the Bulk Data exports of one hospital's EHR."""
 
     def __init__(
         self,
-        ehr: Ehr,
+        ehr: EhrClient,
         system: str,
-        data_keys: DataKeys,
-        numbers: PatientNumbers,
-        registrar: Registrar,
-        intake: Intake,
-        pulls: Pulls,
-        merges: Merges,
-        inventories: Inventories,
+        data_keys: DataKeyStore,
+        numbers: MrnIndex,
+        registrar: PatientRegistrar,
+        intake: EhrIngester,
+        pulls: ChartSynchroniser,
+        merges: MergeReconciler,
+        inventories: ExportReconciler,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         self._ehr, self._system, self._data_keys = ehr, system, data_keys
@@ -56,7 +56,7 @@ class Exports:
         self._merges = merges
         self.inventories = inventories
 
-    async def take(
+    async def import_patient(
         self,
         name: str,
         stated: bytes,
@@ -65,7 +65,7 @@ class Exports:
         *,
         registers: bool,
         survivor: bytes = b"",
-    ) -> ExportedFile:
+    ) -> ChartImportResult:
         """Ingest resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
 
         ``survivor`` is the Patient of the export that replaces it.
@@ -74,40 +74,42 @@ class Exports:
         Raises:
             EhrError, FilingError, LabelKeyError, RegistrationError, VaultError: try again later.
         """
-        nothing = Tally({}, [])
+        nothing = SyncResult({}, [])
         try:
             person = await self._person(name, stated, survivor)
         except (FhirError, ValueError, RecursionError):
-            return ExportedFile(None, "fhir.invalid", nothing)
+            return ChartImportResult(None, "fhir.invalid", nothing)
         first = person._replace(resources=person.resources[:1])
-        if not (numbers := first.numbers(self._system)):
-            return ExportedFile(None, "source.no_number" if person.ids else "source.no_patient", nothing)
+        if not (numbers := first.mrns(self._system)):
+            return ChartImportResult(None, "source.no_number" if person.ids else "source.no_patient", nothing)
         resource = person.resources[0]
         is_known = bool(await self._owner(first))
         if not is_known and (not registers or is_replaced(resource)):
-            return ExportedFile(None, "patient.unknown", nothing)
+            return ChartImportResult(None, "patient.unknown", nothing)
         # A Patient that was only remembered has no labels.
         if (stated and len(person.ids) == 1) or "meta" in resource:
-            await self._registrar.protections.learn(numbers, marks_of_ehr(person.resources))
+            await self._registrar.protections.learn(numbers, protection_flags_from_ehr(person.resources))
         if obstacle := await in_thread(self._obstacle, numbers, is_known):
-            return ExportedFile(None, obstacle, nothing)
+            return ChartImportResult(None, obstacle, nothing)
         try:
             patient, is_new = await self._registrar.register(numbers, demographics_of([resource]))
         except RegistrationError as error:
             if error.is_passing:
                 raise
-            return ExportedFile(None, "patient.unknown" if error.code == "registration.off" else error.code, nothing)
-        if obstacle := await self._pulls.obstacle(patient):
-            return ExportedFile(None, obstacle, nothing)
+            return ChartImportResult(
+                None, "patient.unknown" if error.code == "registration.off" else error.code, nothing
+            )
+        if obstacle := await self._pulls.why_blocked(patient):
+            return ChartImportResult(None, obstacle, nothing)
         if not resources:
             await in_thread(self._remember, person)
         own = person._replace(resources=person.resources[-1:])
         tally = await self.inventories.compare(patient, own, inventory) if inventory else nothing
         if resources:
             medicines = {} if self._ehr.base else await in_thread(self._medicines, resources)
-            filed = await self._pulls.take_export(patient, person, medicines | {**resources})
-            tally = Tally(tally.answers | filed.answers, filed.problems)
-        return ExportedFile(patient, "registered" if is_new else "linked", tally)
+            filed = await self._pulls.ingest_export(patient, person, medicines | {**resources})
+            tally = SyncResult(tally.answers | filed.answers, filed.problems)
+        return ChartImportResult(patient, "registered" if is_new else "linked", tally)
 
     async def delete(self, names: Sequence[str], system: str) -> int:
         """Withdraw the records of deleted resources, and return how many were current.
@@ -121,7 +123,7 @@ class Exports:
         for name in names:
             for server, sender in (*origins, *([("", system)] if system else ())):
                 for patient, record in await self._intake.find(name, server, sender):
-                    count += await self._pulls.take_deletion(patient, name, record)
+                    count += await self._pulls.apply_deletion(patient, name, record)
         return count
 
     async def _person(self, name: str, stated: bytes, survivor: bytes) -> EhrPerson:
@@ -130,21 +132,21 @@ class Exports:
         person = EhrPerson((resource,) if resource else (), self._ehr.base or UNKNOWN_SERVER)
         if resource and stated and not is_replaced(resource):
             await self._undo_merge(name, person)
-        elif resource and (successor := successor_of(resource)) and not await self._owner(person):
-            other = await self._patient(name_of(survivor) or successor, survivor)
+        elif resource and (successor := merge_survivor_of(resource)) and not await self._owner(person):
+            other = await self._patient(relative_reference_of(survivor) or successor, survivor)
             return person._replace(resources=(other, resource)) if other else person
         return person
 
     async def _undo_merge(self, name: str, person: EhrPerson) -> None:
         """Remove a patient from the chart of the survivor that an earlier export named."""
-        before = await in_thread(self._data_keys.find_known, _PATIENT + name.encode())
-        if before and (successor := successor_of(parse_resource(before))):
+        before = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
+        if before and (successor := merge_survivor_of(parse_resource(before))):
             survivor = await self._patient(successor, b"")
-            number = person.number_of(person.ids[0], self._system)
+            number = person.mrn_of(person.ids[0], self._system)
             patient = await self._owner(person._replace(resources=(survivor,))) if survivor else None
             if patient and await self._pulls.numbers_of(patient) != (number,):
                 await self._merges.separate(patient, [number])
-            await in_thread(self._data_keys.forget_known, _PATIENT + name.encode())
+            await in_thread(self._data_keys.erase_value, _PATIENT + name.encode())
 
     def _obstacle(self, numbers: Sequence[str], is_known: bool) -> str:
         """Return the code of the reason why an export must not register a patient, if any."""
@@ -153,15 +155,15 @@ class Exports:
         return "" if is_known or self._registrar.protections.policy_for(numbers) == "open" else PROTECTED
 
     async def _owner(self, person: EhrPerson) -> bytes | None:
-        return await in_thread(lambda: next(filter(None, map(self._numbers.owner, person.numbers(self._system))), None))
+        return await in_thread(lambda: next(filter(None, map(self._numbers.owner, person.mrns(self._system))), None))
 
     async def _patient(self, name: str, stated: bytes) -> dict[str, Any] | None:
         """Return a Patient. An export of changes lacks those that have not changed."""
         content: bytes | None = stated
         if not content:
-            content = await in_thread(self._data_keys.find_known, _PATIENT + name.encode())
+            content = await in_thread(self._data_keys.get_value, _PATIENT + name.encode())
         if not content and self._ehr.base:
-            content = await ask(self._ehr.read, name)
+            content = await run_ehr_request(self._ehr.read, name)
         resource = parse_resource(content) if content else None
         return resource if isinstance(resource, dict) and f"Patient/{resource.get('id')}" == name else None
 
@@ -170,12 +172,16 @@ class Exports:
 
         An export of changes lacks a Medication that has not changed, and the EHR cannot be asked.
         """
-        named = {short_name(address).removeprefix("/") for each in resources.values() for address in addresses_in(each)}
+        named = {
+            to_relative_reference(address).removeprefix("/")
+            for each in resources.values()
+            for address in references_and_urls_in(each)
+        }
         earlier = dict[str, bytes]()
         for name in (each for each in named if each.startswith("Medication/") and NAME.fullmatch(each)):
-            stored = self._data_keys.find_known(_MEDICATION + name.encode())
+            stored = self._data_keys.get_value(_MEDICATION + name.encode())
             if name in resources and resources[name] != stored:
-                self._data_keys.keep_known(_MEDICATION + name.encode(), resources[name])
+                self._data_keys.put_value(_MEDICATION + name.encode(), resources[name])
             elif stored:
                 earlier[name] = stored
         return earlier
@@ -183,9 +189,9 @@ class Exports:
     def _remember(self, person: EhrPerson) -> None:
         """Store the MRNs of a patient, and of a duplicate also its survivor."""
         for own_id in person.ids:
-            numbers = person.without({*person.ids} - {own_id}).numbers(self._system)
+            numbers = person.without({*person.ids} - {own_id}).mrns(self._system)
             identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in numbers]
             patient: dict[str, Any] = {"resourceType": "Patient", "id": own_id, "identifier": identifiers}
             if own_id != person.ids[0]:
                 patient["link"] = [{"type": "replaced-by", "other": {"reference": f"Patient/{person.ids[0]}"}}]
-            self._data_keys.keep_known(_PATIENT + f"Patient/{own_id}".encode(), msgspec.json.encode(patient))
+            self._data_keys.put_value(_PATIENT + f"Patient/{own_id}".encode(), msgspec.json.encode(patient))

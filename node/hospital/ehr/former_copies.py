@@ -10,51 +10,51 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
-from node.hospital.ehr.progress import COPIES, Copies, read_row
-from node.hospital.ehr.visits import Histories
+from node.hospital.ehr.progress import COPIES, CopyIndex, read_index_row
+from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.context import MemberContext
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 
 _ADOPTED = "adoptedcopies"
 
 
-def adopt_source(old: DataKeys, own: DataKeys, patients: Iterable[bytes]) -> None:
+def adopt_sync_state(old: DataKeyStore, own: DataKeyStore, patients: Iterable[bytes]) -> None:
     """Adopt a predecessor's visits and copy indexes. The indexes apply once this hospital reads the same EHR."""
-    Histories(own).adopt(old)
+    VisitHistoryStore(own).adopt(old)
     for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
         _adopt(own, patient, _all_lists(old, patient))
     # A chart that nobody has read since it got an MRN is still indexed under the MRN's former chart.
-    numbers = PatientNumbers(old)
+    numbers = MrnIndex(old)
     for patient in patients:
-        for number, source in numbers.former_files(patient):
+        for number, source in numbers.former_charts(patient):
             left = [replace(each, numbers=(*each.numbers, number)) for each in _all_lists(old, source)]
             _adopt(own, patient, [*_all_lists(old, patient), *left])
 
 
-def _adopt(own: DataKeys, patient: bytes, lists: list[Copies]) -> None:
+def _adopt(own: DataKeyStore, patient: bytes, lists: list[CopyIndex]) -> None:
     others = [each for each in _adopted(own, patient) if each not in lists]
     own.rows(_ADOPTED).put(patient, msgspec.msgpack.encode(lists + others))
 
 
-def _all_lists(data_keys: DataKeys, patient: bytes) -> list[Copies]:
-    return [*filter(None, [read_row(data_keys.rows(COPIES), patient, Copies)]), *_adopted(data_keys, patient)]
+def _all_lists(data_keys: DataKeyStore, patient: bytes) -> list[CopyIndex]:
+    return [*filter(None, [read_index_row(data_keys.rows(COPIES), patient, CopyIndex)]), *_adopted(data_keys, patient)]
 
 
-def _adopted(data_keys: DataKeys, patient: bytes) -> list[Copies]:
-    return read_row(data_keys.rows(_ADOPTED), patient, list[Copies]) or []
+def _adopted(data_keys: DataKeyStore, patient: bytes) -> list[CopyIndex]:
+    return read_index_row(data_keys.rows(_ADOPTED), patient, list[CopyIndex]) or []
 
 
-class FormerCopies:
+class FormerCopyIndexes:
     """Completes a chart's copy index from the indexes of former charts and of predecessors."""
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys, numbers: PatientNumbers, server: str) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore, numbers: MrnIndex, server: str) -> None:
         """``server`` is the address of this hospital's EHR."""
         self._context, self._data_keys, self._numbers, self._server = context, data_keys, numbers, server
 
-    def add_to(self, patient: bytes, copies: Copies) -> None:
+    def add_to(self, patient: bytes, copies: CopyIndex) -> None:
         """Add the records that a chart has inherited from other indexes, and their data on the EHR's patients."""
         for former in self._lists(patient, copies):
             lacking = ((name, each) for name, each in former.entries.items() if name not in copies.entries)
@@ -71,9 +71,9 @@ class FormerCopies:
                 separated = {number: each for number, each in former.separated.items() if number not in copies.numbers}
                 copies.separated = separated | copies.separated
 
-    def _lists(self, patient: bytes, own: Copies) -> Iterator[Copies]:
-        for did in dict.fromkeys((patient, *(source for _, source in self._numbers.former_files(patient)))):
-            if did != patient and (left := read_row(self._data_keys.rows(COPIES), did, Copies)):
+    def _lists(self, patient: bytes, own: CopyIndex) -> Iterator[CopyIndex]:
+        for did in dict.fromkeys((patient, *(source for _, source in self._numbers.former_charts(patient)))):
+            if did != patient and (left := read_index_row(self._data_keys.rows(COPIES), did, CopyIndex)):
                 yield left
             for adopted in _adopted(self._data_keys, did):
                 # Another EHR has other resources under the same ids.

@@ -7,8 +7,8 @@ import msgspec
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.codec import Uint, Value
-from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_FILE, FileProgress, Problem
-from node.ledger.views.rendering import show_time_ms
+from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_CHART, ChartSyncState, SyncProblem
+from node.ledger.views.rendering import format_time_ms
 
 FRESH_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement")
 """The types that the EHR is asked for again when somebody reads them."""
@@ -23,7 +23,7 @@ _CAUSES = {"source.partial": "withheld"}
 """The cause of a gap, by the code of a problem with one type or entry. All other such problems are ``refused``."""
 
 
-class Lack(Value, frozen=True):
+class CoverageGap(Value, frozen=True):
     """A ``RecordGap`` as its hospital sends it. ``as_of_ms`` is 0 if a type was never read from the EHR."""
 
     cause: Annotated[str, msgspec.Meta(pattern=r"\A[a-z_]{1,32}\Z")]
@@ -35,7 +35,7 @@ class Lack(Value, frozen=True):
         return not self.kinds or any(kind in kinds for kind in self.kinds)
 
 
-class Question(Value, frozen=True, kw_only=True):
+class CoverageQuery(Value, frozen=True, kw_only=True):
     """Which data of a chart a reader needs, and how fresh it must be.
 
     Attributes:
@@ -49,41 +49,41 @@ class Question(Value, frozen=True, kw_only=True):
     is_export: bool = False
 
 
-class FileCoverage(Value, frozen=True, kw_only=True):
+class ChartCoverage(Value, frozen=True, kw_only=True):
     """A chart's gaps (``lacks``), and when each type was last read. ``is_rereading``: a refresh is running."""
 
-    lacks: Annotated[tuple[Lack, ...], msgspec.Meta(max_length=16)] = ()
+    lacks: Annotated[tuple[CoverageGap, ...], msgspec.Meta(max_length=16)] = ()
     read_ms: Annotated[tuple[tuple[_Kind, Uint], ...], msgspec.Meta(max_length=64)] = ()
     is_rereading: bool = False
 
 
-def shown_gap(member: str, lack: Lack) -> RecordGap:
+def to_record_gap(member: str, lack: CoverageGap) -> RecordGap:
     """Convert a member's gap to the form in API responses."""
-    as_of = show_time_ms(lack.as_of_ms) if lack.as_of_ms else None
+    as_of = format_time_ms(lack.as_of_ms) if lack.as_of_ms else None
     return RecordGap(member=member, cause=lack.cause, types=[*lack.kinds], as_of=as_of)
 
 
-def lack_of(cause: str, kinds: Sequence[str], progress: FileProgress) -> list[Lack]:
+def gaps_for_types(cause: str, kinds: Sequence[str], progress: ChartSyncState) -> list[CoverageGap]:
     """Return one gap for ``kinds``, with the age of their copy; an empty list if ``kinds`` is empty."""
-    return [Lack(cause, tuple(kinds), _read_at_ms(kinds, progress))] if kinds else []
+    return [CoverageGap(cause, tuple(kinds), _read_at_ms(kinds, progress))] if kinds else []
 
 
-def _read_at_ms(kinds: Iterable[str], progress: FileProgress) -> int:
+def _read_at_ms(kinds: Iterable[str], progress: ChartSyncState) -> int:
     """Return when the oldest of some types was read from the EHR; 0 if one never was."""
     return min((progress.readings[kind].time_ms if kind in progress.readings else 0 for kind in kinds), default=0)
 
 
-def lacks_by_problems(problems: Iterable[Problem]) -> list[Lack]:
+def gaps_from_problems(problems: Iterable[SyncProblem]) -> list[CoverageGap]:
     """Return one gap for each cause among a chart's sync problems."""
     kinds = dict[str, dict[str, None]]()
     for problem in problems:
         if problem.code != STAY_UNREAD:
             kinds.setdefault(_cause_of(problem), {})[problem.kind] = None
-    return [Lack(cause, () if WHOLE_FILE in each else tuple(each)) for cause, each in kinds.items()]
+    return [CoverageGap(cause, () if WHOLE_CHART in each else tuple(each)) for cause, each in kinds.items()]
 
 
-def _cause_of(problem: Problem) -> str:
+def _cause_of(problem: SyncProblem) -> str:
     """A problem with the whole chart means an uncertain identity, unless the EHR has refused the search."""
-    if problem.kind == WHOLE_FILE and problem.code != "source.refused":
+    if problem.kind == WHOLE_CHART and problem.code != "source.refused":
         return "identity"
     return _CAUSES.get(problem.code, "refused")

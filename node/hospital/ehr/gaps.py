@@ -14,18 +14,33 @@ from msgspec.structs import replace
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
-from node.hospital.ehr.gap_messages import FRESH_KINDS, REREAD_S, FileCoverage, Kinds, Lack, Question, shown_gap
-from node.hospital.ehr.sync_triggers import may_add
+from node.hospital.ehr.gap_messages import (
+    FRESH_KINDS,
+    REREAD_S,
+    ChartCoverage,
+    CoverageGap,
+    CoverageQuery,
+    Kinds,
+    to_record_gap,
+)
+from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import CUSTODIANS, MEMBER_NAMES, PEOPLE, acts_for, former_hospitals, present_name
-from node.ledger.contracts.signers import acting_names
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBER_NAMES,
+    PEOPLE,
+    acts_for,
+    current_member_name,
+    former_hospitals,
+)
+from node.ledger.contracts.signers import active_member_names
 from node.ledger.network.peers import NO_SUCH_SERVICE
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 
 REQUEST_TIMEOUT_S = 2.0
 """A clinician waits for this."""
@@ -41,71 +56,75 @@ class GapRequest(Value, frozen=True):
 
     patient: Bytes32
     height: Uint
-    question: Question
+    question: CoverageQuery
 
 
-class GapAnswer(Value, frozen=True):
+class GapResponse(Value, frozen=True):
     """The coverage; None without an EHR connection. All other records are registered up to ``height``."""
 
     height: Uint
-    coverage: FileCoverage | None
+    coverage: ChartCoverage | None
 
 
-class FirstGapRequest(Value, frozen=True):
+class GapRequestV1(Value, frozen=True):
     """A ``GapRequest`` in release 0.6.0."""
 
     patient: Bytes32
     height: Uint
 
 
-class FirstLack(Value, frozen=True):
+class CoverageGapV1(Value, frozen=True):
     """A ``CoverageGap`` in release 0.6.0, which rejects other causes."""
 
     cause: Literal["copying", "unreachable", "refused"]
     kinds: Kinds
 
 
-class FirstGapAnswer(Value, frozen=True):
+class GapResponseV1(Value, frozen=True):
     """A ``GapResponse`` in release 0.6.0."""
 
     has_source: bool
     height: Uint
-    lacks: Annotated[tuple[FirstLack, ...], msgspec.Meta(max_length=8)]
+    lacks: Annotated[tuple[CoverageGapV1, ...], msgspec.Meta(max_length=8)]
 
 
-GAPS_SERVICE: PeerService[GapRequest, GapAnswer] = PeerService(
-    "source.gaps/2", Form(GapRequest, 8 << 10), Form(GapAnswer, 80 << 10), REQUEST_TIMEOUT_S, logger="caretrace.source"
+GAPS_SERVICE: PeerService[GapRequest, GapResponse] = PeerService(
+    "source.gaps/2",
+    Form(GapRequest, 8 << 10),
+    Form(GapResponse, 80 << 10),
+    REQUEST_TIMEOUT_S,
+    logger="caretrace.source",
 )
-FIRST_GAPS_SERVICE: PeerService[FirstGapRequest, FirstGapAnswer] = PeerService(
+GAPS_SERVICE_V1: PeerService[GapRequestV1, GapResponseV1] = PeerService(
     "source.gaps",
-    Form(FirstGapRequest, 64),
-    Form(FirstGapAnswer, 40 << 10),
+    Form(GapRequestV1, 64),
+    Form(GapResponseV1, 40 << 10),
     REQUEST_TIMEOUT_S,
     logger="caretrace.source",
 )
 _MEMBERS: Form[tuple[str, ...]] = Form(tuple[MemberName, ...], 64 << 10)
-_UNREACHABLE = FileCoverage(lacks=(Lack("unreachable", ()),))
-_NO_QUESTION = Question()
+_UNREACHABLE = ChartCoverage(lacks=(CoverageGap("unreachable", ()),))
+_DEFAULT_QUERY = CoverageQuery()
 
 
-class Completeness(NamedTuple):
+class ChartCompleteness(NamedTuple):
     """The gaps in a list of records, and when the hospitals last read their EHRs."""
 
     gaps: list[RecordGap]
     ehr_copies: list[EhrCopy]
 
 
-class Gaps:
+class GapExchange:
     """Requests a chart's gaps from the other hospitals, and serves their requests.
 
     Attributes:
         own: returns this hospital's coverage. It is None, or returns None, without an EHR connection.
     """
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Begin without an EHR connection."""
         self._context, self._data_keys = context, data_keys
-        self.own: Callable[[bytes, Question], Awaitable[FileCoverage | None]] | None = None
+        self.own: Callable[[bytes, CoverageQuery], Awaitable[ChartCoverage | None]] | None = None
         self._sources: set[str] | None = None
         self._without_source: set[str] = set()
         self._skipped_until: dict[str, float] = {}
@@ -115,12 +134,12 @@ class Gaps:
         self._without_source.discard(member)
         self._skipped_until.pop(member, None)
 
-    async def find(self, patient: bytes, question: Question = _NO_QUESTION) -> Completeness:
+    async def find(self, patient: bytes, question: CoverageQuery = _DEFAULT_QUERY) -> ChartCompleteness:
         """Return a chart's gaps. Call this before listing records: the ledger then has all that are not in a gap."""
         if self._sources is None:
-            stored = await in_thread(self._data_keys.find_known, _SOURCES, reads_only=True)
+            stored = await in_thread(self._data_keys.get_value, _SOURCES, reads_only=True)
             self._sources = {*_MEMBERS.decode(stored)} if stored else set()
-        found, sources, now = dict[str, FileCoverage](), self._sources, trio.current_time()
+        found, sources, now = dict[str, ChartCoverage](), self._sources, trio.current_time()
         # A hospital can import its first export without a restart, so those of the patient are always asked.
         skipped = {member for member, until in self._skipped_until.items() if now < until}
         before, unasked = {*sources}, (self._without_source | skipped) - self._hospitals_of(patient)
@@ -131,61 +150,63 @@ class Gaps:
                 found[member] = await self._coverage_at(member, patient, replace(question, is_export=False), sources)
 
         async with trio.open_nursery() as nursery:
-            for member in acting_names(MEMBER_NAMES.get(self._context.state), self._context.state):
+            for member in active_member_names(MEMBER_NAMES.get(self._context.state), self._context.state):
                 if member not in unasked and not (member in skipped and member in self._without_source):
                     nursery.start_soon(ask, member)
         if sources != before:
             try:
-                await in_thread(self._data_keys.keep_known, _SOURCES, encode(sorted(sources)))
+                await in_thread(self._data_keys.put_value, _SOURCES, encode(sorted(sources)))
             except VaultError as error:
                 log.warning("cannot store which members have an EHR connection: %s", error)
         return _completeness(found)
 
-    async def _coverage_at(self, member: str, patient: bytes, question: Question, sources: set[str]) -> FileCoverage:
+    async def _coverage_at(
+        self, member: str, patient: bytes, question: CoverageQuery, sources: set[str]
+    ) -> ChartCoverage:
         context = self._context
         if member == context.member:
-            return await self._own_coverage(patient, question) or FileCoverage()
+            return await self._own_coverage(patient, question) or ChartCoverage()
         answer = await self._ask(member, GapRequest(patient, context.ledger.head.height, question))
         if answer is None:
-            may_copy = member in sources and may_add(context.state, patient, member, context.wall_ms())
+            may_copy = member in sources and may_add_records(context.state, patient, member, context.wall_ms())
             if may_copy or (member not in self._without_source and member in self._hospitals_of(patient)):
                 return _UNREACHABLE
             self._skipped_until[member] = trio.current_time() + (0 if member in sources else SILENCE_S)
-            return FileCoverage()
+            return ChartCoverage()
         if answer.coverage is None:
             sources.discard(member)
             self._without_source.add(member)
-            return FileCoverage()
+            return ChartCoverage()
         sources.add(member)
         self._without_source.discard(member)
         with trio.move_on_after(REQUEST_TIMEOUT_S):
             if await context.catch_up(answer.height):
                 return answer.coverage
         if member in self._hospitals_of(patient):
-            return FileCoverage(lacks=(Lack("copying", ()),))
-        return FileCoverage(lacks=answer.coverage.lacks)
+            return ChartCoverage(lacks=(CoverageGap("copying", ()),))
+        return ChartCoverage(lacks=answer.coverage.lacks)
 
-    async def _own_coverage(self, patient: bytes, question: Question) -> FileCoverage | None:
+    async def _own_coverage(self, patient: bytes, question: CoverageQuery) -> ChartCoverage | None:
         try:
             return await self.own(patient, question) if self.own else None
         except VaultError as error:
             log.error("cannot determine the gaps in a patient's chart: %s", error)
             return _UNREACHABLE
 
-    async def _ask(self, member: str, request: GapRequest) -> GapAnswer | None:
+    async def _ask(self, member: str, request: GapRequest) -> GapResponse | None:
         """Return a member's response, even from release 0.6.0. Earlier releases have no EHR connection."""
         peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
-        if answer := await GAPS_SERVICE.ask(peers, member, request):
+        if answer := await GAPS_SERVICE.try_request(peers, member, request):
             return answer
-        left_s, asked = deadline - trio.current_time(), FirstGapRequest(request.patient, request.height)
+        left_s, asked = deadline - trio.current_time(), GapRequestV1(request.patient, request.height)
         if left_s <= 0:
             return None
         try:
-            first = await FIRST_GAPS_SERVICE.request(peers, member, asked, left_s)
+            first = await GAPS_SERVICE_V1.request(peers, member, asked, left_s)
         except (PeerUnreachableError, DecodeError) as error:
-            return GapAnswer(0, None) if str(error) == NO_SUCH_SERVICE else None
-        coverage = FileCoverage(lacks=tuple(Lack(each.cause, each.kinds) for each in first.lacks))
-        return GapAnswer(first.height, coverage if first.has_source else None)
+            return GapResponse(0, None) if str(error) == NO_SUCH_SERVICE else None
+        coverage = ChartCoverage(lacks=tuple(CoverageGap(each.cause, each.kinds) for each in first.lacks))
+        return GapResponse(first.height, coverage if first.has_source else None)
 
     def _hospitals_of(self, patient: bytes) -> set[str]:
         """Return the members that the ledger connects with a patient."""
@@ -193,23 +214,23 @@ class Gaps:
         if (person := PEOPLE.get(state, patient)) is None:
             return set()
         names = (*CUSTODIANS.get(state, patient), person.member, *former_hospitals(state, patient))
-        return {present_name(name, state) for name in names}
+        return {current_member_name(name, state) for name in names}
 
     @GAPS_SERVICE.handler
-    async def on_request(self, peer: str, request: GapRequest) -> GapAnswer:
+    async def on_request(self, peer: str, request: GapRequest) -> GapResponse:
         """Respond to any member. Reveal nothing about a patient unless the ledger lets somebody read their chart."""
         return await self._answer(peer, request)
 
-    @FIRST_GAPS_SERVICE.handler
-    async def on_first_request(self, peer: str, request: FirstGapRequest) -> FirstGapAnswer:
+    @GAPS_SERVICE_V1.handler
+    async def on_v1_request(self, peer: str, request: GapRequestV1) -> GapResponseV1:
         """Answer a member with release 0.6.0."""
-        answer = await self._answer(peer, GapRequest(request.patient, request.height, Question(fresh=FRESH_KINDS)))
+        answer = await self._answer(peer, GapRequest(request.patient, request.height, CoverageQuery(fresh=FRESH_KINDS)))
         lacks = answer.coverage.lacks if answer.coverage else ()
-        return FirstGapAnswer(answer.coverage is not None, answer.height, tuple(map(_as_first, lacks)))
+        return GapResponseV1(answer.coverage is not None, answer.height, tuple(map(_as_v1, lacks)))
 
-    async def _answer(self, peer: str, request: GapRequest) -> GapAnswer:
+    async def _answer(self, peer: str, request: GapRequest) -> GapResponse:
         if self.own is None:
-            return GapAnswer(0, None)
+            return GapResponse(0, None)
         context, patient, is_current = self._context, request.patient, False
         # Without the asker's blocks, this node may not know of the emergency yet.
         with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
@@ -218,24 +239,26 @@ class Gaps:
         # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
         # ledger.
         is_believed = person is not None and acts_for(peer, person.member, context.state)
-        question = request.question if is_believed else Question(fresh=request.question.fresh)
+        question = request.question if is_believed else CoverageQuery(fresh=request.question.fresh)
         coverage = await self._own_coverage(patient, question) if is_current or not is_concerned else _UNREACHABLE
-        if coverage == FileCoverage() and is_concerned and question != request.question:
-            coverage = FileCoverage(lacks=(Lack("not_copied", ()),))
-        return GapAnswer(context.ledger.head.height, coverage)
+        if coverage == ChartCoverage() and is_concerned and question != request.question:
+            coverage = ChartCoverage(lacks=(CoverageGap("not_copied", ()),))
+        return GapResponse(context.ledger.head.height, coverage)
 
 
-def _completeness(found: dict[str, FileCoverage]) -> Completeness:
+def _completeness(found: dict[str, ChartCoverage]) -> ChartCompleteness:
     members = sorted(found)
     copies = [
-        EhrCopy(member=member, as_of={kind: show_time_ms(time_ms) for kind, time_ms in found[member].read_ms})
+        EhrCopy(member=member, as_of={kind: format_time_ms(time_ms) for kind, time_ms in found[member].read_ms})
         for member in members
         if found[member].read_ms
     ]
-    return Completeness([shown_gap(member, each) for member in members for each in found[member].lacks], copies)
+    return ChartCompleteness(
+        [to_record_gap(member, each) for member in members for each in found[member].lacks], copies
+    )
 
 
-def _as_first(lack: Lack) -> FirstLack:
+def _as_v1(lack: CoverageGap) -> CoverageGapV1:
     if lack.cause == "copying":
-        return FirstLack("copying", lack.kinds)
-    return FirstLack("unreachable" if lack.cause in ("unreachable", "outdated") else "refused", lack.kinds)
+        return CoverageGapV1("copying", lack.kinds)
+    return CoverageGapV1("unreachable" if lack.cause in ("unreachable", "outdated") else "refused", lack.kinds)

@@ -12,24 +12,31 @@ from typing import NamedTuple
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
-from node.formats.analysis.bundles import PART_TYPES, BundleEntry, insert_parts
-from node.formats.analysis.classification import Classification, classify
-from node.formats.analysis.identity_keys import NO_FACTS, facts_of, file_parts, keyed, medicine_of, referred_first
+from node.formats.analysis.bundles import INLINED_TYPES, BundleEntry, inline_binaries_and_medications
+from node.formats.analysis.classification import Classification, classify_resource
+from node.formats.analysis.identity_keys import (
+    NO_IDENTITY_KEYS,
+    blind_identity_keys,
+    dependency_order,
+    identity_keys_of,
+    inherit_classifications,
+    medication_name_of,
+)
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
-from node.formats.fhir.patient_matching import PatientNames
+from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.progress import Copies, Copy, Problem, problem
-from node.hospital.member.custodian import why_refused
+from node.hospital.ehr.progress import CopiedResource, CopyIndex, SyncProblem, make_sync_problem
+from node.hospital.member.custodian import wait_for_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_view import PatientFile
-from node.hospital.records.filing import Filing
-from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle
-from node.hospital.records.ingest_executor import COMMIT_S, Storing
-from node.hospital.records.ingest_request import Entry, FilingParts, FilingResult, Wishes
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
+from node.hospital.records.ingest_planner import DeliveredContent, DeliveryError, IngestError, IngestErrorKind
+from node.hospital.records.ingest_request import IngestComponents, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.labels import LabelError
-from node.hospital.records.record_identity import How
-from node.hospital.records.uploads import About, DepositError
+from node.hospital.records.record_identity import DeliveryOptions
+from node.hospital.records.uploads import RecordMetadata, UploadError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 
@@ -40,12 +47,12 @@ NOT_PERMITTED = "record.not_permitted"
 NO_FILE = b""
 """Stands for another person who has no chart here."""
 PARCEL_BYTES_MAX = 8 << 20
-_TRANSIENT = (Obstacle.BUSY, Obstacle.TIMED_OUT)
+_TRANSIENT = (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
 _DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
-_GO_ON = Wishes(goes_on=True)
+_GO_ON = IngestOptions(goes_on=True)
 
 
-class Target(NamedTuple):
+class SyncTarget(NamedTuple):
     """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
@@ -53,7 +60,7 @@ class Target(NamedTuple):
 
     patient: bytes
     person: EhrPerson
-    copies: Copies
+    copies: CopyIndex
     answers: Mapping[str, str]
     is_live: bool
 
@@ -71,27 +78,27 @@ class _Resource:
     patient: str
 
 
-class Tally(NamedTuple):
+class SyncResult(NamedTuple):
     """The ingest outcome of each accepted resource (``answers``), and the problems."""
 
     answers: dict[str, str]
-    problems: list[Problem]
+    problems: list[SyncProblem]
 
 
-def digest_of(content: bytes) -> str:
+def resource_digest(content: bytes) -> str:
     """Return a hash for detecting whether the EHR has changed a resource."""
     return blake2b(content, digest_size=12).hexdigest()
 
 
-class Intake:
+class EhrIngester:
     """Ingests the resources of one member's EHR."""
 
-    def __init__(self, parts: FilingParts) -> None:
+    def __init__(self, parts: IngestComponents) -> None:
         """Use the node's ingest components."""
         self._parts = parts
-        self._filing, self._storing = Filing(parts), Storing(parts)
+        self._filing, self._storing = IngestService(parts), IngestExecutor(parts)
 
-    async def file(self, target: Target, resources: Mapping[str, bytes]) -> Tally:
+    async def ingest(self, target: SyncTarget, resources: Mapping[str, bytes]) -> SyncResult:
         """Ingest resources by ``Type/id``, wait for the commit, and add them to the target's ``copies``.
 
         Binaries and Medications go into the resources that refer to them.
@@ -99,15 +106,15 @@ class Intake:
         Raises:
             FilingError, LabelKeyError, VaultError: nothing is wrong with the resources; try again later.
         """
-        tally = Tally({}, [])
+        tally = SyncResult({}, [])
         denied = {
-            name for name, digest in target.copies.denied.items() if digest_of(resources.get(name, b"")) == digest
+            name for name, digest in target.copies.denied.items() if resource_digest(resources.get(name, b"")) == digest
         }
         tally.problems.extend(self.problem(name, NOT_PERMITTED, _DENIED) for name in denied)
         ready = await in_thread(
             self._prepare, target, {k: each for k, each in resources.items() if k not in denied}, tally
         )
-        for parcel in _parcels(ready):
+        for parcel in _batches(ready):
             await self._deliver(target, parcel, resources, tally)
         return tally
 
@@ -118,25 +125,25 @@ class Intake:
         Raises the same errors as ``ingest``.
         """
         async with self._parts.turns.wait(patient):
-            file = await in_thread(PatientFile, self._parts.known, patient)
+            file = await in_thread(ChartView, self._parts.known, patient)
             document = await in_thread(file.document, record)
             if document is None or document.is_erased or (document.newest.withdrawn and belongs_to is None):
                 return False
             if belongs_to is None:
-                about = About(patient=patient, categories=(), withdraws=True)
+                about = RecordMetadata(patient=patient, categories=(), withdraws=True)
                 made, _ = await self._storing.register_again(file, record, about) or (None, b"")
             else:
                 made = await self._storing.withdraw_misfiled(file, record, belongs_to or None)
         if made and made.transaction and (refusal := await self._refusal(made.transaction)):
-            raise FilingError(Obstacle.CONFLICT, *refusal)
+            raise IngestError(IngestErrorKind.CONFLICT, *refusal)
         return made is not None
 
     async def delivered_by(self, patient: bytes, numbers: Collection[str]) -> list[str]:
         """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
 
         def find() -> list[str]:
-            known, file = self._parts.patient_numbers, PatientFile(self._parts.known, patient)
-            named, others = known.digests(numbers), known.digests({*known.numbers_of(patient)} - {*numbers})
+            known, file = self._parts.patient_numbers, ChartView(self._parts.known, patient)
+            named, others = known.digests(numbers), known.digests({*known.mrns_of(patient)} - {*numbers})
             records = [each.record for each in file.documents()]
             deliveries = known.deliveries([version for each in records for version in file.ids(each)])
             came_by = {each: deliveries.get(IdKind.RECORD.parse(each), frozenset()) for each in records}
@@ -151,31 +158,31 @@ class Intake:
     async def lost_erasures(self, patient: bytes) -> list[str]:
         """Return a chart's erased records whose identity keys are lost, so that ingest cannot recognise them."""
         known = self._parts.known
-        lost = await in_thread(lambda: known.lost.of(patient, known.index_of(patient)))
+        lost = await in_thread(lambda: known.lost.for_patient(patient, known.index_of(patient)))
         return [known.first_of(each) for each in lost if known.is_erased(each)]
 
-    async def unreadable(self, target: Target, names: Collection[str]) -> list[str]:
+    async def unreadable(self, target: SyncTarget, names: Collection[str]) -> list[str]:
         """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
 
         def find() -> list[str]:
-            file, lost = PatientFile(self._parts.known, target.patient), self._parts.known.lost
-            return [name for name in names if lost.among(file.current(target.copies.entries[name].record))]
+            file, lost = ChartView(self._parts.known, target.patient), self._parts.known.lost
+            return [name for name in names if lost.filter_unreadable(file.current(target.copies.entries[name].record))]
 
         return await in_thread(find)
 
     async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
         """Return patient and record of a resource that came from a server, or without one from a system."""
         known, (kind, _, own_id) = self._parts.known, name.partition("/")
-        facts = facts_of({"resourceType": kind, "id": own_id}, system, f"{server}/{name}" if server else "")
-        records = await in_thread(lambda: known.elsewhere(keyed(facts, known.data_keys.digest)))
+        facts = identity_keys_of({"resourceType": kind, "id": own_id}, system, f"{server}/{name}" if server else "")
+        records = await in_thread(lambda: known.find_in_all_charts(blind_identity_keys(facts, known.data_keys.digest)))
         entries = ((RECORDS.get(self._parts.ledger.state, each), each) for each in records)
         return [(entry.patient, known.first_of(record)) for entry, record in entries if entry]
 
-    def problem(self, entry: str, code: str, detail: object, candidates: Sequence[str] = ()) -> Problem:
+    def problem(self, entry: str, code: str, detail: object, candidates: Sequence[str] = ()) -> SyncProblem:
         """Return a problem that is found now."""
-        return problem(entry, code, detail, self._parts.wall_ms(), candidates)
+        return make_sync_problem(entry, code, detail, self._parts.wall_ms(), candidates)
 
-    def _prepare(self, target: Target, resources: Mapping[str, bytes], tally: Tally) -> list[_Resource]:
+    def _prepare(self, target: SyncTarget, resources: Mapping[str, bytes], tally: SyncResult) -> list[_Resource]:
         """Inline Binaries and Medications, and classify each resource. Blocking."""
         server, names, ready = target.person.server, target.person.names, list[_Resource]()
         entries = [
@@ -183,23 +190,23 @@ class Intake:
             for name, content in resources.items()
         ]
         try:
-            inserted = insert_parts(entries).contents
+            inserted = inline_binaries_and_medications(entries).contents
         except (FhirError, ValueError, RecursionError) as error:
             inserted = {}
             tally.problems.append(self.problem(entries[0].type, "fhir.invalid", f"parts cannot be inserted: {error}"))
         for place, entry in enumerate(entries):
-            if entry.type not in PART_TYPES:
+            if entry.type not in INLINED_TYPES:
                 try:
                     whole = entry._replace(content=inserted.get(place, entry.content))
                     ready.append(self._classified(whole, target.person, names))
                 except (FhirError, ValueError, RecursionError) as error:
                     tally.problems.append(self.problem(entry.name, getattr(error, "code", "fhir.invalid"), error))
-        return [replace(each, filed=filed) for each, filed in zip(ready, file_parts(ready), strict=True)]
+        return [replace(each, filed=filed) for each, filed in zip(ready, inherit_classifications(ready), strict=True)]
 
-    def _classified(self, entry: BundleEntry, person: EhrPerson, names: PatientNames) -> _Resource:
+    def _classified(self, entry: BundleEntry, person: EhrPerson, names: PatientReferenceMatcher) -> _Resource:
         resource = parse_resource(entry.content)
-        filed = classify(resource, names, datetime.fromtimestamp(self._parts.wall_ms() / 1000, UTC).year + 1)
-        lack = "its medicine" if medicine_of(resource) == "" else "its document" if filed.missing else ""
+        filed = classify_resource(resource, names, datetime.fromtimestamp(self._parts.wall_ms() / 1000, UTC).year + 1)
+        lack = "its medicine" if medication_name_of(resource) == "" else "its document" if filed.missing else ""
         return _Resource(
             type=entry.type,
             content=entry.content,
@@ -207,23 +214,23 @@ class Intake:
             name=entry.name,
             filed=filed,
             lack="" if filed.is_withdrawn else lack,
-            patient=person.member_named(resource),
+            patient=person.subject_id_of(resource),
         )
 
     async def _deliver(
-        self, target: Target, parcel: Sequence[_Resource], resources: Mapping[str, bytes], tally: Tally
+        self, target: SyncTarget, parcel: Sequence[_Resource], resources: Mapping[str, bytes], tally: SyncResult
     ) -> None:
         """Ingest a batch. If it is rejected, bisect it."""
         erased = await self.lost_erasures(target.patient)
         unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
         wishes = _GO_ON._replace(named_by=target.copies.numbers)
         try:
-            made = await self._filing.deliver([_entry(target, each, erased, unknown) for each in parcel], wishes)
-        except (FilingError, FhirError, DeliveryError, DepositError, LabelError) as error:
-            if isinstance(error, FilingError) and error.obstacle in _TRANSIENT:
+            made = await self._filing.ingest([_entry(target, each, erased, unknown) for each in parcel], wishes)
+        except (IngestError, FhirError, DeliveryError, UploadError, LabelError) as error:
+            if isinstance(error, IngestError) and error.obstacle in _TRANSIENT:
                 raise
-            if isinstance(error, DepositError) or error.code.startswith("tx."):  # No transaction is accepted.
-                raise FilingError(Obstacle.BUSY, error.code, str(error)) from None
+            if isinstance(error, UploadError) or error.code.startswith("tx."):  # No transaction is accepted.
+                raise IngestError(IngestErrorKind.BUSY, error.code, str(error)) from None
             if len(parcel) == 1:
                 tally.problems.append(self.problem(parcel[0].name, error.code, error))
                 return
@@ -236,11 +243,13 @@ class Intake:
             if refusal := refusals.get(filed.deposited.transaction or b"") if filed.deposited else None:
                 tally.problems.append(self.problem(resource.name, *refusal))
                 if refusal[0] == NOT_PERMITTED:
-                    target.copies.denied[resource.name] = digest_of(resources[resource.name])
+                    target.copies.denied[resource.name] = resource_digest(resources[resource.name])
             else:
-                self._note(target, resource, filed, digest_of(resources[resource.name]), tally)
+                self._record_result(target, resource, filed, resource_digest(resources[resource.name]), tally)
 
-    def _note(self, target: Target, resource: _Resource, filed: FilingResult, digest: str, tally: Tally) -> None:
+    def _record_result(
+        self, target: SyncTarget, resource: _Resource, filed: IngestResult, digest: str, tally: SyncResult
+    ) -> None:
         if filed.answer == "ask":
             tally.problems.append(self.problem(resource.name, "record.unclear", filed.why, filed.candidates))
             return
@@ -250,22 +259,22 @@ class Intake:
             tally.problems.append(self.problem(resource.name, "source.part_missing", detail))
         tally.answers[resource.name] = filed.answer
         is_gone = resource.filed.is_withdrawn or filed.answer == "erased"
-        target.copies.entries[resource.name] = Copy(
+        target.copies.entries[resource.name] = CopiedResource(
             digest, filed.first, target.person.server, is_gone, resource.patient
         )
 
     async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
         """Wait for a transaction. Return why the ledger has refused it, or None."""
-        refusal = await why_refused(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
+        refusal = await wait_for_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
         if refusal and refusal[0].startswith("tx."):
-            raise FilingError(Obstacle.TIMED_OUT, *refusal)
+            raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
         return refusal
 
 
-def _parcels(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
+def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
     """Yield resources in groups for one transaction each. A resource follows those that it refers to."""
     parcel, size_bytes = list[_Resource](), 0
-    for each in (resources[place] for place in referred_first(resources)):
+    for each in (resources[place] for place in dependency_order(resources)):
         if parcel and (len(parcel) == REGISTERED_MAX or size_bytes + len(each.content) > PARCEL_BYTES_MAX):
             yield parcel
             parcel, size_bytes = [], 0
@@ -275,11 +284,11 @@ def _parcels(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
         yield parcel
 
 
-def _entry(target: Target, resource: _Resource, erased: Collection[str], unknown: set[str]) -> Entry:
+def _entry(target: SyncTarget, resource: _Resource, erased: Collection[str], unknown: set[str]) -> IngestEntry:
     """``erased`` are the chart's lost erasures. The ``unknown`` ones are missing from its copy index too."""
     filed, answer = resource.filed, target.answers.get(resource.name, "")
     first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
-    about = About(
+    about = RecordMetadata(
         patient=target.patient,
         categories=tuple(filter(None, map(category_of, filed.categories))),
         sensitivities=filed.labels,
@@ -289,12 +298,12 @@ def _entry(target: Target, resource: _Resource, erased: Collection[str], unknown
     before = target.copies.entries.get(resource.name)
     # After the EHR has moved to another address, only this list knows that its ids are still the same.
     record = before.record if before and (before.server != target.person.server or before.record in erased) else ""
-    how = How(
+    how = DeliveryOptions(
         put="id",
         record=record if answer in ("", NEW) else answer,
         is_new=answer == NEW,
         is_checked=target.is_live,
         may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
     )
-    delivery = Delivery(content=resource.content, resource=None, facts=NO_FACTS, about=about, how=how)
-    return Entry(delivery, SYSTEM, resource.source)
+    delivery = DeliveredContent(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
+    return IngestEntry(delivery, SYSTEM, resource.source)

@@ -8,21 +8,21 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from node.hospital.ehr.chart_locks import Targets
-from node.hospital.ehr.gap_messages import FileCoverage, Lack, lacks_by_problems
-from node.hospital.ehr.ingest import Tally, Target
+from node.hospital.ehr.chart_locks import ChartLocks
+from node.hospital.ehr.gap_messages import ChartCoverage, CoverageGap, gaps_from_problems
+from node.hospital.ehr.ingest import SyncResult, SyncTarget
 from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.progress import (
     EXPORT_FAILED,
     HOSPITAL,
     NOT_EXPORTED,
-    WHOLE_FILE,
-    Problem,
-    ProgressStore,
-    problem,
+    WHOLE_CHART,
+    SyncProblem,
+    SyncStateStore,
+    make_sync_problem,
 )
 from node.hospital.member.threads import in_thread
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 
 _Kind = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}\Z")]
 _Kinds = Annotated[list[_Kind], msgspec.Meta(max_length=256)]
@@ -60,10 +60,10 @@ class ExportReport(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     failures: Annotated[dict[_Kind, str], msgspec.Meta(max_length=256)] = {}
 
 
-class Inventories:
+class ExportReconciler:
     """Compares one hospital's charts with its Bulk Data exports."""
 
-    def __init__(self, data_keys: DataKeys, targets: Targets, progress: ProgressStore) -> None:
+    def __init__(self, data_keys: DataKeyStore, targets: ChartLocks, progress: SyncStateStore) -> None:
         """Compare nothing yet."""
         self._data_keys, self._targets, self._progress = data_keys, targets, progress
         self._has_any: bool | None = None
@@ -71,62 +71,64 @@ class Inventories:
     async def has_any(self) -> bool:
         """Tell whether the hospital has ever imported an export."""
         if self._has_any is None:
-            self._has_any = bool(await in_thread(self._data_keys.find_known, _IMPORTED, reads_only=True))
+            self._has_any = bool(await in_thread(self._data_keys.get_value, _IMPORTED, reads_only=True))
         return self._has_any
 
-    async def coverage(self, patient: bytes, kinds: Collection[str]) -> FileCoverage:
+    async def coverage(self, patient: bytes, kinds: Collection[str]) -> ChartCoverage:
         """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``."""
         own, exported = (await self._progress.of(patient)).problems, (await self._progress.copies(patient)).exported
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
-        lacks = lacks_by_problems(each for each in own if each.code != NOT_EXPORTED)
+        lacks = gaps_from_problems(each for each in own if each.code != NOT_EXPORTED)
         for code, cause in ((EXPORT_FAILED, "refused"), (NOT_EXPORTED, "withheld")):
             if found := [each for each in problems if each.code == code]:
                 named = tuple(dict.fromkeys(each.kind for each in found))
-                lacks.append(Lack(cause, () if WHOLE_FILE in named else named, min(each.time_ms for each in found)))
+                lacks.append(
+                    CoverageGap(cause, () if WHOLE_CHART in named else named, min(each.time_ms for each in found))
+                )
         unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in lacks))
-        lacks += [Lack("not_copied", unasked)] if unasked else []
-        return FileCoverage(lacks=(*lacks,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
+        lacks += [CoverageGap("not_copied", unasked)] if unasked else []
+        return ChartCoverage(lacks=(*lacks,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
 
     async def report(self, export: ExportReport) -> None:
         """Store the failures of an export. Drop the earlier ones whose types, patients and period it covers."""
-        await self._note_import()
+        await self._mark_imported()
         period = (export.group, str(export.since_ms))
         new = [
-            problem(kind, EXPORT_FAILED, f"{_FAILED}. {reason}", export.time_ms, period)
+            make_sync_problem(kind, EXPORT_FAILED, f"{_FAILED}. {reason}", export.time_ms, period)
             for kind, reason in export.failures.items()
         ]
         async with self._progress.change(HOSPITAL) as progress:
             kept = [each for each in progress.problems if each.code != EXPORT_FAILED or not _settles(export, each)]
             progress.problems = [*dict.fromkeys((*kept, *new))]
 
-    async def compare(self, patient: bytes, person: EhrPerson, inventory: Inventory) -> Tally:
+    async def compare(self, patient: bytes, person: EhrPerson, inventory: Inventory) -> SyncResult:
         """Find the current records of a chart that an export no longer has. Types with a newer export are skipped.
 
         Raises:
             FilingError, LabelKeyError, VaultError: try again later.
         """
-        await self._note_import()
-        async with self._targets.open(patient, person, is_live=False) as target:
+        await self._mark_imported()
+        async with self._targets.lock(patient, person, is_live=False) as target:
             tally = await self._compare(target, inventory)
         async with self._progress.change(patient) as progress:
             settled = {(name, NOT_EXPORTED) for name, answer in tally.answers.items() if answer != "missing"}
             progress.problems = [each for each in progress.problems if (each.entry, each.code) not in settled]
             progress.replace_problems((), tally.problems)
-        return Tally(tally.answers, [])
+        return SyncResult(tally.answers, [])
 
-    async def _note_import(self) -> None:
+    async def _mark_imported(self) -> None:
         if not await self.has_any():
-            await in_thread(self._data_keys.keep_known, _IMPORTED, b"1")
+            await in_thread(self._data_keys.put_value, _IMPORTED, b"1")
             self._has_any = True
 
-    async def _compare(self, target: Target, inventory: Inventory) -> Tally:
-        tally, copies = Tally({}, []), target.copies
+    async def _compare(self, target: SyncTarget, inventory: Inventory) -> SyncResult:
+        tally, copies = SyncResult({}, []), target.copies
         skipped = {*inventory.failed, *(kind for kind, each in copies.exported.items() if each > inventory.time_ms)}
-        if WHOLE_FILE not in inventory.failed:
+        if WHOLE_CHART not in inventory.failed:
             copies.exported = copies.exported | dict.fromkeys(sorted({*inventory.covered} - skipped), inventory.time_ms)
         # A type that the node searches needs no export to stay current.
         skipped |= {*(await self._progress.of(target.patient)).readings}
-        if not inventory.missing or WHOLE_FILE in inventory.failed:
+        if not inventory.missing or WHOLE_CHART in inventory.failed:
             return tally
         # After a merge, a chart has the records of several patients. Copies of earlier releases name none.
         own = {*target.person.ids, *([""] if len(copies.patients) == 1 else ())}
@@ -135,7 +137,7 @@ class Inventories:
             if inventory.missing == "withdraw":
                 await self._targets.withdraw(target, name, copies.entries[name].record)
             elif inventory.missing == "report":
-                tally.problems.append(problem(name, NOT_EXPORTED, _MISSING, inventory.time_ms))
+                tally.problems.append(make_sync_problem(name, NOT_EXPORTED, _MISSING, inventory.time_ms))
             tally.answers[name] = {"withdraw": "withdrawn", "report": "missing", "keep": "kept"}[inventory.missing]
         return tally
 
@@ -145,9 +147,11 @@ def _of_kinds(names: Iterable[str], kinds: list[str], skipped: set[str]) -> list
     return [name for name, kind in typed if kind not in skipped and (not kinds or kind in kinds)]
 
 
-def _settles(export: ExportReport, failure: Problem) -> bool:
+def _settles(export: ExportReport, failure: SyncProblem) -> bool:
     group, since_ms = failure.candidates
     covers = export.group in ("", group) and export.since_ms <= int(since_ms) and export.time_ms >= failure.time_ms
     return (
-        covers and failure.entry in export.kinds and (failure.entry == WHOLE_FILE or WHOLE_FILE not in export.failures)
+        covers
+        and failure.entry in export.kinds
+        and (failure.entry == WHOLE_CHART or WHOLE_CHART not in export.failures)
     )

@@ -4,31 +4,31 @@ from collections.abc import Collection
 from itertools import product
 
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import plain_number
-from node.hospital.people.patient_erasure import Forgetting
-from node.hospital.people.unclaimed import Registrar
+from node.hospital.people.demographics_store import normalise_mrn
+from node.hospital.people.patient_erasure import PatientErasureService
+from node.hospital.people.unclaimed import PatientRegistrar
 
 
 class MergedRestrictions:
     """Copies restrictions between MRNs, because such patients often have no chart. Each step is idempotent."""
 
-    def __init__(self, registrar: Registrar, forgetting: Forgetting) -> None:
+    def __init__(self, registrar: PatientRegistrar, forgetting: PatientErasureService) -> None:
         """``forgetting`` has the other members keep each change."""
         self._objections, self._protections, self._forgetting = registrar.objections, registrar.protections, forgetting
 
-    async def pass_on(self, old: str, new: str, *, is_merge: bool) -> None:
+    async def copy_restrictions(self, old: str, new: str, *, is_merge: bool) -> None:
         """Copy the restrictions of MRN ``old`` to ``new``. Without ``is_merge``, one patient has only changed MRN."""
-        origin = plain_number(old) if is_merge else ""
+        origin = normalise_mrn(old) if is_merge else ""
         if objection := await in_thread(self._objections.find, [old]):
             origin_of_objection = origin or objection.origin
-            await self._forgetting.note_objection(
+            await self._forgetting.record_objection(
                 [new], objection.cause.by, is_withdrawn=False, origin=origin_of_objection
             )
-        await self._protections.pass_on(old, new, origin)
+        await self._protections.copy_flags(old, new, origin)
 
-    async def take_back(self, one: Collection[str], other: Collection[str]) -> None:
+    async def undo_merge(self, one: Collection[str], other: Collection[str]) -> None:
         """Remove the objections and protections that a merge copied between two sets of MRNs."""
         for old, new in (*product(one, other), *product(other, one)):
             if await in_thread(self._objections.find, [new]):
-                await self._forgetting.note_objection([new], "", is_withdrawn=True, origin=plain_number(old))
-            await self._protections.take_back(new, plain_number(old))
+                await self._forgetting.record_objection([new], "", is_withdrawn=True, origin=normalise_mrn(old))
+            await self._protections.remove_copied_flags(new, normalise_mrn(old))

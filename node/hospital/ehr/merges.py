@@ -8,25 +8,25 @@ import logging
 from collections.abc import Collection, Sequence
 from shlex import quote
 
-from node.formats.fhir.patient_matching import Name, Traits, demographics_of, traits_of
-from node.hospital.ehr.chart_locks import NOBODY, Targets
-from node.hospital.ehr.ingest import NO_FILE, Intake, Target
+from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demographics_of, traits_of
+from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
+from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
 from node.hospital.ehr.merged_restrictions import MergedRestrictions
-from node.hospital.ehr.patients import EhrPerson, IdentityError, is_replaced
-from node.hospital.ehr.progress import WHOLE_FILE, Problem, ProgressStore
+from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, is_replaced
+from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import PatientNames
-from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
 
 STRANGER, UNMERGED = "source.stranger", "source.unmerged"
-_ANYBODY_ELSE = Traits((Name(frozenset("?"), frozenset("?")),), (("?",),), ("?",))
+_ANYBODY_ELSE = IdentityTraits((NameTokens(frozenset("?"), frozenset("?")),), (("?",),), ("?",))
 """Differs in each trait that is known of a patient."""
 _JOIN = "If they are one person, join them with: caretrace patient move-number"
 
 log = logging.getLogger("caretrace.source")
 
 
-class Merges:
+class MergeReconciler:
     """Compares the charts of one member with the patients of its EHR.
 
     Its methods may withdraw records, so they raise the errors of ``EhrIngester.withdraw``.
@@ -35,11 +35,11 @@ class Merges:
     def __init__(
         self,
         system: str,
-        numbers: PatientNumbers,
-        names: PatientNames,
-        intake: Intake,
-        targets: Targets,
-        progress: ProgressStore,
+        numbers: MrnIndex,
+        names: DemographicsStore,
+        intake: EhrIngester,
+        targets: ChartLocks,
+        progress: SyncStateStore,
         restrictions: MergedRestrictions,
     ) -> None:
         """``system`` is the hospital's MRN system."""
@@ -47,13 +47,13 @@ class Merges:
         self._intake, self._targets, self._progress = intake, targets, progress
         self.restrictions = restrictions
 
-    async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
+    async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[SyncProblem]]:
         """Return the ``found`` EHR patients who are the chart's person, and the open problems.
 
         Raises:
-            IdentityError: none is, or that is not certain.
+            PatientIdentityError: none is, or that is not certain.
         """
-        async with self._targets.open(patient, found, is_live=True) as target:
+        async with self._targets.lock(patient, found, is_live=True) as target:
             own, strangers = await self._sort(target)
             current = {each.patient for each in target.copies.entries.values() if not each.is_withdrawn}
             await self._withdraw_copies(target, current & {each for group in strangers for each in group.ids})
@@ -61,25 +61,25 @@ class Merges:
             left = tuple(each for group in (*own, *strangers) for each in group.resources)
             EhrPerson(left, found.server).require_one(target.copies.numbers)
             person = target.person.without({*target.person.ids} - {each for group in own for each in group.ids})
-            target.copies.number = person.numbers(self._system)[0]
+            target.copies.number = person.mrns(self._system)[0]
             person, problems = await self._without_other_files(target, person)
             problems += [self._stranger(target, group) for group in strangers]
-            await in_thread(self._names.note_death, patient, demographics_of(person.resources).death)
+            await in_thread(self._names.record_death, patient, demographics_of(person.resources).death)
             return person, problems + self._unchecked(target)
 
-    async def require_own(self, target: Target) -> list[Problem]:
+    async def require_own(self, target: SyncTarget) -> list[SyncProblem]:
         """Check the patient of an export, and return the chart's open problems.
 
         Raises:
-            IdentityError: they are not the chart's person.
+            PatientIdentityError: they are not the chart's person.
         """
         if not target.person.ids:
-            raise IdentityError(UNMERGED, "this patient of the export was separated from the chart")
+            raise PatientIdentityError(UNMERGED, "this patient of the export was separated from the chart")
         await self._require_no_other_file(target, target.person)
-        if differences := await self._differences(target.patient, target.person, Traits()):
+        if differences := await self._differences(target.patient, target.person, IdentityTraits()):
             raise _unconfirmed(differences)
         if death := demographics_of(target.person.resources).death:
-            await in_thread(self._names.note_death, target.patient, death)
+            await in_thread(self._names.record_death, target.patient, death)
         return self._unchecked(target)
 
     async def separate(self, patient: bytes, numbers: Collection[str], *, is_checked: bool = False) -> bool:
@@ -87,7 +87,7 @@ class Merges:
 
         ``is_checked``: staff have checked the chart. The caller ensures that it keeps an MRN.
         """
-        async with self._targets.open(patient, NOBODY, is_live=False) as target:
+        async with self._targets.lock(patient, NOBODY, is_live=False) as target:
             copies = target.copies
             known = [each for each in numbers if each in (*copies.numbers, *copies.patients.values())]
             known += [each for each in numbers if each in copies.separated]
@@ -101,29 +101,29 @@ class Merges:
             progress.replace_problems((), problems)
         return True
 
-    async def _sort(self, target: Target) -> tuple[list[EhrPerson], list[EhrPerson]]:
+    async def _sort(self, target: SyncTarget) -> tuple[list[EhrPerson], list[EhrPerson]]:
         """Return the groups of merged patients who match a chart, and the others. Separate former merges."""
         own, strangers, numbers = list[EhrPerson](), list[EhrPerson](), target.copies.numbers
         groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, numbers))
         for group in groups:
-            first = traits_of(own[0].resources) if own else Traits()
-            is_findable = bool(own) or not {*numbers}.isdisjoint(group.numbers(self._system))
+            first = traits_of(own[0].resources) if own else IdentityTraits()
+            is_findable = bool(own) or not {*numbers}.isdisjoint(group.mrns(self._system))
             fits = is_findable and not await self._differences(target.patient, group, first)
             (own if fits else strangers).append(group)
         if not own:
-            raise _unconfirmed(await self._differences(target.patient, (groups or [NOBODY])[0], Traits()))
+            raise _unconfirmed(await self._differences(target.patient, (groups or [NOBODY])[0], IdentityTraits()))
         for group in (*own[1:], *strangers):
             others = [each for each in own if each is not group]
             if any(_were_merged(target, group, each) for each in others):
-                kept = {number for each in others for number in each.numbers(self._system)[:1]}
-                labels = {*group.numbers(self._system), *(target.copies.patients[each] for each in group.ids)}
+                kept = {number for each in others for number in each.mrns(self._system)[:1]}
+                labels = {*group.mrns(self._system), *(target.copies.patients[each] for each in group.ids)}
                 await self._separate(target, labels - kept, group.ids)
                 (own if group in own else strangers).remove(group)
         return own, strangers
 
-    async def _differences(self, patient: bytes, group: EhrPerson, first: Traits) -> list[str]:
+    async def _differences(self, patient: bytes, group: EhrPerson, first: IdentityTraits) -> list[str]:
         """Return why nobody in a group matches a chart. ``first`` supplies the traits that the chart lacks."""
-        numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
+        numbers = await in_thread(self._numbers.mrns_of, patient, reads_only=True)
         known, differences = await self._numbers.differences(patient, numbers, _ANYBODY_ELSE), list[str]()
         for traits in group.fullest_traits():
             differences = await self._numbers.differences(patient, numbers, traits)
@@ -132,11 +132,11 @@ class Merges:
                 break
         return differences
 
-    async def _without_other_files(self, target: Target, person: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
+    async def _without_other_files(self, target: SyncTarget, person: EhrPerson) -> tuple[EhrPerson, list[SyncProblem]]:
         """Skip duplicates that still have their own chart. Only staff can merge two charts."""
         rest, problems = [], []
         for each in person.resources:
-            numbers = EhrPerson((each,), person.server).numbers(self._system)
+            numbers = EhrPerson((each,), person.server).mrns(self._system)
             is_duplicate = is_replaced(each) and {*numbers}.isdisjoint(target.copies.numbers)
             if is_duplicate and await self._numbers.compare(target.patient, numbers) == "another":
                 detail = f"the EHR has merged the patient {_value(numbers[0])}, who has another chart here. {_JOIN}"
@@ -147,12 +147,12 @@ class Merges:
         await self._require_no_other_file(target, person)
         return person, problems
 
-    async def _require_no_other_file(self, target: Target, person: EhrPerson) -> None:
-        if await self._numbers.compare(target.patient, person.numbers(self._system)) == "another":
+    async def _require_no_other_file(self, target: SyncTarget, person: EhrPerson) -> None:
+        if await self._numbers.compare(target.patient, person.mrns(self._system)) == "another":
             detail = f"the EHR's patient also has an MRN of another patient here. {_JOIN}"
-            raise IdentityError("patient.another", detail)
+            raise PatientIdentityError("patient.another", detail)
 
-    async def _separate(self, target: Target, numbers: Collection[str], ids: Collection[str] = ()) -> None:
+    async def _separate(self, target: SyncTarget, numbers: Collection[str], ids: Collection[str] = ()) -> None:
         """Withdraw what came from a patient, and then take their MRNs away. So an interrupted call is repeated."""
         copies = target.copies
         gone = {*ids, *(each for each, number in copies.patients.items() if number in numbers)}
@@ -160,24 +160,24 @@ class Merges:
         leaving = await in_thread(self._with_companions, target.patient, numbers)
         for record in await self._intake.delivered_by(target.patient, leaving):
             await self._intake.withdraw(target.patient, record, NO_FILE)
-        await self.restrictions.take_back(numbers, {*copies.numbers} - {*numbers})
+        await self.restrictions.undo_merge(numbers, {*copies.numbers} - {*numbers})
         await in_thread(self._unlink, leaving)
-        copies.numbers = await self._targets.numbers_of(target.patient)
+        copies.numbers = await self._targets.mrns_of(target.patient)
         copies.merged = [[each for each in group if each not in gone] for group in copies.merged]
         if new := [each for each in numbers if each not in copies.separated]:
             copies.separated |= dict.fromkeys(sorted(new), False)
             log.warning("a patient of the EHR was removed from another person's chart; see: caretrace source problems")
 
-    async def _withdraw_copies(self, target: Target, ids: Collection[str]) -> None:
+    async def _withdraw_copies(self, target: SyncTarget, ids: Collection[str]) -> None:
         """Close what came from some of the EHR's patients, also what the EHR has deleted since."""
         for name, each in [*target.copies.entries.items()]:
             if each.patient in ids:
-                owner = await self._targets.other_file(target, [target.copies.patients.get(each.patient, "")])
+                owner = await self._targets.other_chart(target, [target.copies.patients.get(each.patient, "")])
                 await self._targets.withdraw(target, name, each.record, owner)
 
     def _with_companions(self, patient: bytes, numbers: Collection[str]) -> list[str]:
         """Return a chart's spellings of these MRNs, and the identifiers that came only with them. Blocking."""
-        listed, spellings = self._numbers.numbers_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in numbers}
+        listed, spellings = self._numbers.mrns_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in numbers}
         leaving = [each for each in listed if each in numbers or each in spellings]
         staying = [
             each for each in listed if each.startswith((f"{self._system}|", DESK_SYSTEM)) and each not in leaving
@@ -191,8 +191,8 @@ class Merges:
         for each in numbers:
             self._numbers.unlink(each)
 
-    def _stranger(self, target: Target, group: EhrPerson) -> Problem:
-        numbers = [each for each in group.numbers(self._system) if each in target.copies.numbers]
+    def _stranger(self, target: SyncTarget, group: EhrPerson) -> SyncProblem:
+        numbers = [each for each in group.mrns(self._system) if each in target.copies.numbers]
         number = numbers[0] if numbers else target.copies.patients[group.ids[0]]
         detail = (
             f"the EHR's patient {_value(number)} has another name or birth date, so their records are left out. "
@@ -201,7 +201,7 @@ class Merges:
         )
         return self._intake.problem(_entry(number), STRANGER, detail)
 
-    def _unchecked(self, target: Target) -> list[Problem]:
+    def _unchecked(self, target: SyncTarget) -> list[SyncProblem]:
         """Return a problem for each separated patient. Its candidates are the records that were withdrawn."""
         copies, problems = target.copies, []
         for number in (each for each, is_checked in copies.separated.items() if not is_checked):
@@ -215,25 +215,25 @@ class Merges:
         return problems
 
 
-def _were_merged(target: Target, one: EhrPerson, other: EhrPerson) -> bool:
+def _were_merged(target: SyncTarget, one: EhrPerson, other: EhrPerson) -> bool:
     return any({*group} & {*one.ids} and {*group} & {*other.ids} for group in target.copies.merged)
 
 
-def _unconfirmed(differences: Sequence[str]) -> IdentityError:
+def _unconfirmed(differences: Sequence[str]) -> PatientIdentityError:
     detail = (
         f"this hospital knows the MRN with another {' and '.join(differences) or 'patient'} than the EHR. "
         "If it is the same person, confirm it with: caretrace patient name"
     )
-    return IdentityError("patient.unconfirmed", detail)
+    return PatientIdentityError("patient.unconfirmed", detail)
 
 
-def _command(target: Target, number: str) -> str:
+def _command(target: SyncTarget, number: str) -> str:
     own = next((each for each in target.copies.numbers if each != number), number)
     return f"caretrace source pull {quote(_value(own))} --other-person {quote(_value(number))}"
 
 
 def _entry(number: str) -> str:
-    return f"{WHOLE_FILE}/{_value(number)}"
+    return f"{WHOLE_CHART}/{_value(number)}"
 
 
 def _value(number: str) -> str:

@@ -24,14 +24,14 @@ class FramingError(Exception):
     """A sender has violated MLLP framing, or a limit of this listener."""
 
 
-class Frame(NamedTuple):
+class MllpFrame(NamedTuple):
     """A message. If it is too large, ``content`` is only its beginning, and ``fault`` says so."""
 
     content: bytes
     fault: str = ""
 
 
-class Listener:
+class MllpListener:
     """Accepts MLLP connections from one hospital's HL7 senders."""
 
     def __init__(
@@ -74,7 +74,7 @@ class Listener:
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._connections += 1
         try:
-            async with aclosing(messages_of(stream)) as messages:
+            async with aclosing(read_mllp_frames(stream)) as messages:
                 async for message in messages:
                     if answer := await self._answer(*message):
                         await stream.send_all(START + answer + END)
@@ -82,7 +82,7 @@ class Listener:
             self._connections -= 1
 
 
-async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, None]:
+async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[MllpFrame, None]:
     """Yield the messages of a connection until it ends.
 
     Raises:
@@ -96,7 +96,7 @@ async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, N
         if waiting and not waiting.startswith(START):
             raise FramingError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
         if (end := waiting.find(END[:1], searched)) >= 0:
-            yield Frame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
+            yield MllpFrame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
             waiting, searched, fault = waiting[end + 1 :], 0, ""
             continue
         if fault or len(waiting) - 1 > MESSAGE_BYTES_MAX:

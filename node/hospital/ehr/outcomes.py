@@ -4,16 +4,16 @@ from collections.abc import Iterator
 from typing import Any
 
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.patient_matching import one_line
+from node.formats.fhir.patient_matching import sanitise_text
 
-WORDS_MAX = 3
+MESSAGES_MAX = 3
 _WITHHOLDING = {"suppressed", "forbidden", "security", "incomplete", "too-costly", "timeout", "throttled", "transient"}
 _HARMLESS = {"informational", "not-found"}
 _EPIC_SYSTEM = ".7.2.657369"
 """Each Epic installation has its own OID for its messages. All end like this."""
 _EPIC_HARMLESS = {"4101", "4119", "4122"}
 """No results; the general note that comes with most responses; an unknown parameter was ignored."""
-_HARMLESS_WORDS = ("returns no results", "may not contain the entire record", "unknown parameter", "_count")
+_HARMLESS_PHRASES = ("returns no results", "may not contain the entire record", "unknown parameter", "_count")
 
 Json = dict[str, Any]
 
@@ -21,22 +21,22 @@ Json = dict[str, Any]
 def issues_of(outcome: Json) -> list[Json]:
     """Return the issues of an OperationOutcome, the errors first."""
     issues = [each for each in values_at(outcome, "issue") if isinstance(each, dict)]
-    return sorted(issues, key=lambda each: not is_error(each))
+    return sorted(issues, key=lambda each: not is_error_issue(each))
 
 
-def is_error(issue: Json) -> bool:
+def is_error_issue(issue: Json) -> bool:
     """Tell whether an issue reports a failure."""
     return issue.get("severity") in ("error", "fatal")
 
 
-def withholds(issue: Json) -> bool:
+def reports_missing_results(issue: Json) -> bool:
     """Tell whether an issue says that results are missing."""
-    return is_error(issue) or str(issue.get("code")) in _WITHHOLDING
+    return is_error_issue(issue) or str(issue.get("code")) in _WITHHOLDING
 
 
-def may_withhold(issue: Json) -> bool:
+def may_have_missing_results(issue: Json) -> bool:
     """Tell whether results may be missing. A warning counts unless it is known to be harmless."""
-    if withholds(issue):
+    if reports_missing_results(issue):
         return True
     if issue.get("severity") == "information" or str(issue.get("code")) in _HARMLESS:
         return False
@@ -44,19 +44,21 @@ def may_withhold(issue: Json) -> bool:
     if epic := {str(each.get("code")) for each in codings if str(each.get("system")).endswith(_EPIC_SYSTEM)}:
         return not epic <= _EPIC_HARMLESS
     words = " ".join(_texts(issue, "diagnostics", "details.text", "details")).lower()
-    return not any(each in words for each in _HARMLESS_WORDS)
+    return not any(each in words for each in _HARMLESS_PHRASES)
 
 
-def words_of(issue: Json) -> str:
+def issue_message(issue: Json) -> str:
     """Return the most specific text of an issue."""
-    return one_line(next(_texts(issue, "diagnostics", "details.text", "details.coding.display", "details", "code"), ""))
+    return sanitise_text(
+        next(_texts(issue, "diagnostics", "details.text", "details.coding.display", "details", "code"), "")
+    )
 
 
-def reason_in(answer: Json) -> str:
+def format_error_suffix(answer: Json) -> str:
     """Return the messages of an OperationOutcome or of an OAuth error, as the end of a sentence."""
-    oauth = map(one_line, _texts(answer, "error", "error_description", "detailedmessage"))
-    words = [*filter(None, dict.fromkeys((*oauth, *map(words_of, issues_of(answer)))))]
-    return f": {'; '.join(words[:WORDS_MAX])}" if words else ""
+    oauth = map(sanitise_text, _texts(answer, "error", "error_description", "detailedmessage"))
+    words = [*filter(None, dict.fromkeys((*oauth, *map(issue_message, issues_of(answer)))))]
+    return f": {'; '.join(words[:MESSAGES_MAX])}" if words else ""
 
 
 def _texts(element: Json, *paths: str) -> Iterator[str]:

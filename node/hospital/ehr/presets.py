@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl
 
-from node.config import SourceSettings
+from node.config import EhrSettings
 
 BirthSearch = Literal["birthdate", "given and family", "family", "name"]
 """What a search for a patient states: the birth date alone, or with parts of the name."""
 
 
-class Conditions(NamedTuple):
+class SearchConditions(NamedTuple):
     """The searches that together find all resources of a type. An EHR may not know the values of the ``rare`` ones."""
 
     usual: tuple[str, ...]
@@ -31,13 +31,13 @@ _RARE_OBSERVATIONS = (
     "treatment-intervention-preference care-experience-preference"
 )
 _RARE_INTENTS = "proposal,original-order,reflex-order,filler-order,instance-order,option"
-US_CORE: Mapping[str, Conditions] = {
-    "AllergyIntolerance": Conditions(("clinical-status=active,inactive,resolved",)),
-    "MedicationRequest": Conditions(("intent=order", "intent=plan"), (f"intent={_RARE_INTENTS}",)),
-    "Condition": Conditions(_categories("problem-list-item encounter-diagnosis health-concern")),
-    "DiagnosticReport": Conditions(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
-    "DocumentReference": Conditions(_categories("clinical-note")),
-    "Observation": Conditions(
+US_CORE: Mapping[str, SearchConditions] = {
+    "AllergyIntolerance": SearchConditions(("clinical-status=active,inactive,resolved",)),
+    "MedicationRequest": SearchConditions(("intent=order", "intent=plan"), (f"intent={_RARE_INTENTS}",)),
+    "Condition": SearchConditions(_categories("problem-list-item encounter-diagnosis health-concern")),
+    "DiagnosticReport": SearchConditions(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
+    "DocumentReference": SearchConditions(_categories("clinical-note")),
+    "Observation": SearchConditions(
         _categories("laboratory vital-signs social-history"), _categories(f"survey {_RARE_OBSERVATIONS}")
     ),
 }
@@ -47,7 +47,7 @@ BEYOND_US_CORE = ("MedicationStatement", "MedicationAdministration")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Preset:
+class EhrVendorPreset:
     """What one kind of EHR requires.
 
     Attributes:
@@ -60,20 +60,20 @@ class Preset:
     """
 
     absent: tuple[str, ...] = ()
-    required: Mapping[str, Conditions] = field(default_factory=dict)
+    required: Mapping[str, SearchConditions] = field(default_factory=dict)
     births: tuple[BirthSearch, ...] = ("birthdate", "given and family", "family", "name")
     permissions: tuple[str, ...] = ("read", "rs")
     page_length: int = 200
     unexported: tuple[str, ...] = ()
 
 
-PRESETS: Mapping[str, Preset] = {
-    "": Preset(),
+PRESETS: Mapping[str, EhrVendorPreset] = {
+    "": EhrVendorPreset(),
     # By the birth date alone, it answers 200 and finds nobody.
-    "epic": Preset(
+    "epic": EhrVendorPreset(
         absent=("MedicationStatement",),
         required={
-            "Observation": Conditions(
+            "Observation": SearchConditions(
                 _categories("laboratory vital-signs social-history core-characteristics survey"),
                 _categories(f"{_RARE_OBSERVATIONS} LDA labor-delivery obstetrics-gynecology smartdata"),
             )
@@ -81,16 +81,16 @@ PRESETS: Mapping[str, Preset] = {
         births=("given and family",),
     ),
     # Only some of its searches take _count.
-    "oracle-health": Preset(
+    "oracle-health": EhrVendorPreset(
         absent=("MedicationStatement",),
         births=("birthdate",),
         permissions=("rs", "read"),
         page_length=0,
         unexported=("MedicationAdministration",),
     ),
-    "athenahealth": Preset(
+    "athenahealth": EhrVendorPreset(
         absent=BEYOND_US_CORE,
-        required={"MedicationRequest": Conditions((f"intent=order,plan,{_RARE_INTENTS}",))},
+        required={"MedicationRequest": SearchConditions((f"intent=order,plan,{_RARE_INTENTS}",))},
         births=("family",),
         permissions=("rs", "read"),
         page_length=0,
@@ -105,7 +105,7 @@ def _narrows(condition: str) -> bool:
     return not {name for name, _ in parse_qsl(condition)} <= _RESULT_PARAMETERS
 
 
-class Plan:
+class EhrSearchPlan:
     """The searches, scopes and export types for one hospital's EHR.
 
     Attributes:
@@ -116,7 +116,7 @@ class Plan:
         parameters: what every search adds to its query.
     """
 
-    def __init__(self, settings: SourceSettings) -> None:
+    def __init__(self, settings: EhrSettings) -> None:
         """Apply the preset of the settings."""
         self._settings, self.preset = settings, PRESETS[settings.preset]
         self.absent = self.preset.absent
@@ -142,7 +142,7 @@ class Plan:
         )
         return [*dict.fromkeys(choices)]
 
-    def exported(self) -> list[str]:
+    def export_types(self) -> list[str]:
         """Return the types of a Bulk Data export."""
         usual = (each for each in self.kinds if each not in self.preset.unexported)
         return [*dict.fromkeys(("Patient", *(self._settings.export_types or usual)))]

@@ -12,14 +12,14 @@ from typing import TypeVar
 import msgspec
 import trio
 
-from node.hospital.ehr.visits import Histories
+from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.threads import in_thread
-from node.hospital.vault.data_keys import DataKeys, SealedRows
+from node.hospital.vault.data_keys import DataKeyStore, EncryptedRows
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
 PROBLEMS_MAX = 100
 """How many problems of one type are listed for a patient."""
-WHOLE_FILE = "Patient"
+WHOLE_CHART = "Patient"
 """The type of a problem that stops the whole chart."""
 STAY_UNREAD = "source.stay_unread"
 EXPORT_FAILED = "source.export_failed"
@@ -34,7 +34,7 @@ T = TypeVar("T")
 log = logging.getLogger("caretrace.source")
 
 
-class Problem(msgspec.Struct, frozen=True, kw_only=True):
+class SyncProblem(msgspec.Struct, frozen=True, kw_only=True):
     """EHR data that is missing from a chart. ``entry`` is ``Type/id``, or a type for a whole search.
 
     ``candidates`` are the records among which staff must decide.
@@ -52,16 +52,20 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
         return self.entry.partition("/")[0]
 
 
-def problem(entry: str, code: str, detail: object, time_ms: int, candidates: Sequence[str] = ()) -> Problem:
+def make_sync_problem(
+    entry: str, code: str, detail: object, time_ms: int, candidates: Sequence[str] = ()
+) -> SyncProblem:
     """Return a problem whose texts are safe on a terminal. They may quote the EHR."""
 
     def shown(text: str) -> str:
         return " ".join("".join(each if each.isprintable() else " " for each in text[:600]).split())
 
-    return Problem(entry=shown(entry), code=code, detail=shown(str(detail)), time_ms=time_ms, candidates=(*candidates,))
+    return SyncProblem(
+        entry=shown(entry), code=code, detail=shown(str(detail)), time_ms=time_ms, candidates=(*candidates,)
+    )
 
 
-class Reading(msgspec.Struct, frozen=True, array_like=True):
+class SyncWatermark(msgspec.Struct, frozen=True, array_like=True):
     """The moment at which the last finished search for a type began: height, time, and the type's ``notices``."""
 
     height: int
@@ -69,7 +73,7 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
     notices: int
 
 
-class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
+class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
     """How far one chart is synchronised.
 
     Attributes:
@@ -80,9 +84,9 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
         parts_read_ms: when the Binaries and Medications of each type were last read.
     """
 
-    readings: dict[str, Reading] = {}
+    readings: dict[str, SyncWatermark] = {}
     notices: dict[str, int] = {}
-    problems: list[Problem] = []
+    problems: list[SyncProblem] = []
     is_requested: bool = False
     answers: dict[str, str] = {}
     searched_ids: tuple[str, ...] = ()
@@ -99,14 +103,14 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
             or last.notices != self.notices.get(kind, 0)
         ]
 
-    def note(self, kinds: Iterable[str], *, with_parts: bool = False) -> None:
+    def mark_changed(self, kinds: Iterable[str], *, with_parts: bool = False) -> None:
         """Mark types as changed in the EHR. ``with_parts``: a Binary may have changed without its resource."""
         for kind in kinds:
             if with_parts:
                 self.parts_read_ms.pop(kind, None)
             self.notices[kind] = self.notices.get(kind, 0) + 1
 
-    def replace_problems(self, subjects: Iterable[str], problems: Iterable[Problem]) -> None:
+    def replace_problems(self, subjects: Iterable[str], problems: Iterable[SyncProblem]) -> None:
         """Replace the problems of some types or entries. One that is still there keeps its time."""
         replaced, before = {*subjects}, {(each.entry, each.code): each.time_ms for each in self.problems}
         new = {(each.entry, each.code): each for each in problems}
@@ -120,7 +124,7 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
         self.problems = [each for kind in kinds for each in [one for one in kept if one.kind == kind][-PROBLEMS_MAX:]]
 
 
-class Copy(msgspec.Struct, frozen=True, array_like=True):
+class CopiedResource(msgspec.Struct, frozen=True, array_like=True):
     """An ingested resource: its digest, its record, and the EHR's address then. No digest: it is sent again.
 
     ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known. ``parts`` is the
@@ -135,7 +139,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True):
     parts: str = ""
 
 
-class Copies(msgspec.Struct, kw_only=True):
+class CopyIndex(msgspec.Struct, kw_only=True):
     """A chart's ingested resources by ``Type/id``, and its MRNs (``numbers``) at that time.
 
     ``denied`` has the digests of the resources that the patient's consents, up to ``consent``, do not let this hospital
@@ -151,7 +155,7 @@ class Copies(msgspec.Struct, kw_only=True):
     """
 
     numbers: tuple[str, ...] = ()
-    entries: dict[str, Copy] = {}
+    entries: dict[str, CopiedResource] = {}
     consent: bytes | None = None
     denied: dict[str, str] = {}
     patients: dict[str, str] = {}
@@ -162,7 +166,7 @@ class Copies(msgspec.Struct, kw_only=True):
     ruled_out: dict[str, list[str]] = {}
 
 
-class ProgressStore:
+class SyncStateStore:
     """Stores the state of all charts that are synchronised or have problems, and caches it in memory.
 
     Attributes:
@@ -170,15 +174,15 @@ class ProgressStore:
         histories: each patient's visits and processed HL7 messages.
     """
 
-    def __init__(self, data_keys: DataKeys) -> None:
+    def __init__(self, data_keys: DataKeyStore) -> None:
         """Read nothing yet."""
-        self.files: dict[bytes, FileProgress] = {}
+        self.files: dict[bytes, ChartSyncState] = {}
         self._rows, self._copies = data_keys.rows("source"), data_keys.rows(COPIES)
-        self.histories = Histories(data_keys)
+        self.histories = VisitHistoryStore(data_keys)
         self._is_loaded = False
         self._changing = trio.Lock()
 
-    async def load(self) -> dict[bytes, FileProgress]:
+    async def load(self) -> dict[bytes, ChartSyncState]:
         """Return ``files``. The first call reads them."""
         if not self._is_loaded:
             async with self._changing:
@@ -186,40 +190,40 @@ class ProgressStore:
                 self._is_loaded = True
         return self.files
 
-    async def of(self, patient: bytes) -> FileProgress:
+    async def of(self, patient: bytes) -> ChartSyncState:
         """Return a chart's sync state."""
-        return (await self.load()).get(patient) or FileProgress()
+        return (await self.load()).get(patient) or ChartSyncState()
 
     @asynccontextmanager
-    async def change(self, patient: bytes) -> AsyncIterator[FileProgress]:
+    async def change(self, patient: bytes) -> AsyncIterator[ChartSyncState]:
         """Yield a chart's sync state for changes, then store it. An empty state is removed."""
         files = await self.load()
         async with self._changing:
-            before = files.get(patient) or FileProgress()
+            before = files.get(patient) or ChartSyncState()
             progress = deepcopy(before)
             yield progress
             if progress == before:
                 return
-            if progress == FileProgress():
+            if progress == ChartSyncState():
                 await in_thread(self._rows.remove, patient)
                 del files[patient]
             else:
                 await in_thread(self._rows.put, patient, msgspec.msgpack.encode(progress))
                 files[patient] = progress
 
-    async def copies(self, patient: bytes) -> Copies:
+    async def copies(self, patient: bytes) -> CopyIndex:
         """Return a chart's copy index."""
-        return await in_thread(read_row, self._copies, patient, Copies, reads_only=True) or Copies()
+        return await in_thread(read_index_row, self._copies, patient, CopyIndex, reads_only=True) or CopyIndex()
 
-    async def keep_copies(self, patient: bytes, copies: Copies) -> None:
+    async def store_copies(self, patient: bytes, copies: CopyIndex) -> None:
         """Store a chart's copy index. Call it only after the ledger has registered the records."""
         await in_thread(self._copies.put, patient, msgspec.msgpack.encode(copies))
 
-    def _read_all(self) -> dict[bytes, FileProgress]:
-        return {patient: msgspec.msgpack.decode(row, type=FileProgress) for patient, row in self._rows.items()}
+    def _read_all(self) -> dict[bytes, ChartSyncState]:
+        return {patient: msgspec.msgpack.decode(row, type=ChartSyncState) for patient, row in self._rows.items()}
 
 
-def read_row(rows: SealedRows, patient: bytes, form: type[T]) -> T | None:
+def read_index_row(rows: EncryptedRows, patient: bytes, form: type[T]) -> T | None:
     """Return a stored copy index; None if there is none, or it is damaged. This blocks."""
     try:
         row = rows.get(patient)

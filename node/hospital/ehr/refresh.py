@@ -8,10 +8,10 @@ import trio
 from typing_extensions import override
 
 from node.hospital.ehr.gap_messages import REREAD_S
-from node.hospital.ehr.progress import FileProgress
-from node.hospital.ehr.sync import Pulls
+from node.hospital.ehr.progress import ChartSyncState
+from node.hospital.ehr.sync import ChartSynchroniser
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import SingleJob
+from node.hospital.member.workers import SingleJobWorker
 from node.hospital.vault.errors import VaultError
 
 REREADS_AT_ONCE = 8
@@ -22,7 +22,7 @@ log = logging.getLogger("caretrace.source")
 
 
 @dataclass(slots=True)
-class _Reread:
+class _Refresh:
     """One refresh of a chart. ``deadline`` is on trio's clock."""
 
     kinds: Sequence[str]
@@ -33,23 +33,23 @@ class _Reread:
     has_failed: bool = True
 
 
-class Rereads(SingleJob):
+class OnReadRefresher(SingleJobWorker):
     """Refreshes each chart in its own task, so that a slow one blocks no other. The task outlives its readers."""
 
     name = "source_reread"
     follows_blocks = False
 
-    def __init__(self, context: MemberContext, pulls: Pulls, fresh_seconds: int) -> None:
+    def __init__(self, context: MemberContext, pulls: ChartSynchroniser, fresh_seconds: int) -> None:
         """A copy counts as current for ``fresh_seconds``."""
         super().__init__(context)
         self._pulls, self._fresh_ms = pulls, fresh_seconds * 1000
-        self._rereads: dict[bytes, _Reread] = {}
+        self._rereads: dict[bytes, _Refresh] = {}
         self._unstarted: list[bytes] = []
         self._running = 0
         self._tasks: trio.Nursery | None = None
         self._limit = trio.CapacityLimiter(REREADS_AT_ONCE)
 
-    def outdated(self, patient: bytes, kinds: Sequence[str], progress: FileProgress) -> list[str]:
+    def outdated(self, patient: bytes, kinds: Sequence[str], progress: ChartSyncState) -> list[str]:
         """Return the types whose copy is stale. After a slow refresh, the age counts from its end."""
         since_ms, last = self._context.wall_ms() - self._fresh_ms, self._rereads.get(patient)
         if last and (self.is_worth_waiting(patient) or (not last.has_failed and last.ended_ms >= since_ms)):
@@ -67,12 +67,12 @@ class Rereads(SingleJob):
         last = self._rereads.get(patient)
         if last and (last.has_failed or not last.ended.is_set()):
             return
-        self._rereads[patient] = _Reread(kinds, now_ms, trio.current_time() + REREAD_S)
+        self._rereads[patient] = _Refresh(kinds, now_ms, trio.current_time() + REREAD_S)
         self._unstarted.append(patient)
         if self._tasks:
             self._start_tasks(self._tasks)
         else:
-            self.want(None)
+            self.enqueue(None)
 
     async def wait(self, patient: bytes) -> None:
         """Wait a moment for a running refresh, but not beyond the deadline of its first reader."""

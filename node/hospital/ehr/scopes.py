@@ -11,7 +11,7 @@ _SCOPE = re.compile(
 """SMART's two versions, and Epic's form without a context: ``Patient.search``."""
 
 
-def shortfall(granted: str, kind: str, condition: str) -> str:
+def describe_missing_scope(granted: str, kind: str, condition: str) -> str:
     """Say what the ``granted`` scopes leave out of a search with a condition; empty if nothing.
 
     A token without any SMART scope counts as sufficient.

@@ -2,15 +2,15 @@
 
 from collections.abc import Iterable
 
-from node.hospital.ehr.ehr import Ehr, EhrRefusedError, Matches
-from node.hospital.ehr.presets import BEYOND_US_CORE, US_CORE, Conditions
+from node.hospital.ehr.client import EhrClient, EhrRefusedError, EhrSearchResult
+from node.hospital.ehr.presets import BEYOND_US_CORE, US_CORE, SearchConditions
 
 _MAY_LACK_PARAMETER = (400, 403, 422)
 """athenahealth answers 403 if a parameter is missing."""
 _UNKNOWN_VALUE = {"value", "code-invalid", "not-supported"}
 
 
-def search_kind(ehr: Ehr, kind: str, patient: str, condition: str = "") -> Matches:
+def search_resource_type(ehr: EhrClient, kind: str, patient: str, condition: str = "") -> EhrSearchResult:
     """Return a patient's resources of a type. Without a ``condition``, the node chooses the parameters.
 
     Raises:
@@ -23,25 +23,25 @@ def search_kind(ehr: Ehr, kind: str, patient: str, condition: str = "") -> Match
     try:
         found = ehr.search_patient(kind, patient, "")
     except EhrRefusedError as refusal:
-        if is_absent(ehr, kind):
-            return Matches({}, "")
+        if is_type_unsupported(ehr, kind):
+            return EhrSearchResult({}, "")
         if kind not in US_CORE or refusal.status not in _MAY_LACK_PARAMETER or "too-costly" in refusal.issues:
             raise
         return _search_each(ehr, kind, patient, US_CORE[kind])
-    return Matches({}, "") if found.doubt and not found.resources and is_absent(ehr, kind) else found
+    return EhrSearchResult({}, "") if found.doubt and not found.resources and is_type_unsupported(ehr, kind) else found
 
 
-def is_absent(ehr: Ehr, kind: str) -> bool:
+def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
     """Tell whether the EHR says that it does not have a type, and US Core allows that.
 
     Raises:
         EhrDownError: it does not answer.
     """
-    return kind in BEYOND_US_CORE and (offered := ehr.offered_kinds()) is not None and kind not in offered
+    return kind in BEYOND_US_CORE and (offered := ehr.supported_types()) is not None and kind not in offered
 
 
-def _search_each(ehr: Ehr, kind: str, patient: str, conditions: Conditions) -> Matches:
-    answers, refusals = list[Matches](), list[EhrRefusedError]()
+def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: SearchConditions) -> EhrSearchResult:
+    answers, refusals = list[EhrSearchResult](), list[EhrRefusedError]()
     for condition in (*conditions.usual, *conditions.rare):
         is_rare = condition in conditions.rare
         if is_rare and len(refusals) == len(conditions.usual):
@@ -52,16 +52,16 @@ def _search_each(ehr: Ehr, kind: str, patient: str, conditions: Conditions) -> M
             if not is_rare:
                 refusals.append(error)
             if not is_rare or not error.issues & _UNKNOWN_VALUE:
-                answers.append(Matches({}, f"{condition}: {error}"))
+                answers.append(EhrSearchResult({}, f"{condition}: {error}"))
     if len(refusals) == len(conditions.usual):
         raise refusals[0]
-    return joined(answers)
+    return merge_search_results(answers)
 
 
-def joined(answers: Iterable[Matches]) -> Matches:
+def merge_search_results(answers: Iterable[EhrSearchResult]) -> EhrSearchResult:
     """Combine the resources and the warnings of several searches."""
     resources, doubts = dict[str, bytes](), dict[str, None]()
     for each in answers:
         resources |= each.resources
         doubts[each.doubt] = None
-    return Matches(resources, "; ".join(filter(None, doubts)))
+    return EhrSearchResult(resources, "; ".join(filter(None, doubts)))

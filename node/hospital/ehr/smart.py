@@ -44,7 +44,7 @@ def load_keys(path: Path) -> dict[str, Key]:
     return {_algorithm(each): each for each in keys}
 
 
-def public_keys(keys: Mapping[str, Key]) -> dict[str, Any]:
+def public_jwks(keys: Mapping[str, Key]) -> dict[str, Any]:
     """Return the JWK set that the EHR's administrator registers."""
     return {
         "keys": [
@@ -54,7 +54,7 @@ def public_keys(keys: Mapping[str, Key]) -> dict[str, Any]:
     }
 
 
-def token_form(key: Key, client: str, token_url: str, scope: str, now_s: int) -> dict[str, str]:
+def build_token_request(key: Key, client: str, token_url: str, scope: str, now_s: int) -> dict[str, str]:
     """Return the fields of a request for an access token. They are valid once."""
     claims = {"iss": client, "sub": client, "aud": token_url, "exp": now_s + ASSERTION_S, "jti": secrets.token_hex(16)}
     header = {"alg": _algorithm(key), "kid": key.thumbprint(), "typ": "JWT"}

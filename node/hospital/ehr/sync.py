@@ -13,25 +13,29 @@ from typing import TypeVar, TypeVarTuple
 import trio
 from msgspec.structs import replace
 
-from node.config import SourceSettings
-from node.formats.analysis.bundles import PART_TYPES
-from node.formats.analysis.identity_keys import addresses_in, short_name, stays_by_identifier
+from node.config import EhrSettings
+from node.formats.analysis.bundles import INLINED_TYPES
+from node.formats.analysis.identity_keys import (
+    encounter_identifier_queries,
+    references_and_urls_in,
+    to_relative_reference,
+)
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
-from node.formats.fhir.patient_matching import contained_in, references_of
-from node.hospital.ehr.chart_locks import NOBODY, Targets
-from node.hospital.ehr.ehr import GONE, NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
-from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, Intake, Tally, Target, digest_of
-from node.hospital.ehr.merges import Merges
-from node.hospital.ehr.patients import EhrPerson, IdentityError, find_candidates
-from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_FILE, ProgressStore, Reading
-from node.hospital.ehr.searches import search_kind
-from node.hospital.ehr.sync_triggers import Occasions, Since, may_add, outdated
+from node.formats.fhir.patient_matching import contained_in, subject_references_of
+from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
+from node.hospital.ehr.client import GONE, NAME, EhrClient, EhrDownError, EhrError, EhrRefusedError, identifier_query
+from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, EhrIngester, SyncResult, SyncTarget, resource_digest
+from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, find_patient_candidates
+from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_CHART, SyncStateStore, SyncWatermark
+from node.hospital.ehr.searches import search_resource_type
+from node.hospital.ehr.sync_triggers import RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.protections import FORGOTTEN, marks_of_ehr
-from node.hospital.people.unclaimed import OBJECTED, Registrar
-from node.hospital.records.filing_plan import FilingError
+from node.hospital.people.protections import FORGOTTEN, protection_flags_from_ehr
+from node.hospital.people.unclaimed import OBJECTED, PatientRegistrar
+from node.hospital.records.ingest_planner import IngestError
 from node.hospital.records.labels import LabelKeyError
 from node.hospital.records.release_policy import FROZEN
 from node.ledger.contracts.entries import PEOPLE, acts_for, former_hospitals
@@ -58,41 +62,41 @@ Arguments = TypeVarTuple("Arguments")
 log = logging.getLogger("caretrace.source")
 
 
-async def ask(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def run_ehr_request(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Run a blocking EHR request in a thread. It uses no disk thread, and is abandoned on cancellation."""
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]
 
 
-class Pulls:
+class ChartSynchroniser:
     """Synchronises the charts of one member's patients from its EHR."""
 
     def __init__(
         self,
         context: MemberContext,
-        settings: SourceSettings,
-        ehr: Ehr,
-        registrar: Registrar,
-        intake: Intake,
-        targets: Targets,
-        merges: Merges,
-        progress: ProgressStore,
+        settings: EhrSettings,
+        ehr: EhrClient,
+        registrar: PatientRegistrar,
+        intake: EhrIngester,
+        targets: ChartLocks,
+        merges: MergeReconciler,
+        progress: SyncStateStore,
     ) -> None:
         """Copy nothing yet."""
         self._context, self._settings, self._ehr, self._registrar = context, settings, ehr, registrar
         self._intake, self._targets, self._merges, self._progress = intake, targets, merges, progress
-        self.numbers_of = targets.numbers_of
+        self.numbers_of = targets.mrns_of
         stated = ehr.plan.kinds if settings.fhir else []
         self.kinds = [
             *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
         ]
         """The types that are searched, in their order."""
-        self.occasions = Occasions(context, self.kinds)
+        self.occasions = SyncTriggers(context, self.kinds)
         self.failures: dict[bytes, str] = {}
         """Why the last pull of a patient has failed."""
 
-    async def obstacle(self, patient: bytes) -> str:
+    async def why_blocked(self, patient: bytes) -> str:
         """Return the code of the reason why this hospital must not copy a chart; empty if it may."""
-        if not may_add(self._context.state, patient, self._context.member, self._context.wall_ms()):
+        if not may_add_records(self._context.state, patient, self._context.member, self._context.wall_ms()):
             return NOT_PERMITTED
         if await self._registrar.has_objected(patient):
             return OBJECTED
@@ -101,13 +105,13 @@ class Pulls:
         is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
         return FORGOTTEN if is_forgotten else ""
 
-    async def why_unfollowed(self, patient: bytes, *, is_own_look: bool = False) -> str:
+    async def why_unsynced(self, patient: bytes, *, is_own_look: bool = False) -> str:
         """Return the cause of the gap in a chart that is not synchronised; empty if readers are told nothing.
 
         They are told only if the ledger shows that this hospital knows the patient.
         """
         state, member = self._context.state, self._context.member
-        person, obstacle = PEOPLE.get(state, patient), await self.obstacle(patient)
+        person, obstacle = PEOPLE.get(state, patient), await self.why_blocked(patient)
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
         is_own = any(acts_for(member, each, state) for each in hospitals)
         # A patient who has objected can read their chart after claiming it, and so can those they consent to.
@@ -126,24 +130,24 @@ class Pulls:
 
     async def find_labels(self, numbers: Sequence[str]) -> None:
         """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""
-        with suppress(EhrError, IdentityError), trio.move_on_after(LABELS_S):
+        with suppress(EhrError, PatientIdentityError), trio.move_on_after(LABELS_S):
             if self._ehr.base and not self._ehr.outage:
-                await self._note_labels(numbers, await ask(find_candidates, self._ehr, numbers))
+                await self._store_labels(numbers, await run_ehr_request(find_patient_candidates, self._ehr, numbers))
 
-    async def _note_labels(self, numbers: Sequence[str], person: EhrPerson) -> None:
-        await self._registrar.protections.learn(numbers, marks_of_ehr(person.resources))
+    async def _store_labels(self, numbers: Sequence[str], person: EhrPerson) -> None:
+        await self._registrar.protections.learn(numbers, protection_flags_from_ehr(person.resources))
 
-    async def wanted(self, patient: bytes, *, with_demands: bool = True) -> dict[str, Since]:
+    async def wanted_types(self, patient: bytes, *, with_demands: bool = True) -> dict[str, RequiredFreshness]:
         """Return the types that somebody may read, and this hospital may copy. See ``SyncTriggers``."""
         is_requested = (await self._progress.of(patient)).is_requested
         found = self.occasions.of(patient, is_requested=is_requested, with_demands=with_demands)
-        return found if found and await self.numbers_of(patient) and not await self.obstacle(patient) else {}
+        return found if found and await self.numbers_of(patient) and not await self.why_blocked(patient) else {}
 
-    async def due(self, patient: bytes) -> list[str] | None:
+    async def due_types(self, patient: bytes) -> list[str] | None:
         """Return the types to search now. Return None if the chart is not synchronised."""
-        if not (wanted := self.occasions.with_rereads(patient, await self.wanted(patient))):
+        if not (wanted := self.occasions.with_rereads(patient, await self.wanted_types(patient))):
             return None
-        return outdated(self.kinds, wanted, await self._progress.of(patient), self.fresh_since_ms())
+        return outdated_types(self.kinds, wanted, await self._progress.of(patient), self.fresh_since_ms())
 
     def fresh_since_ms(self, periods: int = 1) -> int:
         """Return the time some ``periods`` of ``refresh_minutes`` ago."""
@@ -153,7 +157,7 @@ class Pulls:
         """Search those of some types that are due. Return False if it must be tried again."""
         try:
             failure = await self._pull(patient, kinds)
-        except (EhrError, FilingError, LabelKeyError) as error:
+        except (EhrError, IngestError, LabelKeyError) as error:
             failure = str(error)
         if not failure:
             self.failures.pop(patient, None)
@@ -163,32 +167,32 @@ class Pulls:
         self.failures[patient] = failure
         return False
 
-    async def take_export(self, patient: bytes, person: EhrPerson, resources: Mapping[str, bytes]) -> Tally:
+    async def ingest_export(self, patient: bytes, person: EhrPerson, resources: Mapping[str, bytes]) -> SyncResult:
         """Ingest resources of a Bulk Data export.
 
         Raises:
             EhrError, FilingError, LabelKeyError, VaultError: try again later.
         """
-        async with self._targets.open(patient, person, is_live=False) as target:
+        async with self._targets.lock(patient, person, is_live=False) as target:
             try:
                 questions = await self._merges.require_own(target)
-                records = {name: each for name, each in resources.items() if _kind(name) not in PART_TYPES}
+                records = {name: each for name, each in resources.items() if _kind(name) not in INLINED_TYPES}
                 changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
-                tally = Tally(dict.fromkeys(records.keys() - changed, "same"), questions)
-                await self._file(target, changed, tally, resources)
+                tally = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
+                await self._ingest(target, changed, tally, resources)
                 for name in records.keys() - changed:
-                    if not resources.keys().isdisjoint(self._referred(records[name], PART_TYPES)):
+                    if not resources.keys().isdisjoint(self._referred(records[name], INLINED_TYPES)):
                         await self._compare_parts(target, name, records[name], tally, resources)
-            except IdentityError as error:
-                tally = Tally({}, [self._intake.problem(WHOLE_FILE, error.code, error)])
+            except PatientIdentityError as error:
+                tally = SyncResult({}, [self._intake.problem(WHOLE_CHART, error.code, error)])
         async with self._progress.change(patient) as progress:
-            progress.replace_problems((WHOLE_FILE, *tally.answers), tally.problems)
+            progress.replace_problems((WHOLE_CHART, *tally.answers), tally.problems)
             progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
         return tally
 
-    async def take_deletion(self, patient: bytes, name: str, record: str) -> bool:
+    async def apply_deletion(self, patient: bytes, name: str, record: str) -> bool:
         """Withdraw a record that an export reports as deleted. Return False if it was not current."""
-        async with self._targets.open(patient, NOBODY, is_live=False) as target:
+        async with self._targets.lock(patient, NOBODY, is_live=False) as target:
             was_current = await self._targets.withdraw(target, name, record)
         async with self._progress.change(patient) as progress:
             progress.replace_problems([name], ())
@@ -198,7 +202,7 @@ class Pulls:
         """Return why a search has failed; empty if none has."""
         if await self._registrar.lacks_tombstones():
             return "since its start, this node has not yet asked all members for objections and moved MRNs"
-        due = await self.due(patient)
+        due = await self.due_types(patient)
         if due is None:
             await self._leave(patient)
         if not {*kinds} & {*(due or ())}:
@@ -219,26 +223,26 @@ class Pulls:
         """Identify a chart's person in the EHR, and store any identity problems. None: nothing may be copied."""
         readings, merged = await self._readings(patient, self.kinds), (await self._progress.copies(patient)).merged
         try:
-            found = await ask(find_candidates, self._ehr, await self.numbers_of(patient), merged)
+            found = await run_ehr_request(find_patient_candidates, self._ehr, await self.numbers_of(patient), merged)
             person, questions = await self._merges.identify(patient, found)
-            await self._note_labels(await self.numbers_of(patient), person)
-        except (IdentityError, EhrRefusedError) as error:
-            person, questions = NOBODY, [self._intake.problem(WHOLE_FILE, error.code, error)]
+            await self._store_labels(await self.numbers_of(patient), person)
+        except (PatientIdentityError, EhrRefusedError) as error:
+            person, questions = NOBODY, [self._intake.problem(WHOLE_CHART, error.code, error)]
         async with self._progress.change(patient) as progress:
             ids = tuple(sorted(person.ids))
             if ids and ids != progress.searched_ids:
-                progress.note(progress.readings)
+                progress.mark_changed(progress.readings)
             progress.searched_ids = ids
-        await self._finish(patient, {} if ids else readings, Tally({}, questions), WHOLE_FILE)
+        await self._finish(patient, {} if ids else readings, SyncResult({}, questions), WHOLE_CHART)
         return person if ids else None
 
     async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> None:
-        async with self._targets.open(patient, person, is_live=True) as target:
+        async with self._targets.lock(patient, person, is_live=True) as target:
             # Another task may have done it while this one waited for the lock.
-            if {*group}.isdisjoint(await self.due(patient) or ()):
+            if {*group}.isdisjoint(await self.due_types(patient) or ()):
                 return
             kinds = [kind for kind in group if kind in self.kinds]
-            readings, tally, found = await self._readings(patient, kinds), Tally({}, []), dict[str, bytes]()
+            readings, tally, found = await self._readings(patient, kinds), SyncResult({}, []), dict[str, bytes]()
             for kind in kinds:
                 found |= await self._search(target, kind, tally)
             failed = {each.entry for each in tally.problems if each.code != PARTIAL}
@@ -250,7 +254,7 @@ class Pulls:
             if (await self._progress.of(patient)).is_requested:
                 unchanged = [name for name in found if name not in changed]
                 changed |= {name: found[name] for name in await self._intake.unreadable(target, unchanged)}
-            await self._file(target, changed, tally, {})
+            await self._ingest(target, changed, tally, {})
             await self._refresh_parts(
                 target, readings, {k: each for k, each in found.items() if k not in changed}, tally
             )
@@ -259,7 +263,11 @@ class Pulls:
             await self._finish(patient, readings, tally)
 
     async def _refresh_parts(
-        self, target: Target, readings: Mapping[str, Reading], unchanged: Mapping[str, bytes], tally: Tally
+        self,
+        target: SyncTarget,
+        readings: Mapping[str, SyncWatermark],
+        unchanged: Mapping[str, bytes],
+        tally: SyncResult,
     ) -> None:
         """Compare the Binaries and Medications of unchanged resources: after a correction, on request, or daily."""
         before = await self._progress.of(target.patient)
@@ -275,10 +283,10 @@ class Pulls:
                 progress.parts_read_ms |= {kind: readings[kind].time_ms for kind in done}
 
     async def _compare_parts(
-        self, target: Target, name: str, content: bytes, tally: Tally, given: Mapping[str, bytes]
+        self, target: SyncTarget, name: str, content: bytes, tally: SyncResult, given: Mapping[str, bytes]
     ) -> None:
         """Ingest an unchanged resource again if one of its Binaries or Medications has changed."""
-        before, named = target.copies.entries[name], {*self._referred(content, PART_TYPES)}
+        before, named = target.copies.entries[name], {*self._referred(content, INLINED_TYPES)}
         if before.is_withdrawn or not named:
             return
         parts = await self._parts(content, {}, given)
@@ -286,18 +294,18 @@ class Pulls:
             detail = "its document or its medicine cannot be read again, so its record may be outdated"
             tally.problems.append(self._intake.problem(name, PART_UNREAD, detail))
         elif self._parts_digest(content, parts) != before.parts:
-            await self._file(target, {name: content}, tally, parts)
+            await self._ingest(target, {name: content}, tally, parts)
 
     def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
-        digests = [digest_of(parts.get(name, b"")) for name in sorted({*self._referred(content, PART_TYPES)})]
-        return digest_of("".join(digests).encode()) if digests else ""
+        digests = [resource_digest(parts.get(name, b"")) for name in sorted({*self._referred(content, INLINED_TYPES)})]
+        return resource_digest("".join(digests).encode()) if digests else ""
 
-    async def _search(self, target: Target, kind: str, tally: Tally) -> dict[str, bytes]:
+    async def _search(self, target: SyncTarget, kind: str, tally: SyncResult) -> dict[str, bytes]:
         found = dict[str, bytes]()
         conditions = self._ehr.plan.conditions.get(kind, [""])
         for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
             try:
-                matches = await ask(search_kind, self._ehr, kind, own_id, condition)
+                matches = await run_ehr_request(search_resource_type, self._ehr, kind, own_id, condition)
             except EhrRefusedError as error:
                 tally.problems.append(self._intake.problem(kind, error.code, error))
                 continue
@@ -306,13 +314,15 @@ class Pulls:
                 tally.problems.append(self._intake.problem(kind, PARTIAL, matches.doubt))
         return found
 
-    async def _read_missing(self, target: Target, name: str, tally: Tally, *, may_hide: bool) -> dict[str, bytes]:
+    async def _read_missing(
+        self, target: SyncTarget, name: str, tally: SyncResult, *, may_hide: bool
+    ) -> dict[str, bytes]:
         """Read a resource that the search has left out. Return it, or withdraw its record.
 
         ``may_hide``: the EHR has withheld a part of the search, so its 404 does not show a deletion.
         """
         try:
-            content = await ask(self._ehr.read, name, (410,) if may_hide else GONE)
+            content = await run_ehr_request(self._ehr.read, name, (410,) if may_hide else GONE)
         except EhrRefusedError as error:
             detail = f"the search no longer lists it, and its record may be outdated: {error}"
             tally.problems.append(self._intake.problem(name, error.code, detail))
@@ -323,8 +333,8 @@ class Pulls:
         tally.answers[name] = "withdrawn"
         return {}
 
-    async def _file(
-        self, target: Target, changed: Mapping[str, bytes], tally: Tally, given: Mapping[str, bytes]
+    async def _ingest(
+        self, target: SyncTarget, changed: Mapping[str, bytes], tally: SyncResult, given: Mapping[str, bytes]
     ) -> None:
         """Ingest resources and what they refer to, in batches that fit into memory. ``given`` are not read again."""
         stays = await self._stays(target, changed, tally) if self._ehr.base else {}
@@ -334,7 +344,7 @@ class Pulls:
             batch |= new
             size_bytes += sum(map(len, new.values()))
             if size_bytes > BATCH_BYTES_MAX or place == len(stays) + len(changed):
-                done = await self._intake.file(target, batch)
+                done = await self._intake.ingest(target, batch)
                 tally.answers.update(done.answers)
                 tally.problems.extend(done.problems)
                 for filed in done.answers:
@@ -348,22 +358,24 @@ class Pulls:
         """Return the Binaries and Medications of a resource that a batch lacks. Ingest reports missing ones."""
         found, waiting = dict[str, bytes](), [content]
         for each in waiting:
-            for name in self._referred(each, PART_TYPES):
+            for name in self._referred(each, INLINED_TYPES):
                 if name in batch or name in found or len(found) == PARTS_MAX:
                     continue
                 with suppress(EhrRefusedError):
-                    if part := given.get(name) or (await ask(self._ehr.read, name) if self._ehr.base else None):
+                    if part := given.get(name) or (
+                        await run_ehr_request(self._ehr.read, name) if self._ehr.base else None
+                    ):
                         found[name] = part
                         waiting += [part] if _kind(name) == "Medication" else []
         return found
 
-    async def _stays(self, target: Target, changed: Mapping[str, bytes], tally: Tally) -> dict[str, bytes]:
+    async def _stays(self, target: SyncTarget, changed: Mapping[str, bytes], tally: SyncResult) -> dict[str, bytes]:
         """Return the referenced encounters that are not ingested yet. Their labels apply to all their resources."""
         found, tried, waiting, is_searched = dict[str, bytes](), dict[str, str](), [*changed.items()], False
         for name, content in waiting:
             for stay in await in_thread(self._stays_of, content):
                 if len(tried) == STAYS_READ_MAX and not is_searched:
-                    is_searched, more = True, await self._search(target, STAYS[0], Tally({}, []))
+                    is_searched, more = True, await self._search(target, STAYS[0], SyncResult({}, []))
                     waiting += [each for each in more.items() if each[0] not in found]
                     found |= more
                 if stay not in tried and all(stay not in each for each in (found, changed, target.copies.entries)):
@@ -380,9 +392,9 @@ class Pulls:
         kind, is_search, number = stay.partition("?identifier=")
         try:
             if is_search:
-                found = (await ask(self._ehr.search, by_identifier(kind, number))).resources
+                found = (await run_ehr_request(self._ehr.search, identifier_query(kind, number))).resources
             else:
-                found = {stay: content} if (content := await ask(self._ehr.read, stay)) else {}
+                found = {stay: content} if (content := await run_ehr_request(self._ehr.read, stay)) else {}
         except EhrRefusedError as error:
             return {}, str(error)
         return found, "" if found else "the EHR does not have it"
@@ -391,21 +403,29 @@ class Pulls:
         named = [*self._referred(content, STAYS)]
         # Ingest reports a resource that cannot be parsed.
         with suppress(FhirError, ValueError, RecursionError):
-            named += [each for each in stays_by_identifier(parse_resource(content)) if each.partition("?")[0] in STAYS]
+            named += [
+                each
+                for each in encounter_identifier_queries(parse_resource(content))
+                if each.partition("?")[0] in STAYS
+            ]
         return named
 
     def _referred(self, content: bytes, kinds: Iterable[str]) -> Iterator[str]:
         """Yield the resources of some types that a resource refers to. Other servers are never asked."""
-        for address in addresses_in(content):
-            name = (address.removeprefix(self._ehr.base) if self._ehr.base else short_name(address)).removeprefix("/")
+        for address in references_and_urls_in(content):
+            name = (
+                address.removeprefix(self._ehr.base) if self._ehr.base else to_relative_reference(address)
+            ).removeprefix("/")
             if NAME.fullmatch(name) and _kind(name) in kinds:
                 yield name
 
-    async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, Reading]:
+    async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, SyncWatermark]:
         notices, height = (await self._progress.of(patient)).notices, self._context.ledger.head.height
-        return {kind: Reading(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
+        return {kind: SyncWatermark(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
 
-    async def _finish(self, patient: bytes, readings: Mapping[str, Reading], tally: Tally, *checked: str) -> None:
+    async def _finish(
+        self, patient: bytes, readings: Mapping[str, SyncWatermark], tally: SyncResult, *checked: str
+    ) -> None:
         """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
         async with self._progress.change(patient) as progress:
             before = {*progress.problems}
@@ -434,9 +454,9 @@ def _kind(name: str) -> str:
     return name.partition("/")[0]
 
 
-def _has_changed(target: Target, name: str, content: bytes) -> bool:
+def _has_changed(target: SyncTarget, name: str, content: bytes) -> bool:
     before = target.copies.entries.get(name)
-    return before is None or before.digest != digest_of(content)
+    return before is None or before.digest != resource_digest(content)
 
 
 def _is_anothers(person: EhrPerson, content: bytes) -> bool:
@@ -446,4 +466,4 @@ def _is_anothers(person: EhrPerson, content: bytes) -> bool:
     except (FhirError, ValueError, RecursionError):
         return False
     names = person.names
-    return "another" in {names.judge(each, contained_in(resource)) for _, each in references_of(resource)}
+    return "another" in {names.judge(each, contained_in(resource)) for _, each in subject_references_of(resource)}

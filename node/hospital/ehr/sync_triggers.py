@@ -10,15 +10,23 @@ from caretrace.protocol.consent import ConsentGranted, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
 from caretrace.protocol.treatment import TreatmentDeclared
-from node.config import SOURCE_SEARCHES
-from node.hospital.ehr.progress import FileProgress
+from node.config import EHR_SEARCHES
+from node.hospital.ehr.progress import ChartSyncState
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import CommittedBlock
-from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_case_place, permits
-from node.ledger.contracts.entries import CONSENTS, MEMBER_NAMES, PEOPLE, RECORDS, ConsentEntry, Patient, all_names
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, emergency_permits_reads, load_emergency_id_at
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    MEMBER_NAMES,
+    PEOPLE,
+    RECORDS,
+    ConsentEntry,
+    Patient,
+    member_and_predecessors,
+)
 from node.ledger.contracts.record_state import load_kinds
 from node.ledger.contracts.treatment import load_treatment
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 DEMAND_MS = 3_600_000
 """How long a chart stays synchronised after its patient's own access, or after a study's export."""
@@ -33,14 +41,14 @@ _USUAL_CATEGORIES = {kind: (name,) for name, each in CATEGORIES.items() for kind
 """The categories under which resources of a type are registered. Other types may have any."""
 
 
-class Since(NamedTuple):
+class RequiredFreshness(NamedTuple):
     """A type must have been searched at this height and this time, or later."""
 
     height: int
     time_ms: int
 
 
-ANY_TIME = Since(0, 0)
+ANY_TIME = RequiredFreshness(0, 0)
 
 
 class _Demand(NamedTuple):
@@ -48,7 +56,7 @@ class _Demand(NamedTuple):
     since_ms: dict[str, int]
 
 
-class Occasions:
+class SyncTriggers:
     """Decides when a chart is synchronised from the EHR: by the ledger's state, and by this node's local demands.
 
     Demands are kept only in memory. After a restart, the next access or export repeats them.
@@ -60,18 +68,18 @@ class Occasions:
     def __init__(self, context: MemberContext, searched: Sequence[str]) -> None:
         """Begin without demands."""
         self._context = context
-        self.kinds = [*dict.fromkeys((*searched, *SOURCE_SEARCHES))]
+        self.kinds = [*dict.fromkeys((*searched, *EHR_SEARCHES))]
         self._demands: dict[bytes, _Demand] = {}
         self._rereads: dict[bytes, dict[str, int]] = {}
 
-    def of(self, patient: bytes, *, is_requested: bool, with_demands: bool) -> dict[str, Since]:
+    def of(self, patient: bytes, *, is_requested: bool, with_demands: bool) -> dict[str, RequiredFreshness]:
         """Return the types that somebody may read. ``is_requested``: an operator wants all."""
         now_ms = self._context.wall_ms()
         heights = dict.fromkeys(self.kinds if is_requested else (), 0)
         heights |= _opened_at(self._context.state, patient, self.kinds, self._context.member, now_ms)
         demand = self._demands.get(patient)
         times = demand.since_ms if with_demands and demand and now_ms < demand.until_ms else {}
-        return {kind: Since(heights.get(kind, 0), times.get(kind, 0)) for kind in heights | times}
+        return {kind: RequiredFreshness(heights.get(kind, 0), times.get(kind, 0)) for kind in heights | times}
 
     def demand(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> None:
         """Keep ``kinds`` synchronised for a while, and require a search of them no older than ``since_ms``."""
@@ -91,13 +99,17 @@ class Occasions:
         finally:
             del self._rereads[patient]
 
-    def with_rereads(self, patient: bytes, wanted: Mapping[str, Since]) -> dict[str, Since]:
+    def with_rereads(self, patient: bytes, wanted: Mapping[str, RequiredFreshness]) -> dict[str, RequiredFreshness]:
         """Return the wanted types, with the later times of those that are being read again."""
         times = self._rereads.get(patient, {})
-        return {kind: Since(each.height, max(each.time_ms, times.get(kind, 0))) for kind, each in wanted.items()}
+        return {
+            kind: RequiredFreshness(each.height, max(each.time_ms, times.get(kind, 0))) for kind, each in wanted.items()
+        }
 
 
-def outdated(kinds: Iterable[str], wanted: Mapping[str, Since], progress: FileProgress, since_ms: int) -> list[str]:
+def outdated_types(
+    kinds: Iterable[str], wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, since_ms: int
+) -> list[str]:
     """Return the wanted types whose last search is older than they require, or than ``since_ms``."""
     return [
         kind
@@ -106,22 +118,22 @@ def outdated(kinds: Iterable[str], wanted: Mapping[str, Since], progress: FilePr
     ]
 
 
-def kinds_of(categories: Collection[str] | None, kinds: Iterable[str]) -> list[str]:
+def types_in_categories(categories: Collection[str] | None, kinds: Iterable[str]) -> list[str]:
     """Return those of ``kinds`` that belong to one of the categories. None means all categories."""
     named = {*CATEGORIES} if categories is None else {*categories}
     return [kind for kind in kinds if not named.isdisjoint(_USUAL_CATEGORIES.get(kind, CATEGORIES))]
 
 
-def emergencies_in(block: CommittedBlock) -> list[bytes]:
+def emergency_patients_in(block: CommittedBlock) -> list[bytes]:
     """Return the patients of a block's new emergencies."""
     return [event.patient for _, event in block.events("access.emergency") if isinstance(event, EmergencyOpened)]
 
 
-def occasions_in(block: CommittedBlock) -> list[bytes]:
+def patients_to_sync_in(block: CommittedBlock) -> list[bytes]:
     """Return the patients of a block's new emergencies, consents and treatments."""
     events = (event for prefix in ("consent.", "treatment.") for _, event in block.events(prefix))
     others = [event.patient for event in events if isinstance(event, ConsentGranted | TreatmentDeclared)]
-    return emergencies_in(block) + others
+    return emergency_patients_in(block) + others
 
 
 def _opened_at(state: StateReader, patient: bytes, kinds: Sequence[str], member: str, now_ms: int) -> dict[str, int]:
@@ -129,11 +141,11 @@ def _opened_at(state: StateReader, patient: bytes, kinds: Sequence[str], member:
 
     A later consent that lets the member add records counts too: the ledger may have refused some before.
     """
-    found, names, adding_height = dict[str, int](), {*all_names(member, state)}, 0
+    found, names, adding_height = dict[str, int](), {*member_and_predecessors(member, state)}, 0
     for consent in _consents(state, patient, now_ms):
         if _lets_add(consent.provision, names, (), ()):
             adding_height = max(adding_height, consent.height)
-        opened = kinds_of(_opened_by(state, consent.provision, {*CATEGORIES}), kinds)
+        opened = types_in_categories(_opened_by(state, consent.provision, {*CATEGORIES}), kinds)
         found = dict.fromkeys(opened, consent.height) | found
         if len(found) == len(kinds):
             break
@@ -160,9 +172,9 @@ def _denial_of(provision: Provision) -> Provision:
     return Provision(effect="deny", categories=provision.categories, provisions=provision.provisions)
 
 
-def may_add(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
+def may_add_records(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
     """Tell whether a member may add any records: it is the patient's hospital, or a consent lets it correct."""
-    person, names = PEOPLE.get(state, patient), {*all_names(member, state)}
+    person, names = PEOPLE.get(state, patient), {*member_and_predecessors(member, state)}
     if not isinstance(person, Patient) or person.member in names:
         return isinstance(person, Patient)
     granted = (each.provision for each in _consents(state, patient, now_ms))
@@ -181,7 +193,7 @@ def _consents(state: StateReader, patient: bytes, now_ms: int) -> Iterator[Conse
     """Yield the consents that have not ended, the newest first."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    for _, consent in chain(newest, partial(CONSENTS.get, state), _CONSENTS_MAX):
+    for _, consent in walk_linked_list(newest, partial(CONSENTS.get, state), _CONSENTS_MAX):
         end_s = consent.provision.period.end
         if not consent.is_exclusion and consent.ended_ms is None and (end_s is None or now_ms // 1000 <= end_s):
             yield consent
@@ -189,10 +201,12 @@ def _consents(state: StateReader, patient: bytes, now_ms: int) -> Iterator[Conse
 
 def _heights(state: StateReader, patient: bytes, now_ms: int) -> Iterator[int]:
     """Yield the heights of the treatments, and of the newest emergency, that have not ended."""
-    for name in (name for member in MEMBER_NAMES.get(state) for name in all_names(member, state)):
+    for name in (name for member in MEMBER_NAMES.get(state) for name in member_and_predecessors(member, state)):
         if treatment := load_treatment(state, patient, name, now_ms // 1000):
             yield treatment.height
     for number in reversed(range(CASE_COUNTS.get(state, patient))):
-        if (case := CASES.get(state, load_case_place(state, patient, number))) and permits(case, now_ms):
+        if (case := CASES.get(state, load_emergency_id_at(state, patient, number))) and emergency_permits_reads(
+            case, now_ms
+        ):
             yield case.height
             break

@@ -6,20 +6,20 @@ from collections.abc import Awaitable, Callable
 from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
-from node.config import SOURCE_SEARCHES
-from node.hospital.ehr.sync_triggers import kinds_of
+from node.config import EHR_SEARCHES
+from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.threads import in_thread
 from node.hospital.records.sensitive import current_records
 from node.ledger.contracts.entries import CUSTODIANS
 from node.ledger.contracts.record_state import load_holders, load_kinds, serving_members
-from node.ledger.contracts.signers import acting_name
+from node.ledger.contracts.signers import active_member_name
 
 
-async def gaps_of_unserved(
+async def gaps_of_departed_members(
     state: StateReader, patient: bytes, is_seen: Callable[[bytes], Awaitable[bool]]
 ) -> list[RecordGap]:
     """Return a gap for each hospital with such records, among those that the reader may know of."""
-    if all(acting_name(name, state) for name in CUSTODIANS.get(state, patient)):
+    if all(active_member_name(name, state) for name in CUSTODIANS.get(state, patient)):
         return []
     records, categories = defaultdict[str, list[str]](list), defaultdict[str, set[str]](set)
     for record, member, names in await in_thread(_unserved, state, patient, reads_only=True):
@@ -27,7 +27,9 @@ async def gaps_of_unserved(
             records[member].append(IdKind.RECORD.id(record))
             categories[member].update(names)
     return [
-        RecordGap(member=member, cause="left", types=kinds_of(categories[member], SOURCE_SEARCHES), records=each)
+        RecordGap(
+            member=member, cause="left", types=types_in_categories(categories[member], EHR_SEARCHES), records=each
+        )
         for member, each in sorted(records.items())
     ]
 

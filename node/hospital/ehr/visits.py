@@ -12,7 +12,7 @@ from typing import Literal
 import msgspec
 
 from caretrace.protocol.treatment import Reason
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
 DAY_MS = 86_400_000
@@ -36,7 +36,7 @@ class Visit(msgspec.Struct, frozen=True, array_like=True):
     """When it was admitted again after an end; 0 if it was not."""
 
 
-class History(msgspec.Struct):
+class VisitHistory(msgspec.Struct):
     """A patient's visits by the digest of their number (PV1-19), and when each message was carried out.
 
     Both are in the order of their last change. A visit without a number is not remembered. ``protected_s`` is
@@ -47,7 +47,7 @@ class History(msgspec.Struct):
     messages: dict[str, int] = {}
     protected_s: int = 0
 
-    def current(self, protections: Mapping[str, bool], event_s: int) -> dict[str, bool]:
+    def apply_protections(self, protections: Mapping[str, bool], event_s: int) -> dict[str, bool]:
         """Record a message's protections. Return them without the removals that predate the newest protection."""
         if any(protections.values()):
             self.protected_s = max(self.protected_s, event_s)
@@ -98,21 +98,21 @@ class History(msgspec.Struct):
             self.visits = {new if key == old else key: each for key, each in self.visits.items()}
 
 
-class Histories:
+class VisitHistoryStore:
     """Stores visit histories by MRN, including those of patients without a chart. All methods block."""
 
-    def __init__(self, data_keys: DataKeys) -> None:
+    def __init__(self, data_keys: DataKeyStore) -> None:
         """Read nothing yet."""
         self._expired_ms = 0
         self._rows, self._data_keys = data_keys.rows("visits"), data_keys
 
-    def adopt(self, old: DataKeys) -> None:
+    def adopt(self, old: DataKeyStore) -> None:
         """Add a predecessor's histories, with the keys of their digests."""
-        theirs, keys = Histories(old), self._former_keys()
+        theirs, keys = VisitHistoryStore(old), self._former_keys()
         if rows := [*theirs._rows.items()]:
             keys += [each for each in (old.derived_key(_PURPOSE), *theirs._former_keys()) if each not in keys]
-            self._data_keys.keep_known(_FORMER_KEYS, msgspec.msgpack.encode(keys))
-        with self._rows.store.together():
+            self._data_keys.put_value(_FORMER_KEYS, msgspec.msgpack.encode(keys))
+        with self._rows.store.transaction():
             for name, row in rows:
                 self._rows.put(name, row)
 
@@ -121,31 +121,31 @@ class Histories:
         return blake2b(text.encode(errors="surrogatepass"), digest_size=12, key=key).hexdigest()
 
     def _former_keys(self) -> list[bytes]:
-        stored = self._data_keys.find_known(_FORMER_KEYS)
+        stored = self._data_keys.get_value(_FORMER_KEYS)
         return msgspec.msgpack.decode(stored, type=list[bytes]) if stored else []
 
     def key(self, text: str) -> str:
         """Return the digest by which a history names a visit or a message; empty for no text."""
         return self._digest(text) if text else ""
 
-    def of(self, numbers: Sequence[str], texts: Sequence[str] = ()) -> History:
+    def of(self, numbers: Sequence[str], texts: Sequence[str] = ()) -> VisitHistory:
         """Return the merged history of a patient's MRNs. A predecessor's digests of ``texts`` become our own."""
         keys = [*self._former_keys(), b""]
         own = {self._digest(text, key): self.key(text) for key in keys for text in texts}
         found = [self._read(self._digest(each, key).encode()) for key in keys for each in dict.fromkeys(numbers)]
         visits = sorted((pair for each in found for pair in each.visits.items()), key=lambda pair: pair[1].seen_ms)
         messages = sorted((pair for each in found for pair in each.messages.items()), key=lambda pair: pair[1])
-        return History(
+        return VisitHistory(
             {own.get(key, key): each for key, each in visits},
             {own.get(key, key): each for key, each in messages},
             max(each.protected_s for each in found),
         )
 
-    def keep(self, numbers: Sequence[str], history: History) -> None:
+    def store(self, numbers: Sequence[str], history: VisitHistory) -> None:
         """Store a history under the MRNs of a message."""
         visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
-        newest = History(dict(visits), dict(messages), history.protected_s)
-        with self._rows.store.together():
+        newest = VisitHistory(dict(visits), dict(messages), history.protected_s)
+        with self._rows.store.transaction():
             for each in numbers:
                 self._rows.put(self._digest(each).encode(), msgspec.msgpack.encode(newest))
 
@@ -155,18 +155,20 @@ class Histories:
             return
         self._expired_ms = now_ms
 
-        def is_old(history: History) -> bool:
+        def is_old(history: VisitHistory) -> bool:
             return max(history.messages.values(), default=0) < now_ms - KEPT_MS
 
-        for name in [name for name, row in self._rows.items() if is_old(msgspec.msgpack.decode(row, type=History))]:
-            with self._rows.store.together():
+        for name in [
+            name for name, row in self._rows.items() if is_old(msgspec.msgpack.decode(row, type=VisitHistory))
+        ]:
+            with self._rows.store.transaction():
                 if is_old(self._read(name)):
                     self._rows.remove(name)
 
-    def _read(self, name: bytes) -> History:
+    def _read(self, name: bytes) -> VisitHistory:
         try:
             row = self._rows.get(name)
         except (RowDamagedError, DataKeyDamagedError) as error:
             log.error("the list of a patient's visits is damaged, and was reset: %s", error)
-            return History()
-        return msgspec.msgpack.decode(row, type=History) if row else History()
+            return VisitHistory()
+        return msgspec.msgpack.decode(row, type=VisitHistory) if row else VisitHistory()

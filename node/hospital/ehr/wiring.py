@@ -5,33 +5,33 @@ from typing import Any, NamedTuple
 
 from node.config import Config
 from node.home import Home
-from node.hospital.ehr.adt import Admissions, ProblemExpiry
-from node.hospital.ehr.chart_locks import Targets
-from node.hospital.ehr.coverage import Coverage
-from node.hospital.ehr.directory import Directory
-from node.hospital.ehr.ehr import Ehr, wait
-from node.hospital.ehr.exports import UNKNOWN_SERVER, Exports
-from node.hospital.ehr.former_copies import FormerCopies
-from node.hospital.ehr.gaps import Gaps
-from node.hospital.ehr.ingest import Intake
-from node.hospital.ehr.inventories import Inventories
+from node.hospital.ehr.adt import AdtHandler, ProblemExpiry
+from node.hospital.ehr.chart_locks import ChartLocks
+from node.hospital.ehr.client import EhrClient, sleep_blocking
+from node.hospital.ehr.coverage import CoverageReporter
+from node.hospital.ehr.directory import EhrPatientDirectory
+from node.hospital.ehr.exports import UNKNOWN_SERVER, BulkImporter
+from node.hospital.ehr.former_copies import FormerCopyIndexes
+from node.hospital.ehr.gaps import GapExchange
+from node.hospital.ehr.ingest import EhrIngester
+from node.hospital.ehr.inventories import ExportReconciler
 from node.hospital.ehr.merged_restrictions import MergedRestrictions
-from node.hospital.ehr.merges import Merges
-from node.hospital.ehr.mllp import Listener
-from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, Problem, ProgressStore
-from node.hospital.ehr.sync import Pulls
-from node.hospital.ehr.workers import FirstFacts, Refreshes, WholeFiles
+from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.mllp import MllpListener
+from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, SyncProblem, SyncStateStore
+from node.hospital.ehr.sync import ChartSynchroniser
+from node.hospital.ehr.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import Follower
-from node.hospital.people.patient_erasure import Forgetting
+from node.hospital.member.workers import Worker
+from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.ingest_request import FilingParts
+from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.records.ingest_request import IngestComponents
 
 LATE_S = 900.0
 
 
-class SourceFigures(NamedTuple):
+class EhrSyncMetrics(NamedTuple):
     """Counts of synchronised charts, waiting charts and open problems, and the longest delay."""
 
     followed: int
@@ -40,7 +40,7 @@ class SourceFigures(NamedTuple):
     problems: int
 
 
-class Source:
+class EhrConnector:
     """One hospital's connection to its EHR. Without ``source.fhir``, it accepts only exports and HL7 messages."""
 
     def __init__(
@@ -48,62 +48,64 @@ class Source:
         home: Home,
         config: Config,
         context: MemberContext,
-        filing: FilingParts,
+        filing: IngestComponents,
         search: PatientSearch,
-        registrar: Registrar,
-        forgetting: Forgetting,
-        gaps: Gaps,
-        sleep: Callable[[float], object] = wait,
+        registrar: PatientRegistrar,
+        forgetting: PatientErasureService,
+        gaps: GapExchange,
+        sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
-        data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, Intake(filing)
-        self.ehr = ehr = Ehr(home, settings, context.wall_ms, sleep)
-        self.progress = progress = ProgressStore(data_keys)
-        former = FormerCopies(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
-        targets = Targets(context, system, numbers, intake, progress, former)
+        data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, EhrIngester(filing)
+        self.ehr = ehr = EhrClient(home, settings, context.wall_ms, sleep)
+        self.progress = progress = SyncStateStore(data_keys)
+        former = FormerCopyIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
+        targets = ChartLocks(context, system, numbers, intake, progress, former)
         restrictions = MergedRestrictions(registrar, forgetting)
-        self.merges = merges = Merges(system, numbers, search.names, intake, targets, progress, restrictions)
-        self.pulls = pulls = Pulls(context, settings, ehr, registrar, intake, targets, merges, progress)
-        self.files = WholeFiles(context, data_keys, pulls)
-        self.first = FirstFacts(context, pulls, self.files)
-        self.refreshes = Refreshes(context, pulls, progress, ehr, system)
-        inventories = Inventories(data_keys, targets, progress)
-        self.coverage = Coverage(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
+        self.merges = merges = MergeReconciler(system, numbers, search.names, intake, targets, progress, restrictions)
+        self.pulls = pulls = ChartSynchroniser(context, settings, ehr, registrar, intake, targets, merges, progress)
+        self.files = FullSyncWorker(context, data_keys, pulls)
+        self.first = PrioritySyncWorker(context, pulls, self.files)
+        self.refreshes = PeriodicSyncWorker(context, pulls, progress, ehr, system)
+        inventories = ExportReconciler(data_keys, targets, progress)
+        self.coverage = CoverageReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
         self.upkeep = ProblemExpiry(context, progress, numbers, () if settings.fhir else (EXPORT_FAILED,))
-        self._copying: list[Follower[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
-        self.followers: list[Follower[Any]] = [*self._copying, *([self.upkeep] if system else ())]
+        self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
+        self.followers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.followers += [self.coverage.rereads] if settings.fhir else []
-        self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
-        self.admissions = Admissions(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
-        self.listener = Listener(settings.mllp_senders, self.admissions.answer, self.admissions.report)
+        self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
+        self.admissions = AdtHandler(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
+        self.listener = MllpListener(
+            settings.mllp_senders, self.admissions.handle_message, self.admissions.report_disconnect
+        )
         if settings.fhir:
             gaps.own = self.coverage.of
             if registrar.is_on:
-                search.look_up = Directory(context, ehr, system, search.names, registrar).look_up
+                search.look_up = EhrPatientDirectory(context, ehr, system, search.names, registrar).look_up
         elif system:
             gaps.own = self.coverage.of_exports
 
-    async def request(self, patient: bytes, answers: dict[str, str]) -> None:
+    async def request_sync(self, patient: bytes, answers: dict[str, str]) -> None:
         """Request a full sync of a chart, even if nobody may read it. ``answers`` resolve ambiguous matches."""
         async with self.progress.change(patient) as progress:
             progress.answers |= answers
             progress.is_requested = bool(self.pulls.kinds)
-            progress.note(self.pulls.kinds)
+            progress.mark_changed(self.pulls.kinds)
         self.pulls.failures.pop(patient, None)
         self._want(patient)
 
-    async def problems(self) -> list[tuple[bytes | None, Problem]]:
+    async def problems(self) -> list[tuple[bytes | None, SyncProblem]]:
         """Return all problems with their patients, the newest first."""
         await self.upkeep.do()
         files = await self.progress.load()
         found = [(None if did == HOSPITAL else did, each) for did, file in files.items() for each in file.problems]
         return sorted(found, key=lambda each: -each[1].time_ms)
 
-    def figures(self) -> SourceFigures:
+    def metrics(self) -> EhrSyncMetrics:
         """Count from memory, for the status and the metrics."""
         files = self.progress.files.values()
-        return SourceFigures(
+        return EhrSyncMetrics(
             followed=sum(bool(each.readings) for each in files),
             waiting=len({patient for each in self._copying for patient in each.pending}),
             delay_s=max((each.delay_s() for each in self._copying), default=0.0),
@@ -112,7 +114,7 @@ class Source:
 
     def warning(self) -> str:
         """Say what an operator must look at; empty if all is well."""
-        figures = self.figures()
+        figures = self.metrics()
         if self.ehr.outage:
             return f"the EHR cannot be read: {self.ehr.outage}"
         if figures.delay_s > LATE_S:
@@ -125,4 +127,4 @@ class Source:
 
     def _want(self, patient: bytes) -> None:
         if self._copying:
-            self.files.want(patient)
+            self.files.enqueue(patient)

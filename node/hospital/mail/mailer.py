@@ -30,30 +30,30 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
 from caretrace.protocol.people import DelegationMade, GuardianAppointed, KeyRotated, RecoveryStarted
 from node.hospital.mail.messages import (
-    Kind,
-    Line,
     MailError,
     MailServer,
-    Message,
     MessageRefusedError,
-    news_text,
-    parse_address,
-    single_text,
+    NotificationItem,
+    NotificationKind,
+    OutgoingMail,
+    format_code_or_test_mail,
+    format_notification_mail,
+    parse_email_address,
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import SingleJob
-from node.hospital.people.staff import Staff
+from node.hospital.member.workers import SingleJobWorker
+from node.hospital.people.staff import StaffListService
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.small_files import remove_remains, transaction
-from node.hospital.vault.store import ROWS_AT_ONCE, SecretRows, Store
+from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, acts_for
-from node.ledger.contracts.signers import DELEGATES, may_act
+from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
 from node.ledger.views.delegates import excluded_delegate
 from node.metrics import Metrics
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 from storage.ledger import Ledger
 
 T = TypeVar("T")
@@ -104,30 +104,30 @@ class Subscriber(msgspec.Struct, frozen=True):
     changes: tuple[tuple[bytes, int], ...] = ()
 
 
-class Note(msgspec.Struct, frozen=True):
+class QueuedNotification(msgspec.Struct, frozen=True):
     """One unsent notification. It has its own copy of the address, so that a thief cannot redirect it."""
 
     person: bytes
     to: Mailbox
-    kind: Kind
+    kind: NotificationKind
     time_ms: int
     patient: bytes
     actor: bytes = b""
 
 
-class Progress(msgspec.Struct, frozen=True):
+class BlockScanProgress(msgspec.Struct, frozen=True):
     """The newest block that was searched for news. ``gaps`` are skipped blocks: first, last, and when that happened."""
 
     height: int
     gaps: tuple[tuple[int, int, int], ...] = ()
 
 
-class Bundle(NamedTuple):
+class NotificationBatch(NamedTuple):
     """All unsent notifications for one mailbox, up to the notification ``last``. They become one message."""
 
     mailbox: str
     last: int
-    notes: list[Note]
+    notes: list[QueuedNotification]
 
 
 class MailStore:
@@ -139,20 +139,20 @@ class MailStore:
     SQLite may keep a deleted row. So each person's rows are also encrypted with a key in the custody store.
     """
 
-    def __init__(self, path: Path, custodian: Custodian, store: Store) -> None:
+    def __init__(self, path: Path, custodian: Custodian, store: CustodyStore) -> None:
         """Use a file, and the member's keys."""
-        self._keys = SecretRows(store, "mail")
+        self._keys = ErasableRows(store, "mail")
         self._path = path
         self._custodian = custodian
 
-    def load(self) -> tuple[set[bytes], Progress | None]:
+    def load(self) -> tuple[set[bytes], BlockScanProgress | None]:
         """Return the people who have an entry, and how far the ledger was searched."""
         if not self._path.exists():
             return set(), None
         with self._opened() as file:
             row = file.execute("SELECT content FROM progress").fetchone()
             people = {person for (person,) in file.execute("SELECT person FROM people")}
-        return people, msgspec.msgpack.decode(row[0], type=Progress) if row else None
+        return people, msgspec.msgpack.decode(row[0], type=BlockScanProgress) if row else None
 
     def subscriber(self, person: bytes) -> Subscriber:
         """Return a person's entry; an empty one if there is none."""
@@ -162,26 +162,35 @@ class MailStore:
             row = file.execute("SELECT sealed FROM people WHERE person = ?", (person,)).fetchone()
         return (row and self._open(row[0], person, Subscriber)) or Subscriber()
 
-    def keep(self, person: bytes, entry: Subscriber, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
+    def keep(
+        self,
+        person: bytes,
+        entry: Subscriber,
+        notes: Sequence[QueuedNotification],
+        progress: BlockScanProgress,
+        now_ms: int,
+    ) -> None:
         """Replace a person's entry, and queue the notifications about that change."""
         with self._opened() as file:
             file.execute("BEGIN IMMEDIATE")
             file.execute("REPLACE INTO people VALUES (?, ?)", (person, self._seal(entry, person)))
             self._queue(file, notes, progress, now_ms)
 
-    def queue(self, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
+    def queue(self, notes: Sequence[QueuedNotification], progress: BlockScanProgress, now_ms: int) -> None:
         """Queue the news of some blocks, without readers whom the person was told of within 30 days."""
         with self._opened() as file:
             file.execute("DELETE FROM readers WHERE time_ms < ?", (now_ms - 2 * QUIET_MS,))
             new = [note for note in notes if note.kind != "read" or _is_new_reader(file, note)]
             self._queue(file, new, progress, now_ms)
 
-    def _queue(self, file: sqlite3.Connection, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
+    def _queue(
+        self, file: sqlite3.Connection, notes: Sequence[QueuedNotification], progress: BlockScanProgress, now_ms: int
+    ) -> None:
         rows = [(note.person, _mailbox_of(note), now_ms, self._seal(note, note.person)) for note in notes]
         file.executemany("INSERT INTO notes (person, mailbox, queued_ms, due_ms, sealed) VALUES (?, ?, ?, 0, ?)", rows)
         file.execute("REPLACE INTO progress VALUES (0, ?)", (msgspec.msgpack.encode(progress),))
 
-    def due(self, now_ms: int, limit: int) -> list[Bundle]:
+    def due(self, now_ms: int, limit: int) -> list[NotificationBatch]:
         """Return the notifications of some mailboxes that are not postponed, the oldest first."""
         with self._opened() as file:
             query = "SELECT mailbox FROM notes WHERE due_ms <= ? ORDER BY id LIMIT ?"
@@ -189,17 +198,21 @@ class MailStore:
             query = "SELECT id, person, sealed FROM notes WHERE mailbox = ? ORDER BY id"
             found = {mailbox: file.execute(query, (mailbox,)).fetchall() for mailbox in mailboxes}
         return [
-            Bundle(mailbox, rows[-1][0], [note for _, who, sealed in rows if (note := self._open(sealed, who, Note))])
+            NotificationBatch(
+                mailbox,
+                rows[-1][0],
+                [note for _, who, sealed in rows if (note := self._open(sealed, who, QueuedNotification))],
+            )
             for mailbox, rows in found.items()
             if rows
         ]
 
-    def remove(self, bundle: Bundle) -> None:
+    def remove(self, bundle: NotificationBatch) -> None:
         """Remove notifications that were sent, or never will be."""
         with self._opened() as file:
             file.execute("DELETE FROM notes WHERE mailbox = ? AND id <= ?", (bundle.mailbox, bundle.last))
 
-    def postpone(self, bundle: Bundle, due_ms: int) -> None:
+    def postpone(self, bundle: NotificationBatch, due_ms: int) -> None:
         """Let a mailbox wait, so that the others get their messages."""
         with self._opened() as file:
             file.execute("UPDATE notes SET due_ms = ? WHERE mailbox = ?", (due_ms, bundle.mailbox))
@@ -239,7 +252,7 @@ class MailStore:
 
     def remove_remains(self) -> None:
         """Leave nothing of their earlier form in the file."""
-        remove_remains(self._path, _TABLES)
+        vacuum_database(self._path, _TABLES)
 
     def unpack(self) -> None:
         """Give all entries the form of release 0.5.0, and destroy the keys."""
@@ -249,7 +262,7 @@ class MailStore:
 
     def _convert(self, is_keyed: str, convert: Callable[[bytes, bytes], bytes]) -> bool:
         count = 0
-        with self._opened() as file, self._keys.store.together():
+        with self._opened() as file, self._keys.store.transaction():
             file.execute("BEGIN IMMEDIATE")
             for table in ("people", "notes"):
                 query = f"SELECT rowid, person, sealed FROM {table} WHERE substr(sealed, 1, 6) {is_keyed} ? LIMIT ?"  # noqa: S608
@@ -274,9 +287,9 @@ class MailStore:
             return b"does not open"
 
     def _opened(self) -> AbstractContextManager[sqlite3.Connection]:
-        return transaction(self._path, _TABLES)
+        return sqlite_transaction(self._path, _TABLES)
 
-    def _seal(self, value: Subscriber | Note, person: bytes) -> bytes:
+    def _seal(self, value: Subscriber | QueuedNotification, person: bytes) -> bytes:
         sealed = seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(value), b"mail" + person)
         return self._encrypt(sealed, person)
 
@@ -289,11 +302,11 @@ class MailStore:
             return None
 
 
-def _mailbox_of(note: Note) -> str:
+def _mailbox_of(note: QueuedNotification) -> str:
     return f"{note.to.id}.code" if note.kind == "code" else note.to.id
 
 
-def _is_new_reader(file: sqlite3.Connection, note: Note) -> bool:
+def _is_new_reader(file: sqlite3.Connection, note: QueuedNotification) -> bool:
     key = (note.person, note.patient, note.actor)
     told = file.execute("SELECT time_ms FROM readers WHERE (person, patient, reader) = (?, ?, ?)", key).fetchone()
     if told and note.time_ms < told[0] + QUIET_MS:
@@ -313,16 +326,16 @@ _NEWS_EVENTS = (
 _TAGS = re.compile("|".join(re.escape(str(each.__struct_config__.tag)) for each in _NEWS_EVENTS).encode())
 
 
-class News(NamedTuple):
+class NotifiableEvent(NamedTuple):
     """Something that ``actor`` did to a patient. ``access`` is the permit of a read."""
 
-    kind: Kind
+    kind: NotificationKind
     patient: bytes
     actor: bytes = b""
     access: bytes = b""
 
 
-def _news_in(ledger: Ledger, heights: range) -> list[tuple[int, int, News]]:
+def _news_in(ledger: Ledger, heights: range) -> list[tuple[int, int, NotifiableEvent]]:
     """Return the news in some blocks, each with its height and its time. This blocks on the disk."""
     return [
         (height, ledger.header(height).time_ms, news)
@@ -332,29 +345,29 @@ def _news_in(ledger: Ledger, heights: range) -> list[tuple[int, int, News]]:
     ]
 
 
-def _news_of(event: Event) -> News | None:
+def _news_of(event: Event) -> NotifiableEvent | None:
     news = None
     match event:
         case EmergencyOpened():
-            news = News("emergency", event.patient, event.practitioner)
+            news = NotifiableEvent("emergency", event.patient, event.practitioner)
         case ConsentRequested():
-            news = News("request", event.patient, event.practitioner)
+            news = NotifiableEvent("request", event.patient, event.practitioner)
         case KeyRotated():
-            news = News("key", event.person)
+            news = NotifiableEvent("key", event.person)
         case RecoveryStarted():
-            news = News("recovery", event.patient, event.party)
+            news = NotifiableEvent("recovery", event.patient, event.party)
         case DelegationMade() | GuardianAppointed():
-            news = News("delegate", event.patient, event.delegate)
+            news = NotifiableEvent("delegate", event.patient, event.delegate)
         case ExclusionEnded() if event.delegate:
-            news = News("exclusion", event.patient, event.delegate)
+            news = NotifiableEvent("exclusion", event.patient, event.delegate)
         case AccessServed():
-            news = News("read", event.patient, event.requester, event.access)
+            news = NotifiableEvent("read", event.patient, event.requester, event.access)
         case ReadsServed() if event.reads:
-            news = News("read", event.patient, event.requester, event.reads[0].access)
+            news = NotifiableEvent("read", event.patient, event.requester, event.reads[0].access)
     return news
 
 
-def _audience(state: StateReader, news: News, time_s: int) -> Iterator[bytes]:
+def _audience(state: StateReader, news: NotifiableEvent, time_s: int) -> Iterator[bytes]:
     """Yield the patient, and the people who act for them and may know this. Nobody is told of their own act."""
     access = ACCESSES.get(state, news.access) if news.kind == "read" else None
     # An emergency has its own message.
@@ -368,10 +381,10 @@ def _audience(state: StateReader, news: News, time_s: int) -> Iterator[bytes]:
             yield person
 
 
-def _may_know(state: StateReader, person: bytes, kind: Kind, patient: bytes, time_s: int) -> bool:
+def _may_know(state: StateReader, person: bytes, kind: NotificationKind, patient: bytes, time_s: int) -> bool:
     """Tell whether a person could also see this kind of news on the patient's pages."""
     scope = "consent" if kind == "request" else "read"
-    return person == patient or may_act(state, patient, person, scope, time_s)
+    return person == patient or may_act_for_patient(state, patient, person, scope, time_s)
 
 
 # --- Subscriptions ----------------------------------------------------------------------------------------------------
@@ -387,7 +400,7 @@ BLOCKS_AT_ONCE = 64
 UNSAVED_BLOCKS_MAX = 1000
 
 
-class Subscriptions:
+class MailSubscriptions:
     """The addresses of this member's people. One address gets a person's own news, and that of those they act for."""
 
     def __init__(
@@ -408,7 +421,7 @@ class Subscriptions:
         self._store = store
         self._lock = trio.Lock()
         self._people: set[bytes] | None = None
-        self._progress = self._saved = Progress(0)
+        self._progress = self._saved = BlockScanProgress(0)
 
     async def show(self, person: bytes) -> Subscriber:
         """Return a person's entry, without an address whose code has expired."""
@@ -425,7 +438,7 @@ class Subscriptions:
         Raises:
             MailError: the address is invalid, this node sends this person no mail, or they asked too often.
         """
-        key, address, now_ms = self._key_of(person), parse_address(typed), self._context.wall_ms()
+        key, address, now_ms = self._key_of(person), parse_email_address(typed), self._context.wall_ms()
         if not self.is_on:
             raise MailError("mail.not_set_up", f"{self.member} has not set up a mail server")
         async with self._lock:
@@ -502,7 +515,7 @@ class Subscriptions:
                 if confirmed and person not in (self._people or ()):
                     await self._keep(person, Subscriber(confirmed, since_height=self._context.ledger.head.height), [])
 
-    async def note_delivery(self, person: bytes, mailbox: str, *, is_refused: bool) -> None:
+    async def record_delivery(self, person: bytes, mailbox: str, *, is_refused: bool) -> None:
         """Remember whether the mail server knows an address, so that its owner can see a typing error."""
         async with self._lock:
             entry = await self.show(person)
@@ -515,7 +528,7 @@ class Subscriptions:
         async with self._lock:
             entry = await self._current(person)
             if entry.confirmed and self.is_on:
-                note = Note(person, entry.confirmed, "message", self._context.wall_ms(), patient)
+                note = QueuedNotification(person, entry.confirmed, "message", self._context.wall_ms(), patient)
                 await self._keep(person, entry, [note])
 
     async def collect(self) -> None:
@@ -532,10 +545,10 @@ class Subscriptions:
         ledger = self._context.ledger
         if self._people is None:
             self._people, saved = await in_thread(self._store.load, reads_only=True)
-            self._progress = self._saved = saved or Progress(ledger.head.height)
+            self._progress = self._saved = saved or BlockScanProgress(ledger.head.height)
         head, lowest, oldest_ms = ledger.head.height, max(ledger.history_from, 1), self._context.wall_ms() - NEWS_MS
         if not (self._people and self.is_on):
-            self._progress = Progress(head)
+            self._progress = BlockScanProgress(head)
             return
         gaps = [gap for gap in self._progress.gaps if gap[2] > oldest_ms]
         height = self._progress.height
@@ -543,7 +556,7 @@ class Subscriptions:
             # The node has fetched the state instead of these blocks. They arrive later, the newest first.
             gaps.append((height + 1, lowest - 1, self._context.wall_ms()))
             height = lowest - 1
-        self._progress = Progress(height, tuple(gaps))
+        self._progress = BlockScanProgress(height, tuple(gaps))
         if not gaps and height >= head:
             return
         stored = range(lowest, head + 1)
@@ -553,10 +566,12 @@ class Subscriptions:
         for gap in gaps:
             if gap[1] <= head and (lowest <= gap[0] or lowest < recent):
                 rest = tuple(each for each in self._progress.gaps if each != gap)
-                await self._search(range(max(gap[0], recent), gap[1] + 1), Progress(height, rest))
-        await self._search(range(max(height + 1, recent), head + 1), Progress(max(height, head), self._progress.gaps))
+                await self._search(range(max(gap[0], recent), gap[1] + 1), BlockScanProgress(height, rest))
+        await self._search(
+            range(max(height + 1, recent), head + 1), BlockScanProgress(max(height, head), self._progress.gaps)
+        )
 
-    async def _search(self, heights: range, progress: Progress) -> None:
+    async def _search(self, heights: range, progress: BlockScanProgress) -> None:
         notes, now_ms = [], self._context.wall_ms()
         entries: dict[bytes, Subscriber] = {}
         for start in range(0, len(heights), BLOCKS_AT_ONCE):
@@ -565,7 +580,9 @@ class Subscriptions:
                 for person in (self._people or set()) & set(_audience(self._context.state, news, now_ms // 1000)):
                     entry = entries[person] = entries.get(person) or await self.show(person)
                     if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
-                        notes.append(Note(person, entry.confirmed, news.kind, time_ms, news.patient, news.actor))
+                        notes.append(
+                            QueuedNotification(person, entry.confirmed, news.kind, time_ms, news.patient, news.actor)
+                        )
         # Blocks without news may be searched again after a restart, so most need no write.
         if notes or progress.gaps != self._saved.gaps or progress.height > self._saved.height + UNSAVED_BLOCKS_MAX:
             await in_thread(self._store.queue, notes, progress, now_ms)
@@ -573,12 +590,12 @@ class Subscriptions:
             self._on_queued()
         self._progress = progress
 
-    async def _is_closed(self, person: bytes, news: News) -> bool:
+    async def _is_closed(self, person: bytes, news: NotifiableEvent) -> bool:
         """Tell whether news is about the read of a record that is closed to this person, as a guardian."""
         access = ACCESSES.get(self._context.state, news.access) if news.kind == "read" else None
-        return access is not None and access.record in (await self._limits.closed_to(person, news.patient)).records
+        return access is not None and access.record in (await self._limits.hidden_from(person, news.patient)).records
 
-    async def _keep(self, person: bytes, entry: Subscriber, notes: list[Note]) -> Subscriber:
+    async def _keep(self, person: bytes, entry: Subscriber, notes: list[QueuedNotification]) -> Subscriber:
         assert self._people is not None, "the store was loaded"
         await in_thread(self._store.keep, person, entry, notes, self._progress, self._context.wall_ms())
         self._people.add(person)
@@ -587,8 +604,8 @@ class Subscriptions:
             self._on_queued()
         return entry
 
-    def _note(self, person: bytes, to: Mailbox, kind: Kind) -> Note:
-        return Note(person, to, kind, self._context.wall_ms(), person)
+    def _note(self, person: bytes, to: Mailbox, kind: NotificationKind) -> QueuedNotification:
+        return QueuedNotification(person, to, kind, self._context.wall_ms(), person)
 
     def _key_of(self, person: bytes) -> bytes:
         entry = PEOPLE.get(self._context.state, person)
@@ -620,7 +637,7 @@ MESSAGES_AT_ONCE = 20
 CODE_END = 6
 
 
-class _MailJob(SingleJob):
+class _MailJob(SingleJobWorker):
     """One half of the mailer's work. A node that catches up waits, so that each person gets one message."""
 
     needs_current_ledger = True
@@ -664,7 +681,7 @@ class Mailer:
         context: MemberContext,
         store: MailStore,
         server: MailServer,
-        staff: Staff,
+        staff: StaffListService,
         metrics: Metrics,
         limits: GuardianLimits,
     ) -> None:
@@ -672,7 +689,7 @@ class Mailer:
         self._context = context
         sending = _Dispatch(context, self.send)
         self.followers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
-        self.subscriptions = Subscriptions(context, store, limits, sending.rescan, is_on=server.is_set_up)
+        self.subscriptions = MailSubscriptions(context, store, limits, sending.rescan, is_on=server.is_set_up)
         self.pages = ""
         self.waiting = 0
         self.problem = ""
@@ -698,7 +715,7 @@ class Mailer:
     async def _collect(self) -> bool:
         try:
             await self.subscriptions.collect()
-        except (VaultError, HistoryError) as error:
+        except (VaultError, HistoryIncompleteError) as error:
             self._failing_since_ms = self._failing_since_ms or self._context.wall_ms()
             self._report(str(error))
             return False
@@ -726,23 +743,25 @@ class Mailer:
             self.problem = ""
         return True
 
-    async def _send(self, bundles: Sequence[Bundle]) -> None:
+    async def _send(self, bundles: Sequence[NotificationBatch]) -> None:
         messages = []
         for bundle in bundles:
             if message := await self._message(bundle):
                 messages.append((bundle, message))
             else:
                 await in_thread(self._store.remove, bundle)
-        ended: list[tuple[Note, bool]] = []
+        ended: list[tuple[QueuedNotification, bool]] = []
         if messages:
             await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
                 self._deliver, messages, ended, limiter=self._thread, abandon_on_cancel=True
             )
         for note, is_refused in ended:
             if is_refused or note.to.is_refused:
-                await self.subscriptions.note_delivery(note.person, note.to.id, is_refused=is_refused)
+                await self.subscriptions.record_delivery(note.person, note.to.id, is_refused=is_refused)
 
-    def _deliver(self, messages: Sequence[tuple[Bundle, Message]], ended: list[tuple[Note, bool]]) -> None:
+    def _deliver(
+        self, messages: Sequence[tuple[NotificationBatch, OutgoingMail]], ended: list[tuple[QueuedNotification, bool]]
+    ) -> None:
         """Send over one connection, and remove each message from the queue as soon as the server has it."""
         with self._server.connected() as send:
             for bundle, message in messages:
@@ -760,7 +779,7 @@ class Mailer:
                 self._store.remove(bundle)
                 ended.append((note, is_refused))
 
-    async def _message(self, bundle: Bundle) -> Message | None:
+    async def _message(self, bundle: NotificationBatch) -> OutgoingMail | None:
         """Write the message for a mailbox; None if its code or its delegations have ended meanwhile."""
         state, now_s = self._context.state, self._context.wall_ms() // 1000
         notes = [each for each in bundle.notes if _may_know(state, each.person, each.kind, each.patient, now_s)]
@@ -770,20 +789,20 @@ class Mailer:
         if notes[-1].kind == "code":
             if entry.pending is None or entry.pending.id != to.id:
                 return None
-            text = single_text(to.language, "code", code=f"{to.code[:4]} {to.code[4:]}")
+            text = format_code_or_test_mail(to.language, "code", code=f"{to.code[:4]} {to.code[4:]}")
         else:
             now = entry.confirmed if entry.confirmed and entry.confirmed.id == to.id else to
             lines = [self._line(each, names=each.to.names and now.names) for each in notes]
-            text = news_text(to.language, lines, self.pages)
+            text = format_notification_mail(to.language, lines, self.pages)
         # A restored backup uses the row ids of notifications again, so the time is part of the id.
         name = sha256(f"{bundle.mailbox} {bundle.last} {notes[-1].time_ms}".encode()).hexdigest()[:32]
-        return Message(name, to.address, to.language, *text)
+        return OutgoingMail(name, to.address, to.language, *text)
 
-    def _line(self, note: Note, *, names: bool) -> Line:
+    def _line(self, note: QueuedNotification, *, names: bool) -> NotificationItem:
         actor = PEOPLE.get(self._context.state, note.actor) if names and note.actor else None
         who = self._staff.name_of(note.actor, actor.member) if isinstance(actor, Practitioner) else None
         other = encode_did(note.patient)[-CODE_END:] if names else ""
-        return Line(note.kind, note.time_ms, who or "", None if note.patient == note.person else other)
+        return NotificationItem(note.kind, note.time_ms, who or "", None if note.patient == note.person else other)
 
     async def _count(self) -> None:
         self.waiting, self._oldest_ms = await in_thread(self._store.backlog, reads_only=True)

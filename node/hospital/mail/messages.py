@@ -27,7 +27,7 @@ from node.home import Home
 # --- The texts --------------------------------------------------------------------------------------------------------
 # None says what was read, why, or at which hospital.
 
-Kind = Literal[
+NotificationKind = Literal[
     "code", "replaced", "removed", "recovery", "key", "message", "emergency", "exclusion", "delegate", "changed",
     "request", "read",
 ]  # fmt: skip
@@ -107,22 +107,22 @@ _PRONOUNS: dict[Language, tuple[dict[str, str], dict[str, str]]] = {
 }
 
 
-class Line(NamedTuple):
+class NotificationItem(NamedTuple):
     """One event. ``who`` is a name or empty. ``other`` is None unless the event concerns another person.
 
     Then it is the end of that person's code, or empty.
     """
 
-    kind: Kind
+    kind: NotificationKind
     time_ms: int
     who: str = ""
     other: str | None = None
 
 
-def news_text(language: Language, lines: Sequence[Line], pages: str) -> tuple[str, str]:
+def format_notification_mail(language: Language, lines: Sequence[NotificationItem], pages: str) -> tuple[str, str]:
     """Return the subject and the text of one message about several events. ``pages`` is the address to sign in."""
     words = _WORDS[language]
-    ordered = sorted(lines, key=lambda line: (get_args(Kind).index(line.kind), -line.time_ms))
+    ordered = sorted(lines, key=lambda line: (get_args(NotificationKind).index(line.kind), -line.time_ms))
     parts = [_paragraph(language, line) for line in ordered[:LINES_MAX]]
     if len(ordered) > LINES_MAX:
         parts.append(words["more"].format(count=len(ordered) - LINES_MAX))
@@ -135,12 +135,12 @@ def news_text(language: Language, lines: Sequence[Line], pages: str) -> tuple[st
     return words["subject"], "\n\n".join(parts) + "\n"
 
 
-def single_text(language: Language, kind: Literal["code", "test"], **places: str) -> tuple[str, str]:
+def format_code_or_test_mail(language: Language, kind: Literal["code", "test"], **places: str) -> tuple[str, str]:
     """Return the subject and the text of a message that has no events."""
     return _WORDS[language][f"{kind}.subject"], _WORDS[language][kind].format(**places) + "\n"
 
 
-def _paragraph(language: Language, line: Line) -> str:
+def _paragraph(language: Language, line: NotificationItem) -> str:
     words, is_other = _WORDS[language], line.other is not None
     about = words["for"].format(code=f" (…{line.other})" if line.other else "") if is_other else ""
     sentence = words[line.kind].format(who=line.who or words["who"], **_PRONOUNS[language][is_other])
@@ -180,7 +180,7 @@ class MessageRefusedError(MailError):
         self.is_unknown_address = status in ("5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1")
 
 
-class Message(NamedTuple):
+class OutgoingMail(NamedTuple):
     """One e-mail. A message that is sent again has the same ``id``."""
 
     id: str
@@ -190,10 +190,10 @@ class Message(NamedTuple):
     text: str
 
 
-Send = Callable[[Message], None]
+Send = Callable[[OutgoingMail], None]
 
 
-def parse_address(typed: str) -> str:
+def parse_email_address(typed: str) -> str:
     """Return an address as mail servers need it. It may be typed with a name, blanks, capitals or umlauts.
 
     Raises:
@@ -236,7 +236,7 @@ def _ascii_domain(domain: str) -> str:
         return ""
 
 
-def readable_address(address: str) -> str:
+def format_email_address(address: str) -> str:
     """Return a parsed address as people write it."""
     local, _, domain = address.partition("@")
     if "xn--" in domain:
@@ -286,7 +286,7 @@ class MailServer:
 
     def _sender(self) -> Address:
         try:
-            address = parse_address(self._settings.sender)
+            address = parse_email_address(self._settings.sender)
         except MailError as error:
             raise MailError("config.invalid", f"mail.sender: {error}") from None
         name = self._settings.sender.rpartition("<")[0].strip().strip('"')
@@ -335,7 +335,7 @@ class MailServer:
             problem = f"{path} is not UTF-8"
         raise MailError("config.invalid", f"mail.password_file: {problem}")
 
-    def _send(self, server: smtplib.SMTP, sender: Address, message: Message) -> None:
+    def _send(self, server: smtplib.SMTP, sender: Address, message: OutgoingMail) -> None:
         try:
             server.sendmail(sender.addr_spec, [message.to], _encode(sender, message))
         except smtplib.SMTPRecipientsRefused as error:
@@ -344,7 +344,7 @@ class MailServer:
             answer = error.smtp_error
             raise MessageRefusedError(error.smtp_code, answer if isinstance(answer, bytes) else b"") from None
 
-    def _write(self, message: Message) -> None:
+    def _write(self, message: OutgoingMail) -> None:
         folder = self._home.test_mail_folder
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         part = folder / f"{message.id}.part"
@@ -352,7 +352,7 @@ class MailServer:
         part.rename(part.with_suffix(".eml"))
 
 
-def _encode(sender: Address, message: Message) -> bytes:
+def _encode(sender: Address, message: OutgoingMail) -> bytes:
     mail = EmailMessage(SMTP)
     mail["From"], mail["To"], mail["Subject"] = sender, message.to, message.subject
     mail["Date"], mail["Message-ID"] = formatdate(usegmt=True), f"<{message.id}@{sender.domain}>"

@@ -19,7 +19,7 @@ GATHER_GROUPS_S = 0.3
 """The wait for a transaction with several records. These usually belong to a page that needs the others too."""
 
 
-async def all_at_once(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+async def run_concurrently(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     """Run calls at the same time, and return their results in order. After all have ended, raise the first error."""
     if len(calls) == 1:
         return [await calls[0]()]
@@ -39,13 +39,13 @@ async def all_at_once(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     return [results[place] for place in range(len(calls))]
 
 
-async def both(first: Callable[[], Awaitable[T]], second: Callable[[], Awaitable[U]]) -> tuple[T, U]:
+async def run_both(first: Callable[[], Awaitable[T]], second: Callable[[], Awaitable[U]]) -> tuple[T, U]:
     """Like ``run_concurrently``, for two calls whose results have different types."""
-    results: list[Any] = await all_at_once([first, second])
+    results: list[Any] = await run_concurrently([first, second])
     return results[0], results[1]
 
 
-class Gathering:
+class SubmissionBarrier:
     """Lets tasks submit their transactions together. Otherwise the first one gets a block of its own."""
 
     def __init__(self) -> None:
@@ -60,12 +60,12 @@ class Gathering:
         try:
             yield
         finally:
-            self._note_ready()
+            self._mark_ready()
 
     async def wait(self, records: int = 1) -> None:
         """Within ``preparing``: wait until the others are ready too, or one has waited too long."""
         ready = self._all_ready
-        self._note_ready()
+        self._mark_ready()
         try:
             with trio.move_on_after(GATHER_GROUPS_S if records > 1 else GATHER_S):
                 await ready.wait()
@@ -74,7 +74,7 @@ class Gathering:
         if not ready.is_set():
             self._release()
 
-    def _note_ready(self) -> None:
+    def _mark_ready(self) -> None:
         self._preparing -= 1
         if self._preparing <= 0:
             self._release()
@@ -93,7 +93,7 @@ class _Group(Generic[Name, T]):
         self.answers: Mapping[Name, T] | Exception | None = None
 
 
-class _Line(Generic[Name, T]):
+class _BatchQueue(Generic[Name, T]):
     """The requests with one key: the group that still accepts names, and a limit for those that are running."""
 
     def __init__(self, at_once: int) -> None:
@@ -102,7 +102,7 @@ class _Line(Generic[Name, T]):
         self.users = 0
 
 
-class Batcher(Generic[Name, T]):
+class RequestBatcher(Generic[Name, T]):
     """Batches lookups by name. Names that arrive while requests are running are combined into the next request.
 
     Each result comes from a request that was sent after its caller had asked, so it is never stale.
@@ -113,7 +113,7 @@ class Batcher(Generic[Name, T]):
         self._names_max = names_max
         self._wait_s = wait_s
         self._at_once = at_once
-        self._lines: dict[Hashable, _Line[Name, T]] = {}
+        self._lines: dict[Hashable, _BatchQueue[Name, T]] = {}
 
     async def ask(self, key: Hashable, name: Name, send: Send[Name, T]) -> T:
         """Return the result for a name. ``send`` requests several names that were asked for with the same ``key``.
@@ -122,7 +122,7 @@ class Batcher(Generic[Name, T]):
             Exception: the error of ``send``, for all names in its request.
             LookupError: its results do not contain the name.
         """
-        line = self._lines.setdefault(key, _Line(self._at_once))
+        line = self._lines.setdefault(key, _BatchQueue(self._at_once))
         line.users += 1
         try:
             answers = None
@@ -138,7 +138,9 @@ class Batcher(Generic[Name, T]):
             raise LookupError(name)
         return answers[name]
 
-    async def _join(self, line: _Line[Name, T], name: Name, send: Send[Name, T]) -> Mapping[Name, T] | Exception | None:
+    async def _join(
+        self, line: _BatchQueue[Name, T], name: Name, send: Send[Name, T]
+    ) -> Mapping[Name, T] | Exception | None:
         """Return the results of the open group, or of a new one; None if the task that was to send it was cancelled."""
         group = line.open
         if group is not None and (name in group.names or len(group.names) < self._names_max):

@@ -8,7 +8,7 @@ import trio
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED, StateReader
 from node.hospital.member.custodian import CommitFeed, Custodian, Peers
-from node.ledger.execution.includable import Rejection, Submit
+from node.ledger.execution.includable import Submit, TransactionRejection
 from storage.ledger import Ledger
 
 LEDGER_LAG_S = 5.0
@@ -45,7 +45,7 @@ class MemberContext:
         """Return the time of the newest block or of this machine, whichever is later."""
         return max(self.ledger.head.header.time_ms, self.wall_ms()) // 1000
 
-    async def send(self, call: Value, not_after_s: int) -> bytes | Rejection:
+    async def send(self, call: Value, not_after_s: int) -> bytes | TransactionRejection:
         """Sign a payload with the service key, and submit it. Return the transaction's id, or the rejection."""
         _, envelope = self.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
         (answer,) = await self.submit((envelope,))

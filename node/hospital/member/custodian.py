@@ -17,7 +17,7 @@ from caretrace.protocol.transaction import (
     sign_body,
 )
 from node.ledger.contracts.entries import acts_for
-from node.ledger.contracts.signers import load_speaker
+from node.ledger.contracts.signers import load_key_owner
 from storage.ledger import Ledger
 
 # --- The member's keys ------------------------------------------------------------------------------------------------
@@ -50,7 +50,7 @@ class Custodian:
 
 def payer_for(custodian: Custodian, signers: Sequence[bytes], state: StateReader) -> str:
     """Return the payer of a transaction that this node signs. After a merger, a person's is their old hospital."""
-    speaker = None if custodian.service_key in signers else load_speaker(state, signers[0])
+    speaker = None if custodian.service_key in signers else load_key_owner(state, signers[0])
     return speaker[1].member if speaker and acts_for(custodian.member, speaker[1].member, state) else custodian.member
 
 
@@ -79,7 +79,7 @@ class CommitFeed(Protocol):
         ...
 
 
-async def outcome_of(ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float) -> Outcome | None:
+async def wait_for_outcome(ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float) -> Outcome | None:
     """Return the outcome of a transaction; None if it was dropped, or is in no block after ``timeout_s``."""
     place = ledger.locate(tx_id)
     if place is None:
@@ -88,11 +88,11 @@ async def outcome_of(ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_
     return None if place is None else ledger.outcome(*place)
 
 
-async def why_refused(
+async def wait_for_refusal(
     ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float = COMMIT_TIMEOUT_S
 ) -> tuple[str, str] | None:
     """Wait for a transaction. Return None if the ledger has accepted it, and else an error code and a message."""
-    outcome = await outcome_of(ledger, commits, tx_id, timeout_s)
+    outcome = await wait_for_outcome(ledger, commits, tx_id, timeout_s)
     if outcome is None:
         code = commits.why_dropped(tx_id) or "tx.not_committed"
         return code, f"{REFUSALS[code].words}: {tx_id.hex()}"
@@ -112,7 +112,7 @@ Detail = Annotated[str, msgspec.Meta(max_length=DETAIL_CHARACTERS_MAX)]
 ErrorCode = Annotated[str, msgspec.Meta(pattern=r"\A[a-z_.]{1,64}\Z")]
 
 
-class Chunk(Value, frozen=True, tag="chunk"):
+class CiphertextChunk(Value, frozen=True, tag="chunk"):
     """A piece of ciphertext, and the length of the whole ciphertext. The piece is empty at the end."""
 
     size_bytes: Uint
@@ -135,7 +135,7 @@ class WithheldError(Exception):
         self.code = code
 
 
-def withheld_for(error: WithheldError | DecodeError) -> PeerRefusal:
+def to_peer_refusal(error: WithheldError | DecodeError) -> PeerRefusal:
     """Return the response that tells a peer why its request is refused."""
     return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 

@@ -11,10 +11,10 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, encode
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 
 BLOCKS_AT_ONCE = 64
 RANGES_MAX = 16
@@ -36,7 +36,7 @@ _PATIENTS: Form[tuple[bytes, ...]] = Form(tuple[Bytes32, ...], 16 << 20)
 _POSITION: Form[_Position] = Form(_Position, 32 * RANGES_MAX)
 
 
-class PatientFollower(Follower[bytes]):
+class PatientWorker(Worker[bytes]):
     """Stores its unfinished patients and its position in the chain beside the data keys, so backups have both.
 
     A start reads the blocks after that position again, and blocks that a snapshot has skipped when they arrive. It
@@ -46,7 +46,7 @@ class PatientFollower(Follower[bytes]):
     stored_as: ClassVar[bytes]
     rescan_s = 300.0
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Read nothing before ``run``."""
         super().__init__(context)
         self._data_keys = data_keys
@@ -59,7 +59,7 @@ class PatientFollower(Follower[bytes]):
         """Do the work of some patients, and return the unfinished ones."""
 
     @override
-    async def keys_due(self) -> set[bytes]:
+    async def pending_jobs(self) -> set[bytes]:
         """Return the stored patients, and those of the blocks that this node has missed. Store the new position."""
         ledger, name = self._context.ledger, b"position of " + self.stored_as
         position = stored = self._position
@@ -75,7 +75,7 @@ class PatientFollower(Follower[bytes]):
         position = _Position(ledger.head.height, tuple(unread[-RANGES_MAX:]))
         await self._store({*self._stored, *self.pending, *patients})
         if position != stored:
-            await in_thread(self._data_keys.keep_known, name, encode(position))
+            await in_thread(self._data_keys.put_value, name, encode(position))
         self._position = position
         return self._stored
 
@@ -92,7 +92,7 @@ class PatientFollower(Follower[bytes]):
             while last >= (lowest := max(first, self._context.ledger.history_from, last - BLOCKS_AT_ONCE + 1)):
                 patients |= await in_thread(self._patients_in, range(lowest, last + 1), reads_only=True)
                 last = lowest - 1
-        except HistoryError as error:
+        except HistoryIncompleteError as error:
             log.debug("%s skips blocks that were pruned meanwhile: %s", self.name, error)
         return last
 
@@ -100,12 +100,14 @@ class PatientFollower(Follower[bytes]):
         ledger, patients = self._context.ledger, set[bytes]()
         for height in heights:
             transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]
-            patients.update(self.keys_in(CommittedBlock(ledger.header(height), transactions, ledger.outcomes(height))))
+            patients.update(
+                self.jobs_in_block(CommittedBlock(ledger.header(height), transactions, ledger.outcomes(height)))
+            )
         return patients
 
     async def _load(self, name: bytes, form: Form[T], otherwise: T) -> T:
         try:
-            content = await in_thread(self._data_keys.find_known, name, reads_only=True)
+            content = await in_thread(self._data_keys.get_value, name, reads_only=True)
             return form.decode(content) if content else otherwise
         except (DataKeyDamagedError, DecodeError) as error:
             log.warning("cannot read the %s: %s", name.decode(), error)
@@ -113,5 +115,5 @@ class PatientFollower(Follower[bytes]):
 
     async def _store(self, patients: set[bytes]) -> None:
         if patients != self._stored:
-            await in_thread(self._data_keys.keep_known, self.stored_as, encode(sorted(patients)))
+            await in_thread(self._data_keys.put_value, self.stored_as, encode(sorted(patients)))
             self._stored = patients

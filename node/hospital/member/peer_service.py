@@ -22,20 +22,20 @@ Handler = Callable[[str, bytes], Awaitable[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
-class Codec(Generic[T]):
+class MessageCodec(Generic[T]):
     """The bytes of a message that is not simply a ``Form``. ``decode`` raises ``DecodeError``."""
 
     decode: Callable[[bytes], T]
     encode: Callable[[T], bytes]
 
 
-RAW: Codec[bytes] = Codec(bytes, bytes)
+RAW: MessageCodec[bytes] = MessageCodec(bytes, bytes)
 """A message that is sent as it is, such as an id."""
 
 
-def or_empty(form: Form[T]) -> Codec[T | None]:
+def optional_codec(form: Form[T]) -> MessageCodec[T | None]:
     """Return the codec of a message in which no bytes mean None."""
-    return Codec(
+    return MessageCodec(
         lambda data: form.decode(data) if data else None, lambda value: b"" if value is None else encode(value)
     )
 
@@ -49,8 +49,8 @@ class PeerService(Generic[Request, Answer]):
     """
 
     name: str
-    request_form: Form[Request] | Codec[Request]
-    answer_form: Form[Answer] | Codec[Answer]
+    request_form: Form[Request] | MessageCodec[Request]
+    answer_form: Form[Answer] | MessageCodec[Answer]
     timeout_s: float
     if_malformed: Callable[[DecodeError], Answer] | None = None
     logger: str = "caretrace.custody"
@@ -65,7 +65,9 @@ class PeerService(Generic[Request, Answer]):
         answer = await peers.request(member, self.name, payload, self.timeout_s if timeout_s is None else timeout_s)
         return self.answer_form.decode(answer)
 
-    async def ask(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer | None:
+    async def try_request(
+        self, peers: Peers, member: str, request: Request, timeout_s: float | None = None
+    ) -> Answer | None:
         """Return a member's response. If there is none, or it is malformed, log the reason and return None."""
         try:
             return await self.request(peers, member, request, timeout_s)
@@ -93,7 +95,7 @@ class PeerService(Generic[Request, Answer]):
         return handle
 
 
-def handlers_of(*parts: object) -> dict[str, Handler]:
+def collect_peer_handlers(*parts: object) -> dict[str, Handler]:
     """Return the decorated methods of a node's components, by the name of their service."""
     return {
         method.service.name: getattr(part, name)
@@ -104,5 +106,5 @@ def handlers_of(*parts: object) -> dict[str, Handler]:
     }
 
 
-def _encode(form: Form[Any] | Codec[Any], value: Any) -> bytes:
-    return form.encode(value) if isinstance(form, Codec) else encode(value)
+def _encode(form: Form[Any] | MessageCodec[Any], value: Any) -> bytes:
+    return form.encode(value) if isinstance(form, MessageCodec) else encode(value)

@@ -15,7 +15,7 @@ Arguments = TypeVarTuple("Arguments")
 _limiter: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("disk threads")
 
 
-def limiter() -> trio.CapacityLimiter:
+def disk_thread_limiter() -> trio.CapacityLimiter:
     """Return the limiter of the disk threads for this trio run.
 
     A node restarts within its process. A thread that hangs beyond the end of a run never gives its place back.
@@ -27,7 +27,7 @@ def limiter() -> trio.CapacityLimiter:
         return _limiter.get()
 
 
-def share_interpreter() -> None:
+def shorten_gil_switch_interval() -> None:
     """Make Python switch between threads more often.
 
     By default, a thread waits up to 5 ms for its turn. A request would wait several times, once for each file.
@@ -41,5 +41,5 @@ async def in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments,
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
     """
     return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-        function, *arguments, limiter=limiter(), abandon_on_cancel=reads_only
+        function, *arguments, limiter=disk_thread_limiter(), abandon_on_cancel=reads_only
     )

@@ -31,16 +31,16 @@ from caretrace.protocol.transaction import (
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import NONCE_BYTES, payer_for
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower
-from node.ledger.execution.includable import Rejection
+from node.hospital.member.workers import Worker
+from node.ledger.execution.includable import TransactionRejection
 
 log = logging.getLogger("caretrace.custody")
 
 LIFETIME_S = 600
-_PASSING = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expired")
+_TRANSIENT = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expired")
 
 
-class OwedCalls(Follower[Path]):
+class TransactionOutbox(Worker[Path]):
     """Stores each pending transaction in a file until a block includes it. A job is the path of such a file."""
 
     name = "owed_calls"
@@ -58,13 +58,13 @@ class OwedCalls(Follower[Path]):
         self._seed_for = seed_for
         self._changing = trio.Lock()
 
-    async def submit(self, call: Value, seed: bytes) -> Transaction | Rejection:
+    async def submit(self, call: Value, seed: bytes) -> Transaction | TransactionRejection:
         """Sign, store and submit a payload. If the same payload is still pending, submit its transaction again."""
         path = self._path(call, public_key_of(seed))
         try:
             return await self._submit_first(path, call, seed)
         finally:
-            self.want(path)
+            self.enqueue(path)
 
     async def store(self, calls: Sequence[tuple[Value, bytes]]) -> list[Transaction]:
         """Sign payloads with their seeds, and store them. The next round submits those that no block has by then.
@@ -76,13 +76,13 @@ class OwedCalls(Follower[Path]):
         if signed:
             async with self._changing:
                 await in_thread(partial(self._write, dict(zip(paths, signed, strict=True)), is_durable=False))
-        self.want(*paths)
+        self.enqueue(*paths)
         return signed
 
     def _path(self, call: Value, signer: bytes) -> Path:
         return self._folder / sha256(encode((DECLARED[type(call)].name, signer, call))).hexdigest()
 
-    async def _submit_first(self, path: Path, call: Value, seed: bytes) -> Transaction | Rejection:
+    async def _submit_first(self, path: Path, call: Value, seed: bytes) -> Transaction | TransactionRejection:
         async with self._changing:
             signed = self._read(path)
             was_owed = signed is not None and not self._context.ledger.contains(signed.id)
@@ -96,7 +96,7 @@ class OwedCalls(Follower[Path]):
         return answer
 
     @override
-    async def keys_due(self) -> list[Path]:
+    async def pending_jobs(self) -> list[Path]:
         """Return the files of the stored transactions."""
         return await in_thread(lambda: sorted(self._folder.glob("[0-9a-f]*")), reads_only=True)
 
@@ -108,7 +108,7 @@ class OwedCalls(Follower[Path]):
             keys = await in_thread(lambda: [path for path in keys if not self._remove_committed(path)]) if keys else []
         for path in keys:
             try:
-                await self._look_at(path)
+                await self._resubmit(path)
                 if not await in_thread(path.exists, reads_only=True):
                     continue
             except OSError as error:
@@ -123,7 +123,7 @@ class OwedCalls(Follower[Path]):
                 return True
         return False
 
-    async def _look_at(self, path: Path) -> None:
+    async def _resubmit(self, path: Path) -> None:
         async with self._changing:
             signed = self._read(path)
             if signed is None or self._context.ledger.contains(signed.id):
@@ -140,7 +140,7 @@ class OwedCalls(Follower[Path]):
                 log.info("%s %s has expired; it is now %s", signed.method.name, expired.id.hex(), signed.id.hex())
         (answer,) = await self._context.submit([signed.envelope])
         # A key that was replaced meanwhile is refused too. On expiry, that transaction is signed with the new key.
-        if seed is not None and not isinstance(answer, bytes) and answer.code not in _PASSING:
+        if seed is not None and not isinstance(answer, bytes) and answer.code not in _TRANSIENT:
             log.error("%s %s has failed: %s", signed.method.name, signed.id.hex(), answer.detail)
             await self._forget(path, signed)
 

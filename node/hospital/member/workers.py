@@ -40,7 +40,7 @@ class CommittedBlock(NamedTuple):
                 yield from ((transaction, event) for event in OUTCOME.decode(outcome).events)
 
 
-class Follower(ABC, Generic[Key]):
+class Worker(ABC, Generic[Key]):
     """One kind of background work. A job is identified by a key, such as a patient or a product.
 
     Attributes:
@@ -71,12 +71,12 @@ class Follower(ABC, Generic[Key]):
         self._retry_at = math.inf
         self._wake = trio.Event()
 
-    def keys_in(self, block: CommittedBlock) -> Iterable[Key]:  # noqa: ARG002
+    def jobs_in_block(self, block: CommittedBlock) -> Iterable[Key]:  # noqa: ARG002
         """Return the jobs that a new block causes. Consensus waits for this: be quick, and raise no error."""
         return ()
 
     @abstractmethod
-    async def keys_due(self) -> Iterable[Key]:
+    async def pending_jobs(self) -> Iterable[Key]:
         """Return all jobs that may be pending, from the state and the disk alone.
 
         The runner calls it at each start, which includes the start from a snapshot, and after an adoption.
@@ -92,9 +92,9 @@ class Follower(ABC, Generic[Key]):
 
     def on_block(self, block: CommittedBlock) -> None:
         """Queue the work of a new block."""
-        self.want(*self.keys_in(block))
+        self.enqueue(*self.jobs_in_block(block))
 
-    def want(self, *keys: Key) -> None:
+    def enqueue(self, *keys: Key) -> None:
         """Enqueue jobs. A job that is running now will run again."""
         if keys:
             now_ms = self._context.wall_ms()
@@ -154,7 +154,7 @@ class Follower(ABC, Generic[Key]):
             if key not in unfinished:
                 del self.pending[key]
                 if key in self._fresh:  # New work under the same key, with an age of its own.
-                    self.want(key)
+                    self.enqueue(key)
         retry_at = trio.current_time() + self.retry_s if unfinished else math.inf
         self._retry_at = retry_at if retries else min(retry_at, self._retry_at)
 
@@ -174,14 +174,14 @@ class Follower(ABC, Generic[Key]):
     async def _scan(self) -> None:
         self._rescan_at = trio.current_time() + self.rescan_s
         try:
-            self.want(*await self.keys_due())
+            self.enqueue(*await self.pending_jobs())
         except BaseException:
             self._rescan_at = -math.inf
             raise
         self._is_starting = False
 
 
-class SingleJob(Follower[None]):
+class SingleJobWorker(Worker[None]):
     """A worker with only one job, because ``do`` finds all its work in the state and on the disk."""
 
     follows_blocks: ClassVar[bool] = True
@@ -191,12 +191,12 @@ class SingleJob(Follower[None]):
         """Do what is due. Return whether it is finished."""
 
     @override
-    def keys_in(self, block: CommittedBlock) -> list[None]:
+    def jobs_in_block(self, block: CommittedBlock) -> list[None]:
         """Return the job for each block, if ``follows_blocks`` is set."""
         return [None] if self.follows_blocks else []
 
     @override
-    async def keys_due(self) -> list[None]:
+    async def pending_jobs(self) -> list[None]:
         """Return the job, which may always be pending."""
         return [None]
 
@@ -206,7 +206,7 @@ class SingleJob(Follower[None]):
         return () if await self.do() else keys
 
 
-async def unfinished_of(keys: Iterable[Key], work: Callable[[Key], Awaitable[bool]]) -> list[Key]:
+async def run_jobs_concurrently(keys: Iterable[Key], work: Callable[[Key], Awaitable[bool]]) -> list[Key]:
     """Run all jobs concurrently. Return those for which ``work`` returns False."""
     unfinished = []
 

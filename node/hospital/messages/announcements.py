@@ -14,11 +14,11 @@ from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.store import MessageStore
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, present_name
+from node.ledger.contracts.entries import PEOPLE, current_member_name
 
 log = logging.getLogger("caretrace.custody")
 
@@ -26,7 +26,7 @@ SendMail = Callable[[bytes, bytes], Awaitable[None]]
 """Queues an e-mail to a reader about a patient."""
 
 
-class Announcement(Value, frozen=True):
+class MessageAnnouncement(Value, frozen=True):
     """A member has messages about a patient for a reader. ``news_ms`` is the time of the newest unseen one, or 0."""
 
     reader: Bytes32
@@ -35,7 +35,7 @@ class Announcement(Value, frozen=True):
     height: Uint
 
 
-class Sender(msgspec.Struct, frozen=True):
+class AnnouncingMember(msgspec.Struct, frozen=True):
     """A member that has messages about a patient, and the time of the newest one that was mailed."""
 
     member: str
@@ -43,12 +43,12 @@ class Sender(msgspec.Struct, frozen=True):
     mailed_ms: int
 
 
-ANNOUNCEMENT_SERVICE: PeerService[Announcement, bool] = PeerService(
-    "custody.message-waits", Form(Announcement, 256), Form(bool, 8), 10.0, lambda _: False
+ANNOUNCEMENT_SERVICE: PeerService[MessageAnnouncement, bool] = PeerService(
+    "custody.message-waits", Form(MessageAnnouncement, 256), Form(bool, 8), 10.0, lambda _: False
 )
 
 
-class Announcements(Follower[bytes]):
+class AnnouncementWorker(Worker[bytes]):
     """Sends this member's announcements, and keeps those of all members for its own people. A job is a patient."""
 
     name = "message_announcements"
@@ -57,7 +57,9 @@ class Announcements(Follower[bytes]):
     rescan_s = 24 * 3600.0
     needs_current_ledger = True
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys, store: MessageStore, send_mail: SendMail) -> None:
+    def __init__(
+        self, context: MemberContext, data_keys: DataKeyStore, store: MessageStore, send_mail: SendMail
+    ) -> None:
         """Announce the messages in ``store``."""
         super().__init__(context)
         self._rows = data_keys.rows("senders")
@@ -67,10 +69,10 @@ class Announcements(Follower[bytes]):
         self._patients = set[bytes]()
         # By member, reader and patient: the ``news_ms`` that the member has confirmed.
         self._told = dict[tuple[str, bytes, bytes], int]()
-        store.on_change = self.want
+        store.on_change = self.enqueue
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients with messages who have a new delegate, or of whom a reader has another hospital."""
         if self._patients:
             for _, event in block.events("identity."):
@@ -79,7 +81,7 @@ class Announcements(Follower[bytes]):
                 yield from (patient for _, reader, patient in self._told if reader in people)
 
     @override
-    async def keys_due(self) -> set[bytes]:
+    async def pending_jobs(self) -> set[bytes]:
         """Return all patients with messages."""
         self._patients |= {*await self._store.open_counts()}
         return {*self._patients}
@@ -89,7 +91,7 @@ class Announcements(Follower[bytes]):
         told = [each for each in self._told if each[0] == member]
         for each in told:
             del self._told[each]
-        self.want(*self.pending, *(patient for _, _, patient in told))
+        self.enqueue(*self.pending, *(patient for _, _, patient in told))
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -110,13 +112,16 @@ class Announcements(Follower[bytes]):
         person = PEOPLE.get(context.state, reader)
         if person is None or not messages:
             return True
-        member, news_ms = present_name(person.member, context.state), max(each.news_ms(reader) for each in messages)
+        member, news_ms = (
+            current_member_name(person.member, context.state),
+            max(each.news_ms(reader) for each in messages),
+        )
         if self._told.get((member, reader, patient), -1) >= news_ms:
             return True
-        announcement = Announcement(reader, patient, news_ms, context.ledger.head.height)
+        announcement = MessageAnnouncement(reader, patient, news_ms, context.ledger.head.height)
         if member == context.member:
-            await self.note(member, announcement)
-        elif member in silent or not await ANNOUNCEMENT_SERVICE.ask(context.peers, member, announcement):
+            await self.record_announcement(member, announcement)
+        elif member in silent or not await ANNOUNCEMENT_SERVICE.try_request(context.peers, member, announcement):
             silent.add(member)
             return False
         self._told[member, reader, patient] = news_ms
@@ -125,19 +130,19 @@ class Announcements(Follower[bytes]):
     # --- At the reader's hospital -------------------------------------------------------------------------------------
 
     @ANNOUNCEMENT_SERVICE.handler
-    async def on_announcement(self, peer: str, announcement: Announcement) -> bool:
+    async def on_announcement(self, peer: str, announcement: MessageAnnouncement) -> bool:
         """Store another member's announcement."""
         if not await self._context.catch_up(announcement.height):
             return False
         try:
             if announcement.reader in self._store.readers(announcement.patient):
-                await self.note(peer, announcement)
+                await self.record_announcement(peer, announcement)
         except VaultError as error:
             log.error("an announcement of %s cannot be stored: %s", peer, error)
             return False
         return True
 
-    async def note(self, member: str, announcement: Announcement) -> None:
+    async def record_announcement(self, member: str, announcement: MessageAnnouncement) -> None:
         """Store that a member has messages for a reader, and mail them if one is new."""
         reader, patient = announcement.reader, announcement.patient
         async with self._changing:
@@ -147,13 +152,16 @@ class Announcements(Follower[bytes]):
                 await self._send_mail(reader, patient)
             elif old:
                 return
-            senders = [*(each for each in known if each != old), Sender(member, patient, announcement.news_ms)]
+            senders = [
+                *(each for each in known if each != old),
+                AnnouncingMember(member, patient, announcement.news_ms),
+            ]
             await in_thread(self._rows.put, reader, msgspec.msgpack.encode(senders))
 
-    async def senders(self, reader: bytes) -> list[Sender]:
+    async def senders(self, reader: bytes) -> list[AnnouncingMember]:
         """Return the members that have announced messages for a reader."""
         row = await in_thread(self._rows.get, reader, reads_only=True)
-        return msgspec.msgpack.decode(row, type=list[Sender]) if row else []
+        return msgspec.msgpack.decode(row, type=list[AnnouncingMember]) if row else []
 
     async def forget(self, reader: bytes) -> None:
         """Destroy a reader's announcements."""

@@ -15,8 +15,8 @@ from caretrace.keys.request_text import request_preimage
 from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Form, MemberName, Uint, Value
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService, or_empty
-from node.hospital.messages.store import Details, Message, MessageStore
+from node.hospital.member.peer_service import PeerService, optional_codec
+from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, acts_for
 
@@ -38,7 +38,7 @@ _Word = Annotated[str, msgspec.Meta(max_length=32)]
 _Record = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 
-class SignedRequest(Value, frozen=True, kw_only=True):
+class SignedPatientRequest(Value, frozen=True, kw_only=True):
     """A request to a ``hospital``, or the withdrawal of the one with this ``id``. ``sealed`` has its details."""
 
     hospital: MemberName
@@ -75,7 +75,7 @@ class MessageQuery(Value, frozen=True):
 _Ms = Annotated[int, msgspec.Meta(ge=0, le=1 << 45)]
 
 
-class SealedMessage(Value, frozen=True, kw_only=True):
+class EncryptedMessage(Value, frozen=True, kw_only=True):
     """A message for one reader. ``ended_ms`` is 0 unless it is a request with an outcome."""
 
     patient: Bytes32
@@ -94,16 +94,20 @@ class SealedMessage(Value, frozen=True, kw_only=True):
 class MessagePage(Value, frozen=True):
     """A reader's messages: the new and the open ones, then the newest. ``more`` counts those that are left out."""
 
-    messages: Annotated[tuple[SealedMessage, ...], msgspec.Meta(max_length=SHOWN_MAX)]
+    messages: Annotated[tuple[EncryptedMessage, ...], msgspec.Meta(max_length=SHOWN_MAX)]
     more: Uint
 
 
-REQUEST_SERVICE: PeerService[SignedRequest, str] = PeerService(
-    "custody.request", Form(SignedRequest, 2 * SEALED_BYTES_MAX), Form(str, 128), 10.0, lambda _: "message.invalid"
+REQUEST_SERVICE: PeerService[SignedPatientRequest, str] = PeerService(
+    "custody.request",
+    Form(SignedPatientRequest, 2 * SEALED_BYTES_MAX),
+    Form(str, 128),
+    10.0,
+    lambda _: "message.invalid",
 )
 """The response is the code of a refusal; empty if the request is stored."""
 MESSAGES_SERVICE: PeerService[MessageQuery, MessagePage | None] = PeerService(
-    "custody.messages", Form(MessageQuery, 16 * 1024), or_empty(Form(MessagePage, 4 << 20)), 8.0
+    "custody.messages", Form(MessageQuery, 16 * 1024), optional_codec(Form(MessagePage, 4 << 20)), 8.0
 )
 
 
@@ -119,18 +123,18 @@ class MessageExchange:
         self._context = context
         self._store = store
 
-    async def send(self, member: str, request: SignedRequest) -> str:
+    async def send(self, member: str, request: SignedPatientRequest) -> str:
         """Give a request to a member. Return the code of its refusal; empty if it has stored the request."""
         if member == self._context.member:
             return await self._take(request)
-        code = await REQUEST_SERVICE.ask(self._context.peers, member, request)
+        code = await REQUEST_SERVICE.try_request(self._context.peers, member, request)
         return UNAVAILABLE if code is None else code
 
     async def fetch(self, member: str, query: MessageQuery) -> MessagePage | None:
         """Return a reader's messages at a member; None if it does not answer."""
         if member == self._context.member:
             return await self._page(member, query)
-        return await MESSAGES_SERVICE.ask(self._context.peers, member, query)
+        return await MESSAGES_SERVICE.try_request(self._context.peers, member, query)
 
     def has_pass(self, member: str, query: MessageQuery) -> bool:
         """Tell whether the reader has let this member ask for their messages now."""
@@ -150,11 +154,11 @@ class MessageExchange:
     # --- Requests -----------------------------------------------------------------------------------------------------
 
     @REQUEST_SERVICE.handler
-    async def on_request(self, _peer: str, request: SignedRequest) -> str:
+    async def on_request(self, _peer: str, request: SignedPatientRequest) -> str:
         """Store a request that came through another member's node."""
         return await self._take(request) if await self._context.catch_up(request.height) else UNAVAILABLE
 
-    async def _take(self, request: SignedRequest) -> str:
+    async def _take(self, request: SignedPatientRequest) -> str:
         try:
             self._check(request)
             if request.kind == WITHDRAWAL:
@@ -169,7 +173,7 @@ class MessageExchange:
             return UNAVAILABLE
         return ""
 
-    def _check(self, request: SignedRequest) -> None:
+    def _check(self, request: SignedPatientRequest) -> None:
         context = self._context
         if request.kind not in (*REQUEST_KINDS, WITHDRAWAL) or len(request.record) not in (0, 32):
             raise RequestRefusedError("message.invalid")
@@ -183,15 +187,15 @@ class MessageExchange:
         if request.author not in self._store.readers(request.patient) or not is_of_patient:
             raise RequestRefusedError("message.not_yours")
 
-    def _opened(self, request: SignedRequest) -> Message:
+    def _opened(self, request: SignedPatientRequest) -> StoredMessage:
         custodian = self._context.custodian
         subject = custodian.chain_id + request.patient + request.author + request.id
         try:
             content = open_message(custodian.encryption_secrets, request.sealed, subject)
-            details = msgspec.json.decode(content, type=Details)
+            details = msgspec.json.decode(content, type=MessageDetails)
         except (SealError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise RequestRefusedError("message.invalid") from None
-        return Message(
+        return StoredMessage(
             id=request.id,
             kind=request.kind,
             time_ms=self._context.wall_ms(),
@@ -200,12 +204,12 @@ class MessageExchange:
             record=request.record,
         )
 
-    def _withdrawn(self, request: SignedRequest, messages: list[Message]) -> list[Message]:
+    def _withdrawn(self, request: SignedPatientRequest, messages: list[StoredMessage]) -> list[StoredMessage]:
         """Erase the details of a request, and end it if it is open. Its id stays, so that it cannot be sent again."""
         found = next((each for each in messages if each.id == request.id and each.author), None)
         if found is None or request.author not in (found.author, request.patient):
             raise RequestRefusedError("message.not_found")
-        erased = replace(found, details=Details(), is_erased=True)
+        erased = replace(found, details=MessageDetails(), is_erased=True)
         if found.is_open:
             erased = replace(erased, outcome="withdrawn", ended_ms=self._context.wall_ms())
         return [erased if each is found else each for each in messages]
@@ -220,7 +224,7 @@ class MessageExchange:
     async def _page(self, peer: str, query: MessageQuery) -> MessagePage | None:
         if not self.has_pass(peer, query):
             return None
-        reader, found = query.reader, list[tuple[bytes, Message]]()
+        reader, found = query.reader, list[tuple[bytes, StoredMessage]]()
         try:
             for patient in query.patients:
                 shown = await self._store.shown_to(reader, patient)
@@ -234,11 +238,11 @@ class MessageExchange:
         found.sort(key=lambda each: (each[1].news_ms(reader), each[1].is_open, each[1].time_ms), reverse=True)
         return MessagePage(tuple(self._sealed(reader, *each) for each in found[:SHOWN_MAX]), len(found[SHOWN_MAX:]))
 
-    def _sealed(self, reader: bytes, patient: bytes, message: Message) -> SealedMessage:
+    def _sealed(self, reader: bytes, patient: bytes, message: StoredMessage) -> EncryptedMessage:
         person, content = PEOPLE.get(self._context.state, reader), msgspec.json.encode(message.details)
         assert person is not None, "the reader has signed the pass"
         subject = self._context.custodian.chain_id + patient + reader + message.id
-        return SealedMessage(
+        return EncryptedMessage(
             patient=patient,
             id=message.id,
             kind=message.kind,
@@ -253,7 +257,7 @@ class MessageExchange:
         )
 
 
-def _with_request(request: Message, messages: Sequence[Message]) -> list[Message]:
+def _with_request(request: StoredMessage, messages: Sequence[StoredMessage]) -> list[StoredMessage]:
     """Add a request. One that is sent again changes nothing."""
     if any(each.id == request.id for each in messages):
         return [*messages]

@@ -12,24 +12,24 @@ from caretrace.protocol.emergency import EmergencyReviewed
 from caretrace.protocol.product import LotRecalled, UnitDispensed, UnusableDispensed
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower, SingleJob
-from node.hospital.messages.store import Details, Message, MessageStore
-from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_case_place
+from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
+from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_emergency_id_at
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 
 ListRecalls = Callable[[], Sequence[RecallNotice]]
 # An older verdict is no news. The patient still sees it on the emergency's card.
 _VERDICT_NEWS_MS = 30 * 86_400_000
 
 
-def notice(kind: str, details: Details, time_ms: int, *subject: object) -> Message:
+def build_notice(kind: str, details: MessageDetails, time_ms: int, *subject: object) -> StoredMessage:
     """Return a notice. Two of the same kind and ``subject`` are the same one."""
     digest = tagged_digest(b"CARETRACE/notice/1", msgspec.json.encode((kind, *subject)))
-    return Message(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
+    return StoredMessage(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
 
 
-class VerdictNotices(Follower[bytes]):
+class VerdictNoticeWorker(Worker[bytes]):
     """Tells a patient that this member has found a break-glass access unjustified. A job is that access's id."""
 
     name = "verdict_notices"
@@ -41,12 +41,12 @@ class VerdictNotices(Follower[bytes]):
         self._store = store
 
     @override
-    def keys_in(self, block: CommittedBlock) -> list[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
         """Return the emergencies that the block reviews."""
         return [event.case for _, event in block.events("access.review") if isinstance(event, EmergencyReviewed)]
 
     @override
-    async def keys_due(self) -> list[bytes]:
+    async def pending_jobs(self) -> list[bytes]:
         """Return the emergencies whose verdict is still news."""
         return await in_thread(self._with_news, reads_only=True)
 
@@ -55,17 +55,19 @@ class VerdictNotices(Follower[bytes]):
         if (member := MEMBERS.get(state, self._context.member)) is None:
             return []
         key = member.organisation_key
-        cases = (load_case_place(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
+        cases = (load_emergency_id_at(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
         return [case for case in cases if self._news(case)]
 
-    def _news(self, case: bytes) -> tuple[bytes, Message] | None:
+    def _news(self, case: bytes) -> tuple[bytes, StoredMessage] | None:
         """Return the patient and the notice, if this member owes one."""
         context, entry = self._context, CASES.get(self._context.state, case)
         if entry is None or (entry.verdict, entry.reviewer) != ("unjustified", context.member):
             return None
         if (entry.reviewed_ms or 0) < context.wall_ms() - _VERDICT_NEWS_MS:
             return None
-        return entry.patient, notice("unjustified", Details(time=show_time_ms(entry.time_ms)), context.wall_ms(), case)
+        return entry.patient, build_notice(
+            "unjustified", MessageDetails(time=format_time_ms(entry.time_ms)), context.wall_ms(), case
+        )
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -75,7 +77,7 @@ class VerdictNotices(Follower[bytes]):
         return []
 
 
-class RecallNotices(SingleJob):
+class RecallNoticeWorker(SingleJobWorker):
     """Tells each patient who got a recalled pack or device from this member. A more serious recall is a new notice."""
 
     name = "recall_notices"
@@ -90,7 +92,7 @@ class RecallNotices(SingleJob):
         self._list_recalls = list_recalls
 
     @override
-    def keys_in(self, block: CommittedBlock) -> list[None]:
+    def jobs_in_block(self, block: CommittedBlock) -> list[None]:
         """Schedule a run after a recall, and after a pack that was dispensed during an outage."""
         return [
             None
@@ -106,7 +108,9 @@ class RecallNotices(SingleJob):
             product = recall.product
             name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
-                details = Details(about=name[:512], reference=recall.lot, is_uncertain=did in recall.possibly)
+                details = MessageDetails(about=name[:512], reference=recall.lot, is_uncertain=did in recall.possibly)
                 subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain)
-                await self._store.add(parse_did(did), notice("recall", details, self._context.wall_ms(), *subject))
+                await self._store.add(
+                    parse_did(did), build_notice("recall", details, self._context.wall_ms(), *subject)
+                )
         return True

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_holds import Closures
+from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianLimits
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.signers import DELEGATES, reads_as_patient
 from node.ledger.views.delegates import excluded_delegate
 
@@ -20,11 +20,11 @@ DUE_MS = 28 * 86_400_000
 """GDPR Article 12(3) gives a month for the answer to a request. This is the shortest month."""
 _KIND = "messages"
 
-Words = Annotated[str, msgspec.Meta(max_length=WORDS_MAX)]
+MessageText = Annotated[str, msgspec.Meta(max_length=WORDS_MAX)]
 _Line = Annotated[str, msgspec.Meta(max_length=512)]
 
 
-class Details(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class MessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The part of a message that only the hospital and its readers see.
 
     Attributes:
@@ -34,15 +34,15 @@ class Details(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         is_uncertain: a recall names single devices, and the patient's may be one of them.
     """
 
-    words: Words = ""
+    words: MessageText = ""
     about: _Line = ""
     time: _Line = ""
     reference: _Line = ""
     is_uncertain: bool = False
-    answer: Words = ""
+    answer: MessageText = ""
 
 
-class Message(msgspec.Struct, frozen=True, kw_only=True):
+class StoredMessage(msgspec.Struct, frozen=True, kw_only=True):
     """A request of its ``author``, or without one a notice of the hospital.
 
     Attributes:
@@ -55,7 +55,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True):
     id: bytes
     kind: str
     time_ms: int
-    details: Details
+    details: MessageDetails
     author: bytes = b""
     record: bytes = b""
     outcome: str = ""
@@ -76,7 +76,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True):
         return self.ended_ms if self.author else self.time_ms
 
 
-Change = Callable[[list[Message]], list[Message]]
+Change = Callable[[list[StoredMessage]], list[StoredMessage]]
 
 
 class MessageStore:
@@ -86,7 +86,9 @@ class MessageStore:
         on_change: is called with a patient after their messages have changed.
     """
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys, limits: GuardianLimits, closures: Closures) -> None:
+    def __init__(
+        self, context: MemberContext, data_keys: DataKeyStore, limits: GuardianLimits, closures: ChartHolds
+    ) -> None:
         """``limits`` and ``closures`` say who must not get a patient's notices."""
         self.on_change: Callable[[bytes], None] = lambda _: None
         self._context = context
@@ -96,7 +98,7 @@ class MessageStore:
         self._changing = trio.Lock()
         self._open_counts: dict[bytes, int] | None = None
 
-    async def of(self, patient: bytes) -> list[Message]:
+    async def of(self, patient: bytes) -> list[StoredMessage]:
         """Return all messages about a patient, the oldest first."""
         return _decode(await in_thread(self._rows.get, patient, reads_only=True))
 
@@ -119,21 +121,21 @@ class MessageStore:
                 self._open_counts[patient] = _count_open(new)
         self.on_change(patient)
 
-    def _keep(self, patient: bytes, messages: list[Message], erases: bool) -> None:
-        with self._rows.store.together():
+    def _keep(self, patient: bytes, messages: list[StoredMessage], erases: bool) -> None:
+        with self._rows.store.transaction():
             if erases:
                 self._rows.erase(patient)
             if messages:
                 self._rows.put(patient, msgspec.msgpack.encode(messages))
 
-    async def add(self, patient: bytes, *new: Message) -> None:
+    async def add(self, patient: bytes, *new: StoredMessage) -> None:
         """Add those messages whose ids the patient does not have yet."""
         await self.change(patient, lambda old: [*old, *_without(new, old)])
 
     async def mark_seen(self, patient: bytes, reader: bytes, ids: Sequence[bytes]) -> None:
         """Record that a reader has seen these notices and answers."""
 
-        def seen(each: Message) -> Message:
+        def seen(each: StoredMessage) -> StoredMessage:
             return replace(each, seen_by=(*each.seen_by, reader)) if each.id in ids and each.news_ms(reader) else each
 
         await self.change(patient, lambda old: [*map(seen, old)])
@@ -142,7 +144,7 @@ class MessageStore:
         """Destroy all messages about a patient."""
         await self.change(patient, lambda _: [], erases=True)
 
-    async def adopt(self, old: DataKeys) -> None:
+    async def adopt(self, old: DataKeyStore) -> None:
         """Add the messages in a predecessor's store."""
         for patient, row in await in_thread(lambda: [*old.rows(_KIND).items()], reads_only=True):
             await self.add(patient, *_decode(row))
@@ -155,7 +157,7 @@ class MessageStore:
         people = (patient, *DELEGATES.get(state, patient))
         return [each for each in people if reads_as_patient(state, patient, each, now_s)]
 
-    async def shown_to(self, reader: bytes, patient: bytes) -> list[Message]:
+    async def shown_to(self, reader: bytes, patient: bytes) -> list[StoredMessage]:
         """Return the messages about a patient that a person may see.
 
         The patient sees all. Others see their own requests, and the notices unless anything is hidden from them:
@@ -169,23 +171,23 @@ class MessageStore:
         if reader == patient:
             return messages
         is_excluded = excluded_delegate(self._context.state, patient, reader, self._context.now_s()) is not None
-        is_limited = is_excluded or await self._limits.closed_to(reader, patient) != NOTHING_CLOSED
+        is_limited = is_excluded or await self._limits.hidden_from(reader, patient) != NOTHING_CLOSED
         return [each for each in messages if each.author == reader or not (each.author or is_limited)]
 
 
-def forget_in(data_keys: DataKeys, patient: bytes) -> None:
+def erase_messages_in(data_keys: DataKeyStore, patient: bytes) -> None:
     """Destroy a patient's messages in a predecessor's store. This blocks."""
     data_keys.rows(_KIND).erase(patient)
 
 
-def _decode(row: bytes | None) -> list[Message]:
-    return msgspec.msgpack.decode(row, type=list[Message]) if row else []
+def _decode(row: bytes | None) -> list[StoredMessage]:
+    return msgspec.msgpack.decode(row, type=list[StoredMessage]) if row else []
 
 
-def _count_open(messages: Iterable[Message]) -> int:
+def _count_open(messages: Iterable[StoredMessage]) -> int:
     return sum(each.is_open for each in messages)
 
 
-def _without(new: Iterable[Message], old: Iterable[Message]) -> list[Message]:
+def _without(new: Iterable[StoredMessage], old: Iterable[StoredMessage]) -> list[StoredMessage]:
     known = {each.id for each in old}
     return [each for each in new if each.id not in known]

@@ -1,17 +1,17 @@
 """Connects the components that carry messages."""
 
-from node.hospital.mail.mailer import Subscriptions
+from node.hospital.mail.mailer import MailSubscriptions
 from node.hospital.member.context import MemberContext
-from node.hospital.messages.announcements import Announcements
+from node.hospital.messages.announcements import AnnouncementWorker
 from node.hospital.messages.exchange import MessageExchange
-from node.hospital.messages.notices import ListRecalls, RecallNotices, VerdictNotices, notice
-from node.hospital.messages.store import Details, MessageStore
-from node.hospital.records.chart_holds import Closures
+from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, VerdictNoticeWorker, build_notice
+from node.hospital.messages.store import MessageDetails, MessageStore
+from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.guardian_limits import GuardianLimits
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 
 
-class Messages:
+class MessagingComponents:
     """A member's messages with patients.
 
     Attributes:
@@ -21,10 +21,10 @@ class Messages:
     def __init__(
         self,
         context: MemberContext,
-        data_keys: DataKeys,
+        data_keys: DataKeyStore,
         limits: GuardianLimits,
-        closures: Closures,
-        mail: Subscriptions,
+        closures: ChartHolds,
+        mail: MailSubscriptions,
         list_recalls: ListRecalls,
     ) -> None:
         """Connect the components; nothing is read or sent yet."""
@@ -32,14 +32,14 @@ class Messages:
         self._mail = mail
         self.store = MessageStore(context, data_keys, limits, closures)
         self.exchange = MessageExchange(context, self.store)
-        self.announcements = Announcements(context, data_keys, self.store, mail.announce_message)
-        self.recall_notices = RecallNotices(context, self.store, list_recalls)
-        self.verdict_notices = VerdictNotices(context, self.store)
+        self.announcements = AnnouncementWorker(context, data_keys, self.store, mail.announce_message)
+        self.recall_notices = RecallNoticeWorker(context, self.store, list_recalls)
+        self.verdict_notices = VerdictNoticeWorker(context, self.store)
         self.answering = (self.exchange, self.announcements)
 
-    async def tell_of_namesake(self, patient: bytes, member: str) -> None:
+    async def notify_of_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs."""
-        message = notice("other-file", Details(about=member), self._context.wall_ms(), member)
+        message = build_notice("other-file", MessageDetails(about=member), self._context.wall_ms(), member)
         await self.store.add(patient, message)
 
     async def forget(self, person: bytes) -> bool:

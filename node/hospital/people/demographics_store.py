@@ -13,9 +13,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from node.formats.fhir.patient_matching import Demographics, number_to_show, traits_of
-from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers, load_patient_value
-from node.hospital.vault.data_keys import DataKeys
+from node.formats.fhir.patient_matching import Demographics, preferred_mrn, traits_of
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
 
 _FIRST_BIRTH = date(1900, 1, 1)
@@ -37,7 +37,7 @@ class NamedPatient(NamedTuple):
     @property
     def number(self) -> str:
         """The MRN that lists show."""
-        return number_to_show(self.numbers)
+        return preferred_mrn(self.numbers)
 
 
 class _Entry(msgspec.Struct, frozen=True):
@@ -61,7 +61,7 @@ class _Batch(local):
     changed: set[bytes]
 
 
-class PatientNames:
+class DemographicsStore:
     """Stores patients' demographics, and finds patients by MRN, birth date or family name.
 
     Attributes:
@@ -72,7 +72,7 @@ class PatientNames:
     are_withheld = False
     additions = removals = 0
 
-    def __init__(self, data_keys: DataKeys, numbers: PatientNumbers, system: str = "") -> None:
+    def __init__(self, data_keys: DataKeyStore, numbers: MrnIndex, system: str = "") -> None:
         """``system`` is that of the MRNs which people type without one."""
         self._data_keys = data_keys
         self._numbers = numbers
@@ -80,20 +80,20 @@ class PatientNames:
         self._changing = RLock()
         self._batch = _Batch()
 
-    def by_number(self, number: str) -> NamedPatient | None:
+    def by_mrn(self, number: str) -> NamedPatient | None:
         """Return the patient with a ``system|value``; None if this hospital does not know the MRN."""
         if did := self._numbers.owner(number):
-            numbers = tuple(dict.fromkeys((number, *self._numbers.numbers_of(did))))
+            numbers = tuple(dict.fromkeys((number, *self._numbers.mrns_of(did))))
             return NamedPatient(did, numbers, self._newest(numbers).person)
         entry = self._entry(number)
         return None if entry is None else NamedPatient(None, (number,), entry.person)
 
     def by_did(self, did: bytes) -> NamedPatient | None:
         """Return the patient with a DID; None if they have no MRN here."""
-        numbers = self._numbers.numbers_of(did)
+        numbers = self._numbers.mrns_of(did)
         return NamedPatient(did, tuple(numbers), self._newest(numbers).person) if numbers else None
 
-    def by_typed_number(self, typed: str) -> list[NamedPatient]:
+    def by_typed_mrn(self, typed: str) -> list[NamedPatient]:
         """Return the patients with an MRN. It needs no system; case, separators and leading zeros do not count."""
         return self._patients([typed] if "|" in typed else self._with_value(typed))
 
@@ -105,15 +105,15 @@ class PatientNames:
         return [each for each in found if each.person.birth_date in dates]
 
     def by_family_word(self, word: str) -> list[NamedPatient]:
-        """Return the patients who have or had a family name, given as one of ``Demographics.family_words``."""
+        """Return the patients who have or had a family name, given as one of ``Demographics.family_tokens``."""
         found = self._patients(self._listed(_index("named", word)))
-        return [each for each in found if word in each.person.family_words]
+        return [each for each in found if word in each.person.family_tokens]
 
-    def whole_number(self, typed: str) -> str:
+    def qualify_mrn(self, typed: str) -> str:
         """Return a typed MRN as ``system|value``."""
         if "|" in typed:
             return typed
-        known = [each for each in self._with_value(typed) if self.by_number(each)]
+        known = [each for each in self._with_value(typed) if self.by_mrn(each)]
         own = [each for each in known if not self._system or each.startswith(f"{self._system}|")]
         return own[0] if len(own) == 1 else f"{self._system or DESK_SYSTEM}|{typed}"
 
@@ -126,30 +126,30 @@ class PatientNames:
         """Add what a file says of a patient, under those of its MRNs that are theirs."""
         with self._changing:
             own = [each for each in numbers if self._numbers.owner(each) == did]
-            newest = self._newest(self._numbers.numbers_of(did) + own)
+            newest = self._newest(self._numbers.mrns_of(did) + own)
             person = newest.person.updated(stated)
             entry = _Entry(person, newest.revision + (person != newest.person))
             for number in own:
                 self._keep(number, entry)
 
-    def note_death(self, did: bytes, death: str) -> None:
+    def record_death(self, did: bytes, death: str) -> None:
         """Store what the EHR says now of a patient's death. Nothing is stored of one whose name is forgotten."""
         with self._changing:
             known = self.by_did(did)
             if known and known.person.name and death != known.person.death and (death or known.person.has_died):
                 self.learn(did, known.numbers, replace(known.person, death=death or "no"))
 
-    def state(self, number: str, person: Demographics, *, is_new_link: bool = False) -> None:
+    def store_typed(self, number: str, person: Demographics, *, is_new_link: bool = False) -> None:
         """Store what somebody has typed. It replaces what was known of the patient."""
-        with self._changing, self._data_keys.store.together():
-            known = self.by_number(number)
+        with self._changing, self._data_keys.store.transaction():
+            known = self.by_mrn(number)
             newest = self._newest(known.numbers if known else ())
             typed_for = known.did if known and (is_new_link or self.is_typed(number)) else None
             self._keep(number, _Entry(person, newest.revision + 1, typed_for or b""))
 
     def import_all(self, rows: Sequence[tuple[str, Demographics]]) -> list[str]:
         """Add what a table says of some MRNs, in one transaction. Return those that are known as other people's."""
-        with self._changing, self._data_keys.store.together():
+        with self._changing, self._data_keys.store.transaction():
             lists = self._batch.lists = {}
             self._batch.changed = set()
             try:
@@ -161,23 +161,23 @@ class PatientNames:
         return refused
 
     def _import(self, number: str, stated: Demographics) -> bool:
-        self.require_shown()
+        self.require_current()
         # Most rows are of patients without a key, and new or unchanged. Two reads decide that.
         before, is_keyless = self._stored(number), self._numbers.owner(number) is None
         if is_keyless and (before is None or before.typed_for):
             self._replace(number, before, _Entry(stated, 1))
         elif is_keyless and before and before.person == stated:
             return True
-        elif (known := self.by_number(number)) and stated != known.person:
+        elif (known := self.by_mrn(number)) and stated != known.person:
             if traits_of([known.person.resource()]).differences(traits_of([stated.resource()])):
                 return False
             if (person := known.person.updated(stated)) != known.person:
-                self.state(number, person)
+                self.store_typed(number, person)
         return True
 
-    def numbers_to_forget(self, did: bytes, numbers: Iterable[str]) -> list[str]:
+    def mrns_to_forget(self, did: bytes, numbers: Iterable[str]) -> list[str]:
         """Return a patient's MRNs, with the given ones. In an older backup, one of those may be somebody else's."""
-        own = self._numbers.numbers_of(did) if did else []
+        own = self._numbers.mrns_of(did) if did else []
         return [*{*own, *(each for each in numbers if self._numbers.owner(each) in (None, did))}]
 
     def stored(self, numbers: Iterable[str]) -> list[Demographics]:
@@ -192,12 +192,12 @@ class PatientNames:
                     for index in _indexes(entry.person):
                         self._unlist(index, number)
                 self._numbers.forget_traits(number)
-                self._data_keys.forget_known(_index("person", number))
+                self._data_keys.erase_value(_index("person", number))
                 if self._numbers.owner(number) is None:
                     self._unlist(_value_index(number), number)
                 self.removals += 1
 
-    def adopted_number(self, old: "PatientNames", member: str, number: str) -> str:
+    def adopted_mrn(self, old: "DemographicsStore", member: str, number: str) -> str:
         """Return what an MRN of the predecessor ``member`` is called here.
 
         It gets the member's name if it has no system of its own, or if it belongs to somebody else here.
@@ -205,29 +205,29 @@ class PatientNames:
         system, _, value = number.rpartition("|")
         if system in ("", DESK_SYSTEM):
             return f"{DESK_SYSTEM}:{member}{'' if system else ':id'}|{value}"
-        here, there = self.by_number(number), old.by_number(number)
+        here, there = self.by_mrn(number), old.by_mrn(number)
         is_same = here and there and (here.did == there.did if here.did and there.did else here.person == there.person)
         return number if here is None or is_same else f"{DESK_SYSTEM}:{member}:{number}"
 
-    def adopt_patient(self, old: "PatientNames", member: str, did: bytes) -> None:
+    def adopt_patient(self, old: "DemographicsStore", member: str, did: bytes) -> None:
         """Add a patient's MRNs and name from a predecessor. A name that is known here stays."""
         if found := old.by_did(did):
             self._adopt(old, member, found)
 
-    def adopt_keyless(self, old: "PatientNames", member: str, now_ms: int) -> None:
+    def adopt_keyless(self, old: "DemographicsStore", member: str, now_ms: int) -> None:
         """Add a predecessor's patients who have no key. Only the index of birth dates can list them."""
         for born in _birth_dates(now_ms) if old._listed(_SYSTEMS) else ():
             for found in old._patients(old._listed(_index("born", born))):
                 if found.did is None:
                     self._adopt(old, member, found)
 
-    def _adopt(self, old: "PatientNames", member: str, found: NamedPatient) -> None:
+    def _adopt(self, old: "DemographicsStore", member: str, found: NamedPatient) -> None:
         with self._changing:
             for number in found.numbers:
-                renamed = self.adopted_number(old, member, number)
+                renamed = self.adopted_mrn(old, member, number)
                 if found.did:
                     self._numbers.adopt(old._numbers, found.did, number, renamed, traits_of([found.person.resource()]))
-                known = self.by_number(renamed)
+                known = self.by_mrn(renamed)
                 newest = self._newest(known.numbers if known else ())
                 if self._entry(renamed) is None:
                     self._keep(renamed, newest if newest.person != Demographics() else _Entry(found.person, 1))
@@ -236,14 +236,14 @@ class PatientNames:
         # Earlier releases stored numbers without an index.
         systems = (self._system, *self._listed(_SYSTEMS))
         exact = [f"{system}|{typed.strip()}" for system in systems if system]
-        plain = plain_number(typed)
-        by_pattern = (each for p in self._listed(_PATTERNS) if plain_number(each := _in_pattern(p, plain)) == plain)
+        plain = normalise_mrn(typed)
+        by_pattern = (each for p in self._listed(_PATTERNS) if normalise_mrn(each := _in_pattern(p, plain)) == plain)
         return list(dict.fromkeys((*exact, *self._listed(_value_index(typed)), *by_pattern)))
 
     def _patients(self, numbers: Iterable[str]) -> list[NamedPatient]:
         found: dict[bytes | str, NamedPatient] = {}
         for number in numbers:
-            if self._numbers.owner(number) not in found and (patient := self.by_number(number)):
+            if self._numbers.owner(number) not in found and (patient := self.by_mrn(number)):
                 found[patient.did or number] = patient
         return list(found.values())
 
@@ -251,7 +251,7 @@ class PatientNames:
         entries = filter(None, map(self._entry, numbers))
         return max(entries, key=lambda each: each.revision, default=_Entry(Demographics(), 0))
 
-    def require_shown(self) -> None:
+    def require_current(self) -> None:
         """Raise ``VaultUnreachableError`` while a name may be a forgotten one, or an MRN may have moved."""
         if self.are_withheld:
             raise VaultUnreachableError(
@@ -262,7 +262,7 @@ class PatientNames:
         return load_patient_value(self._data_keys, _index("person", number), _Entry)
 
     def _entry(self, number: str) -> _Entry | None:
-        self.require_shown()
+        self.require_current()
         entry = self._stored(number)
         return None if entry and entry.typed_for not in (b"", self._numbers.owner(number)) else entry
 
@@ -281,7 +281,7 @@ class PatientNames:
         for index in indexes:
             self._list(index, number)
         if before or entry.person != Demographics():
-            self._data_keys.keep_known(_index("person", number), msgspec.msgpack.encode(entry))
+            self._data_keys.put_value(_index("person", number), msgspec.msgpack.encode(entry))
         for index in _indexes(before.person) - indexes if before else ():
             self._unlist(index, number)
 
@@ -312,9 +312,9 @@ class PatientNames:
             self._batch.lists[index] = texts
             self._batch.changed.add(index)
         elif texts:
-            self._data_keys.keep_known(index, msgspec.msgpack.encode(texts))
+            self._data_keys.put_value(index, msgspec.msgpack.encode(texts))
         else:
-            self._data_keys.forget_known(index)
+            self._data_keys.erase_value(index)
 
 
 def _birth_dates(now_ms: int) -> Iterable[str]:
@@ -328,20 +328,20 @@ def _index(kind: str, text: str) -> bytes:
     return f"{kind} {text}".encode()
 
 
-def plain_number(number: str) -> str:
+def normalise_mrn(number: str) -> str:
     """Return an MRN without its system, letter case, separators and leading zeros."""
     return re.sub(r"[\W_]", "", number.rpartition("|")[2].casefold()).lstrip("0")
 
 
 def _in_pattern(pattern: str, plain: str) -> str:
     start = pattern.rstrip("0")
-    return start + plain.removeprefix(plain_number(start)).zfill(len(pattern) - len(start))
+    return start + plain.removeprefix(normalise_mrn(start)).zfill(len(pattern) - len(start))
 
 
 def _value_index(number: str) -> bytes:
-    return _index("value", plain_number(number))
+    return _index("value", normalise_mrn(number))
 
 
 def _indexes(person: Demographics) -> set[bytes]:
     born = {_index("born", person.birth_date)} if person.birth_date else set()
-    return born | {_index("named", word) for word in person.family_words}
+    return born | {_index("named", word) for word in person.family_tokens}

@@ -24,7 +24,7 @@ _BROWSERS = {
 }
 
 
-def device_of(user_agent: str) -> str:
+def device_name_from_user_agent(user_agent: str) -> str:
     """Return a name such as "iPhone, Safari", or an empty one. It has only words of this file, never the sender's."""
     found = (next((name for sign, name in each.items() if sign in user_agent), "") for each in (_SYSTEMS, _BROWSERS))
     return ", ".join(filter(None, found))

@@ -15,41 +15,45 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.peer_service import PeerService
 from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
-from node.ledger.contracts.emergency import CASES, EmergencyEntry, permits
-from node.ledger.contracts.entries import PEOPLE, acts_for, present_name
+from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
+from node.ledger.contracts.entries import PEOPLE, acts_for, current_member_name
 from node.ledger.contracts.people import LINKS, LinkEntry
 from node.ledger.contracts.signers import load_signing_keys
 
 
-class LinkedRequest(Value, frozen=True):
+class LinkedChartsRequest(Value, frozen=True):
     """Asks for the patient's other charts in an emergency that is on the ledger since ``height``."""
 
     case: Bytes32
     height: Uint
 
 
-LINKED_SERVICE: PeerService[LinkedRequest, tuple[bytes, ...] | None] = PeerService(
-    "custody.linked", Form(LinkedRequest, 64), Form(tuple[Bytes32, ...] | None, 1024), REQUEST_TIMEOUT_S, lambda _: None
+LINKED_SERVICE: PeerService[LinkedChartsRequest, tuple[bytes, ...] | None] = PeerService(
+    "custody.linked",
+    Form(LinkedChartsRequest, 64),
+    Form(tuple[Bytes32, ...] | None, 1024),
+    REQUEST_TIMEOUT_S,
+    lambda _: None,
 )
 
 
-class OpenedLink(NamedTuple):
+class DecryptedLink(NamedTuple):
     """An active link, with the other DID if this member can decrypt the link and the other DID has signed it."""
 
     entry: LinkEntry
     other: bytes | None
 
 
-def links_of(custodian: Custodian, state: StateReader, patient: bytes) -> Iterator[OpenedLink]:
+def decrypt_chart_links(custodian: Custodian, state: StateReader, patient: bytes) -> Iterator[DecryptedLink]:
     """Yield a patient's links. Only those encrypted to this member show the other DID."""
     for entry in LINKS.get(state, patient):
         found = read_link(custodian.encryption_secrets, entry.sealed, custodian.chain_id, patient)
         # Attack: a patient says that somebody else's DID is theirs, and signs it with a key of their own.
         is_signed = found is not None and found[1] in load_signing_keys(state, found[0])
-        yield OpenedLink(entry, found[0] if found is not None and is_signed else None)
+        yield DecryptedLink(entry, found[0] if found is not None and is_signed else None)
 
 
-class LinkedFiles:
+class LinkedChartFinder:
     """Finds the other charts of a patient for an emergency, here and at the patient's hospital."""
 
     def __init__(self, context: MemberContext) -> None:
@@ -61,14 +65,16 @@ class LinkedFiles:
         found = self._known(entry.patient)
         patient = PEOPLE.get(self._context.state, entry.patient)
         assert patient is not None, "an emergency is about a patient"
-        member, hospital = self._context.member, present_name(patient.member, self._context.state)
+        member, hospital = self._context.member, current_member_name(patient.member, self._context.state)
         if hospital == member or not acts_for(member, entry.member, self._context.state):
             return found, []
-        others = await LINKED_SERVICE.ask(self._context.peers, hospital, LinkedRequest(case, entry.height))
+        others = await LINKED_SERVICE.try_request(
+            self._context.peers, hospital, LinkedChartsRequest(case, entry.height)
+        )
         return list(dict.fromkeys([*found, *(others or ())])), [hospital] if others is None else []
 
     @LINKED_SERVICE.handler
-    async def on_request(self, peer: str, request: LinkedRequest) -> tuple[bytes, ...] | None:
+    async def on_request(self, peer: str, request: LinkedChartsRequest) -> tuple[bytes, ...] | None:
         """Answer the member whose practitioner has opened the emergency. Answer None if this node cannot tell."""
         if not await self._context.catch_up(request.height):
             return None
@@ -77,11 +83,11 @@ class LinkedFiles:
         if (
             entry is None
             or not acts_for(peer, entry.member, self._context.state)
-            or not permits(entry, self._context.wall_ms())
+            or not emergency_permits_reads(entry, self._context.wall_ms())
         ):
             return None
         return tuple(self._known(entry.patient))
 
     def _known(self, patient: bytes) -> list[bytes]:
-        links = links_of(self._context.custodian, self._context.state, patient)
+        links = decrypt_chart_links(self._context.custodian, self._context.state, patient)
         return [link.other for link in links if link.other is not None]

@@ -28,14 +28,14 @@ from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, Member
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService, or_empty
+from node.hospital.member.peer_service import RAW, PeerService, optional_codec
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.small_files import remove_remains, transaction
-from node.hospital.vault.store import ROWS_AT_ONCE, SecretRows, Store
-from node.ledger.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, former_hospitals, present_name
-from node.ledger.contracts.signers import acting_names, load_signing_keys
+from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
+from node.ledger.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, current_member_name, former_hospitals
+from node.ledger.contracts.signers import active_member_names, load_signing_keys
 
 log = logging.getLogger("caretrace.custody")
 
@@ -65,7 +65,7 @@ class _Row(msgspec.Struct, frozen=True, array_like=True):
     places: Sequence[bytes]
 
 
-class BoxUse(NamedTuple):
+class KeyBoxUsage(NamedTuple):
     """What this node has seen of a box: the kind of device that added it, and its last use. None means unknown."""
 
     made_on: str | None = None
@@ -85,10 +85,10 @@ class KeyBoxStore:
     ``partner`` is the other member that keeps a list, or empty.
     """
 
-    def __init__(self, path: Path, store: Store) -> None:
+    def __init__(self, path: Path, store: CustodyStore) -> None:
         """Use a file, which is created with the first list."""
         self.path = path
-        self._rows = SecretRows(store, "boxes")
+        self._rows = ErasableRows(store, "boxes")
 
     def load(self, patient: bytes) -> bytes:
         """Return a patient's list; empty if there is none."""
@@ -137,27 +137,27 @@ class KeyBoxStore:
         file.execute("INSERT INTO lists VALUES (?, ?, ?, NULL)", (patient, row.partner, sha256(row.signed).digest()))
         file.executemany(f"INSERT OR {if_taken} INTO places VALUES (?, ?)", [(each, patient) for each in row.places])  # noqa: S608
 
-    def uses(self, patient: bytes) -> dict[bytes, BoxUse]:
+    def uses(self, patient: bytes) -> dict[bytes, KeyBoxUsage]:
         """Return the usage of a patient's boxes, by their places."""
         if not self.path.exists():
             return {}
         with self._opened() as file:
             rows = file.execute("SELECT place, made_on, used_s, used_on FROM uses WHERE patient = ?", (patient,))
-            return {place: BoxUse(*noted) for place, *noted in rows}
+            return {place: KeyBoxUsage(*noted) for place, *noted in rows}
 
-    def note_added(self, patient: bytes, places: Iterable[bytes], device: str) -> None:
+    def record_added(self, patient: bytes, places: Iterable[bytes], device: str) -> None:
         """Record on which kind of device some boxes were added."""
         with self._opened() as file:
             rows = [(patient, each, device or None) for each in places]
             file.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, NULL, NULL)", rows)
 
-    def note_use(self, patient: bytes, place: bytes, now_s: int, device: str) -> None:
+    def record_use(self, patient: bytes, place: bytes, now_s: int, device: str) -> None:
         """Record that a box was fetched."""
         with self._opened() as file:
             query = "INSERT INTO uses VALUES (?1, ?2, NULL, ?3, ?4) ON CONFLICT DO UPDATE SET used_s = ?3, used_on = ?4"
             file.execute(query, (patient, place, now_s, device or None))
 
-    def keep_uses(self, patient: bytes, places: Iterable[bytes]) -> None:
+    def prune_uses(self, patient: bytes, places: Iterable[bytes]) -> None:
         """Remove the usage of all other boxes of a patient."""
         if others := self.uses(patient).keys() - places:
             with self._opened() as file:
@@ -176,7 +176,7 @@ class KeyBoxStore:
         with self._opened() as file:
             file.execute("BEGIN IMMEDIATE")
             some = file.execute(f"{_LISTS} WHERE signed NOT NULL LIMIT ?", (ROWS_AT_ONCE,)).fetchall()
-            with self._rows.store.together():
+            with self._rows.store.transaction():
                 for patient, _, signed, missed, partner in some:
                     places = [
                         each for (each,) in file.execute("SELECT place FROM places WHERE patient = ?", (patient,))
@@ -187,7 +187,7 @@ class KeyBoxStore:
 
     def remove_remains(self) -> None:
         """Leave nothing of the moved lists in the file."""
-        remove_remains(self.path, _TABLES)
+        vacuum_database(self.path, _TABLES)
 
     def unpack(self) -> None:
         """Move all lists back into the file, for release 0.5.0."""
@@ -250,7 +250,7 @@ class KeyBoxStore:
             return file.execute(query, values).fetchall()
 
     def _opened(self) -> AbstractContextManager[sqlite3.Connection]:
-        return transaction(self.path, _TABLES)
+        return sqlite_transaction(self.path, _TABLES)
 
 
 # --- Key boxes --------------------------------------------------------------------------------------------------------
@@ -283,7 +283,7 @@ class KeyBox(Value, frozen=True, kw_only=True):
     sealed: Annotated[bytes, msgspec.Meta(max_length=256)]
 
 
-class BoxList(Value, frozen=True):
+class KeyBoxList(Value, frozen=True):
     """All boxes of a patient. It replaces the list of the time ``previous_ms``. ``keeper`` has the second copy."""
 
     chain_id: Bytes32
@@ -322,13 +322,13 @@ class _MissedChanges(Value, frozen=True):
 
 
 _MISSED: Form[_MissedChanges] = Form(_MissedChanges, 2 * LIST_BYTES_MAX)
-_LIST: Form[BoxList] = Form(BoxList, LIST_BYTES_MAX)
+_LIST: Form[KeyBoxList] = Form(KeyBoxList, LIST_BYTES_MAX)
 _SIGNED: Form[_SignedList] = Form(_SignedList, LIST_BYTES_MAX)
 BOXES_SERVICE: PeerService[_Offer, bytes] = PeerService(
     "custody.key-boxes", Form(_Offer, LIST_BYTES_MAX + 64), RAW, timeout_s=3.0
 )
 INVENTORY_SERVICE: PeerService[bytes, _Inventory | None] = PeerService(
-    "custody.key-box-inventory", RAW, or_empty(Form(_Inventory, 128 * INVENTORY_PAGE)), timeout_s=20.0
+    "custody.key-box-inventory", RAW, optional_codec(Form(_Inventory, 128 * INVENTORY_PAGE)), timeout_s=20.0
 )
 
 
@@ -346,7 +346,7 @@ class _VerifiedList:
     """A list with a valid signature. ``age`` is 0 if the patient's current key signed it, 1 for the previous one."""
 
     signed: bytes
-    content: BoxList
+    content: KeyBoxList
     age: int
     hospital: str
     former: tuple[str, ...]
@@ -376,7 +376,7 @@ class _VerifiedList:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class KeptBoxes:
+class KeyBackupStatus:
     """A patient's boxes at this node. Only the two hospitals that keep them accept changes (``is_kept_here``).
 
     ``keeper`` is the second hospital that the list names, and ``next_keeper`` the one that the next list must name.
@@ -392,10 +392,10 @@ class KeptBoxes:
     partner: str | None
     address: str | None
     is_copied: bool
-    uses: Mapping[bytes, BoxUse]
+    uses: Mapping[bytes, KeyBoxUsage]
 
 
-class KeyBoxes(Follower[str]):
+class KeyBackupService(Worker[str]):
     """Keeps the key boxes of this hospital's patients, and second copies for others. A job is a partner."""
 
     name = "key_boxes"
@@ -428,7 +428,7 @@ class KeyBoxes(Follower[str]):
             if partner and partner not in self._once_equal and self._has_request_left(self._patient(patient)):
                 await self._exchange(partner, patient)
         _, sealed = await self._box_at(place)
-        await self._note(self._store.note_use, patient, place, self._context.wall_ms() // 1000, device)
+        await self._note(self._store.record_use, patient, place, self._context.wall_ms() // 1000, device)
         return sealed
 
     async def _note(self, write: Callable[..., None], *values: object) -> None:
@@ -453,7 +453,7 @@ class KeyBoxes(Follower[str]):
             raise KeyBoxError("key_box.not_in_force", "the ledger does not name the key in this backup yet")
         return content.patient, box.sealed
 
-    async def show(self, patient: bytes) -> KeptBoxes:
+    async def show(self, patient: bytes) -> KeyBackupStatus:
         """Return a patient's boxes, after a comparison with the other hospital's copy.
 
         Raises:
@@ -477,7 +477,7 @@ class KeyBoxes(Follower[str]):
                     is_answered = False
         return is_answered
 
-    async def _compared(self, patient: bytes, *, may_ask: bool) -> KeptBoxes:
+    async def _compared(self, patient: bytes, *, may_ask: bool) -> KeyBackupStatus:
         if may_ask and await self._load(patient) is None:
             await self.take_over(patient)
         entry, kept = self._patient(patient), await self._load(patient)
@@ -490,10 +490,10 @@ class KeyBoxes(Follower[str]):
                 is_copied = await self._exchange(asked, patient)
             kept = await self._load(patient)
             if partner and not is_copied:
-                self.want(partner)
+                self.enqueue(partner)
         is_home = entry.member == self._member
         if kept is None:
-            return KeptBoxes(
+            return KeyBackupStatus(
                 time_ms=0,
                 boxes=(),
                 is_kept_here=is_home,
@@ -505,7 +505,7 @@ class KeyBoxes(Follower[str]):
                 uses={},
             )
         content, other = kept.content, kept.partner_of(self._member) or None
-        return KeptBoxes(
+        return KeyBackupStatus(
             time_ms=content.time_ms,
             boxes=await self._boxes(content),
             is_kept_here=True,
@@ -517,7 +517,7 @@ class KeyBoxes(Follower[str]):
             uses=await in_thread(self._store.uses, patient, reads_only=True),
         )
 
-    async def change(self, patient: bytes, signed: bytes, device: str = "") -> KeptBoxes:
+    async def change(self, patient: bytes, signed: bytes, device: str = "") -> KeyBackupStatus:
         """Store a patient's next list, and send it to the other hospital. The same list again changes nothing.
 
         Raises:
@@ -547,7 +547,7 @@ class KeyBoxes(Follower[str]):
                 known = {box.place for box in await self._boxes(kept.content)} if kept else set()
                 await self._keep(offered, await self._carried(kept, offered))
                 added = {box.place for box in content.boxes if box.sealed} - known
-                await self._note(self._store.note_added, patient, added, device)
+                await self._note(self._store.record_added, patient, added, device)
         return await self._compared(patient, may_ask=True)
 
     async def adopt(self, patient: bytes, signed: bytes) -> None:
@@ -589,14 +589,14 @@ class KeyBoxes(Follower[str]):
         return _Inventory(self.address, tuple(digests))
 
     @override
-    async def keys_due(self) -> list[str]:
+    async def pending_jobs(self) -> list[str]:
         """Return all other members. This node or one of them may have restored a backup."""
         return [member for member in MEMBER_NAMES.get(self._context.state) if member != self._member]
 
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Compare the lists with these members, and exchange those that differ."""
-        return await unfinished_of(keys, self._compare)
+        return await run_jobs_concurrently(keys, self._compare)
 
     async def _compare(self, peer: str) -> bool:
         after: bytes | None = b""
@@ -664,7 +664,7 @@ class KeyBoxes(Follower[str]):
         stored = await in_thread(self._store.missed, patient, reads_only=True)
         return _MISSED.decode(stored).boxes if stored else ()
 
-    async def _boxes(self, content: BoxList) -> tuple[KeyBox, ...]:
+    async def _boxes(self, content: KeyBoxList) -> tuple[KeyBox, ...]:
         return _merged(content.boxes, await self._missed(content.patient))
 
     async def _keep(self, offered: _VerifiedList, changes: Sequence[KeyBox]) -> None:
@@ -682,7 +682,7 @@ class KeyBoxes(Follower[str]):
         except _PlaceTakenError:
             raise KeyBoxError("key_box.invalid", "an id in the list belongs to another key backup") from None
         in_use = [box.place for box in _merged(offered.content.boxes, changes) if box.sealed]
-        await self._note(self._store.keep_uses, patient, in_use)
+        await self._note(self._store.prune_uses, patient, in_use)
 
     async def _load(self, patient: bytes) -> _VerifiedList | None:
         signed = await in_thread(self._store.load, patient, reads_only=True)
@@ -704,14 +704,14 @@ class KeyBoxes(Follower[str]):
         return _VerifiedList(signed, content, keys.index(statement.signer), hospital, self._former(patient))
 
     def _former(self, patient: bytes) -> tuple[str, ...]:
-        return acting_names(former_hospitals(self._context.state, patient), self._context.state)
+        return active_member_names(former_hospitals(self._context.state, patient), self._context.state)
 
     def _patient(self, patient: bytes) -> Patient:
         """Return a patient's entry, with the member that is their hospital now."""
         entry = PEOPLE.get(self._context.state, patient)
         if not isinstance(entry, Patient):
             raise KeyBoxError("identity.not_patient", "only patients have key backups")
-        return msgspec.structs.replace(entry, member=present_name(entry.member, self._context.state))
+        return msgspec.structs.replace(entry, member=current_member_name(entry.member, self._context.state))
 
     def _keeper(self, patient: bytes, kept: _VerifiedList | None) -> str | None:
         """Return the hospital for the second copy. It stays while it is a member: the recovery code names it."""

@@ -13,13 +13,13 @@ import msgspec
 
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
-from node.hospital.people.patient_index import Cause
-from node.hospital.people.patient_search import Query
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.patient_search import PatientQuery
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.contracts.people import LINKS
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 
 class ProvenLink(Value, frozen=True):
@@ -30,7 +30,7 @@ class ProvenLink(Value, frozen=True):
     said: Annotated[bytes, msgspec.Meta(min_length=128, max_length=128)]
 
     @property
-    def files(self) -> tuple[bytes, bytes]:
+    def charts(self) -> tuple[bytes, bytes]:
         """Both DIDs."""
         return self.patient, self.said[:32]
 
@@ -39,15 +39,15 @@ class ProvenLink(Value, frozen=True):
         return any(each.link == self.link for each in LINKS.get(state, self.patient))
 
 
-class OpenSearch(msgspec.Struct, frozen=True):
+class PendingMatchSearch(msgspec.Struct, frozen=True):
     """An emergency's search that has found an unclaimed chart, and the hospitals that must still compare it."""
 
-    query: Query
+    query: PatientQuery
     practitioner: bytes
     members: frozenset[str]
 
 
-class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What a hospital knows about the other charts of a chart's patient.
 
     Attributes:
@@ -62,16 +62,16 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     links: tuple[ProvenLink, ...] = ()
     namesakes: tuple[bytes, ...] = ()
-    separated: tuple[tuple[bytes, Cause], ...] = ()
+    separated: tuple[tuple[bytes, ChangeCause], ...] = ()
     moved: tuple[tuple[bytes, bytes], ...] = ()
-    search: OpenSearch | None = None
+    search: PendingMatchSearch | None = None
     compared_by: frozenset[str] = frozenset()
     told_of: frozenset[str] = frozenset()
     former: frozenset[tuple[bytes, str]] = frozenset()
     announced: frozenset[tuple[bytes, str]] = frozenset()
 
     @property
-    def possible_files(self) -> list[bytes]:
+    def possible_charts(self) -> list[bytes]:
         """The charts that may be the same person's."""
         separated = {did for did, _ in self.separated}
         return [did for did in self.namesakes if did not in separated]
@@ -82,7 +82,7 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         return self.search.members - self.compared_by if self.search else frozenset()
 
 
-class PersonsFiles(NamedTuple):
+class RelatedCharts(NamedTuple):
     """A person's other charts: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
 
     ``moved`` is as in ``ChartRelations``.
@@ -94,27 +94,27 @@ class PersonsFiles(NamedTuple):
     moved: tuple[tuple[bytes, bytes], ...] = ()
 
 
-_NONE = FileRelations()
+_NONE = ChartRelations()
 _CHANGING = Lock()
 
 
-class OtherFiles:
+class ChartRelationStore:
     """The relations between charts that one hospital knows. All methods block on the disk."""
 
-    def __init__(self, data_keys: DataKeys) -> None:
+    def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows = data_keys.rows("otherfiles")
 
-    def relations(self, patient: bytes) -> FileRelations:
+    def relations(self, patient: bytes) -> ChartRelations:
         """Return what is stored about one chart."""
         row = self._rows.get(patient)
-        return msgspec.msgpack.decode(row, type=FileRelations) if row else _NONE
+        return msgspec.msgpack.decode(row, type=ChartRelations) if row else _NONE
 
-    def all(self) -> Iterator[tuple[bytes, FileRelations]]:
+    def all(self) -> Iterator[tuple[bytes, ChartRelations]]:
         """Yield every chart about which something is stored."""
-        return ((did, msgspec.msgpack.decode(row, type=FileRelations)) for did, row in self._rows.items())
+        return ((did, msgspec.msgpack.decode(row, type=ChartRelations)) for did, row in self._rows.items())
 
-    def change(self, patient: bytes, changed: Callable[[FileRelations], FileRelations]) -> None:
+    def change(self, patient: bytes, changed: Callable[[ChartRelations], ChartRelations]) -> None:
         """Replace what is stored about a chart by the result of a function."""
         with _CHANGING:
             before = self.relations(patient)
@@ -124,40 +124,40 @@ class OtherFiles:
     def add_link(self, link: ProvenLink) -> None:
         """Store a link under both of its charts."""
 
-        def added(known: FileRelations) -> FileRelations:
+        def added(known: ChartRelations) -> ChartRelations:
             return msgspec.structs.replace(known, links=tuple(dict.fromkeys((*known.links, link))))
 
-        for did in link.files:
+        for did in link.charts:
             self.change(did, added)
 
     def add_source(self, patient: bytes, source: bytes, moved: tuple[tuple[bytes, bytes], ...] = ()) -> None:
         """Store that a chart has got the MRN of another one that may be the same person's, or records of it."""
 
-        def added(known: FileRelations) -> FileRelations:
+        def added(known: ChartRelations) -> ChartRelations:
             namesakes = tuple(dict.fromkeys((*known.namesakes, source)))
             return msgspec.structs.replace(known, namesakes=namesakes, moved=(*known.moved, *moved))
 
         self.change(patient, added)
 
-    def pass_on(self, state: StateReader, source: bytes, target: bytes) -> None:
+    def copy_possible_matches(self, state: StateReader, source: bytes, target: bytes) -> None:
         """Copy one chart's possible matches to another. They matched the name, which follows the MRN."""
         old = self.relations(source)
-        others = [each for each in old.possible_files if each != target]
+        others = [each for each in old.possible_charts if each != target]
         hospitals = old.told_of | {person.member for each in others if (person := PEOPLE.get(state, each))}
 
-        def added(known: FileRelations) -> FileRelations:
+        def added(known: ChartRelations) -> ChartRelations:
             namesakes = tuple(dict.fromkeys((*known.namesakes, *others)))
             former = known.former | old.former | {(source, each) for each in hospitals}
             return msgspec.structs.replace(known, namesakes=namesakes, former=former, search=known.search or old.search)
 
         self.change(target, added)
 
-    def note_move(self, old: bytes, new: bytes) -> None:
+    def record_move(self, old: bytes, new: bytes) -> None:
         """Store that the patient of a possibly matching chart now has another chart."""
-        for did in [did for did, known in self.all() if old in known.possible_files and did != new]:
+        for did in [did for did, known in self.all() if old in known.possible_charts and did != new]:
             self.add_source(did, new)
 
-    def merge_namesakes(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    def merge_possible_matches(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Store pairs of a chart and its possible match. Return the stored pairs that are not among them."""
         given, stored = {*told}, {(did, other) for did, known in self.all() for other in known.namesakes}
         for did, other in sorted(given - stored):
@@ -172,32 +172,34 @@ class OtherFiles:
         for did in files:
             for link in (each for each in self.relations(did).links if each.is_active(state)):
                 links[link] = None
-                files += [each for each in link.files if each not in files]
+                files += [each for each in link.charts if each not in files]
         return files, [*links]
 
-    def of(self, state: StateReader, patient: bytes) -> PersonsFiles:
+    def related_charts(self, state: StateReader, patient: bytes) -> RelatedCharts:
         """Return the other charts whose exclusions apply to a chart."""
         own = self.relations(patient)
         if own is _NONE:
-            return PersonsFiles()
+            return RelatedCharts()
         linked, _ = self.linked(state, patient)
-        possible = {did for namesake in own.possible_files for did in self.linked(state, namesake)[0]}
-        return PersonsFiles(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered, own.moved)
+        possible = {did for namesake in own.possible_charts for did in self.linked(state, namesake)[0]}
+        return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered, own.moved)
 
 
 def has_exclusion(state: StateReader, patient: bytes) -> bool:
     """Tell whether a patient has an exclusion that nobody has ended."""
     person = PEOPLE.get(state, patient)
-    rules = chain(person.newest_consent if isinstance(person, Patient) else None, partial(CONSENTS.get, state), 1 << 40)
+    rules = walk_linked_list(
+        person.newest_consent if isinstance(person, Patient) else None, partial(CONSENTS.get, state), 1 << 40
+    )
     return any(rule.is_exclusion and rule.ended_ms is None for _, rule in rules)
 
 
-def adopt_relations(old: DataKeys, own: DataKeys) -> None:
+def copy_predecessor_relations(old: DataKeyStore, own: DataKeyStore) -> None:
     """Add what a predecessor knew about the other charts of its patients."""
-    files = OtherFiles(own)
-    for patient, theirs in OtherFiles(old).all():
+    files = ChartRelationStore(own)
+    for patient, theirs in ChartRelationStore(old).all():
 
-        def joined(known: FileRelations, theirs: FileRelations = theirs) -> FileRelations:
+        def joined(known: ChartRelations, theirs: ChartRelations = theirs) -> ChartRelations:
             more = {
                 name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
                 for name in ("links", "namesakes", "separated", "moved")

@@ -18,18 +18,18 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import IdentityLinked
 from caretrace.protocol.signatures import SignatureError
 from node.hospital.member.context import MemberContext
-from node.hospital.member.patient_worker import PatientFollower
+from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, unfinished_of
-from node.hospital.people.linked_charts import OtherFiles, ProvenLink, has_exclusion
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.people.linked_charts import ChartRelationStore, ProvenLink, has_exclusion
+from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for, former_hospitals
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.record_state import load_holders, serving_members
-from node.ledger.contracts.signers import acting_names, load_signing_keys
+from node.ledger.contracts.signers import active_member_names, load_signing_keys
 from node.ledger.views.people import all_patients
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 log = logging.getLogger("caretrace.custody")
 
@@ -38,26 +38,26 @@ _ALL = 1 << 40
 _SCANNED = b"the links of earlier releases are opened"
 
 
-class LinkNotice(Value, frozen=True):
+class ChartLinkNotice(Value, frozen=True):
     """Links between one person's charts, which are on the ledger at ``height``."""
 
     links: Annotated[tuple[ProvenLink, ...], msgspec.Meta(max_length=LINKS_TOLD_MAX)]
     height: Uint
 
 
-LINKS_SERVICE: PeerService[LinkNotice, bool] = PeerService(
-    "custody.links", Form(LinkNotice, LINKS_TOLD_MAX * 256), Form(bool, 8), 10.0, lambda _: False
+LINKS_SERVICE: PeerService[ChartLinkNotice, bool] = PeerService(
+    "custody.links", Form(ChartLinkNotice, LINKS_TOLD_MAX * 256), Form(bool, 8), 10.0, lambda _: False
 )
 """The response says whether the links are stored."""
 
 
-class LinkNotices(PatientFollower):
+class ChartLinkNotifier(PatientWorker):
     """Decrypts the links of this hospital's patients, passes them on, and stores those of other hospitals."""
 
     name = "link_notices"
     stored_as = b"patients with untold links"
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys, files: OtherFiles) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore, files: ChartRelationStore) -> None:
         """Store links in ``files``."""
         super().__init__(context, data_keys)
         self._files = files
@@ -65,7 +65,7 @@ class LinkNotices(PatientFollower):
         self._told = set[tuple[str, ProvenLink]]()
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the charts with a new link, and the linked ones with a new exclusion or a new holder."""
         yield from (event.patient for _, event in block.events("identity.link") if isinstance(event, IdentityLinked))
         # The link of a chart may be in a block whose work is not done yet. That work sees this block too.
@@ -76,18 +76,18 @@ class LinkNotices(PatientFollower):
                     yield patient
 
     @override
-    async def keys_due(self) -> set[bytes]:
+    async def pending_jobs(self) -> set[bytes]:
         """Return the unfinished charts. After a start, add all with links, also those that earlier releases saw."""
         if self._linked is None:
             stored = await in_thread(lambda: {did for did, each in self._files.all() if each.links}, reads_only=True)
             self._linked = stored
-            self.want(*stored)
-        is_scanned = await in_thread(self._data_keys.find_known, _SCANNED, reads_only=True)
+            self.enqueue(*stored)
+        is_scanned = await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True)
         if not is_scanned:
-            self.want(*await in_thread(self._with_links, reads_only=True))
-        due = await super().keys_due()
+            self.enqueue(*await in_thread(self._with_links, reads_only=True))
+        due = await super().pending_jobs()
         if not is_scanned:
-            await in_thread(self._data_keys.keep_known, _SCANNED, b"\x01")
+            await in_thread(self._data_keys.put_value, _SCANNED, b"\x01")
         return due
 
     def _with_links(self) -> list[bytes]:
@@ -96,7 +96,7 @@ class LinkNotices(PatientFollower):
     def on_connected(self, member: str) -> None:
         """Tell a member again when it is back: it may have been restored from an older backup."""
         self._told = {each for each in self._told if each[0] != member}
-        self.want(*self.pending, *(self._linked or ()))
+        self.enqueue(*self.pending, *(self._linked or ()))
 
     @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
@@ -112,14 +112,14 @@ class LinkNotices(PatientFollower):
         members = await in_thread(_holders_to_tell, context.state, files, reads_only=True) if own else set()
 
         async def tell(member: str) -> bool:
-            notice = LinkNotice(own[:LINKS_TOLD_MAX], context.ledger.head.height)
-            if member in silent or not await LINKS_SERVICE.ask(context.peers, member, notice):
+            notice = ChartLinkNotice(own[:LINKS_TOLD_MAX], context.ledger.head.height)
+            if member in silent or not await LINKS_SERVICE.try_request(context.peers, member, notice):
                 return False
             self._told.update((member, link) for link in own)
             return True
 
         untold = (each for each in members - {context.member} if any((each, link) not in self._told for link in own))
-        left = await unfinished_of(untold, tell)
+        left = await run_jobs_concurrently(untold, tell)
         silent.update(left)
         return not left
 
@@ -133,7 +133,7 @@ class LinkNotices(PatientFollower):
         return self._files.linked(self._context.state, patient)
 
     @LINKS_SERVICE.handler
-    async def on_notice(self, peer: str, notice: LinkNotice) -> bool:
+    async def on_notice(self, peer: str, notice: ChartLinkNotice) -> bool:
         """Store the links that a patient's hospital has decrypted."""
         if not await self._context.catch_up(notice.height):
             return False
@@ -142,7 +142,7 @@ class LinkNotices(PatientFollower):
             if _keeps_links(state, peer, link.patient) and link.is_active(state) and self._is_signed(link):
                 await in_thread(self._files.add_link, link)
                 # One of these charts may have further links that only this member can decrypt.
-                self.want(*link.files)
+                self.enqueue(*link.charts)
         return True
 
     def _is_signed(self, link: ProvenLink) -> bool:
@@ -168,7 +168,7 @@ def _holders_to_tell(state: StateReader, files: Sequence[bytes]) -> set[str]:
     excluding, members = {did for did in people if has_exclusion(state, did)}, set[str]()
     for did, person in people.items():
         if excluding - {did}:
-            members.update(acting_names((person.member, *CUSTODIANS.get(state, did)), state))
-            for record, entry in chain(person.newest_record, partial(RECORDS.get, state), _ALL):
+            members.update(active_member_names((person.member, *CUSTODIANS.get(state, did)), state))
+            for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), _ALL):
                 members.update(serving_members(state, load_holders(state, record, entry)))
     return members

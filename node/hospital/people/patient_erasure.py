@@ -24,20 +24,20 @@ from nacl.secret import Aead
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did, parse_did
-from node.formats.fhir.patient_matching import Demographics, distance
+from node.formats.fhir.patient_matching import Demographics, name_edit_distance
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower
-from node.hospital.people.demographics_store import PatientNames, plain_number
-from node.hospital.people.linked_charts import OtherFiles
-from node.hospital.people.patient_index import Cause, MovedNumber, PatientNumbers
-from node.hospital.people.protections import Mark, Protections
-from node.hospital.people.search_log import SearchNote, SearchNotes
+from node.hospital.member.workers import Worker
+from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.mrn_index import ChangeCause, MovedMrn, MrnIndex
+from node.hospital.people.protections import PatientProtections, ProtectionFlag
+from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.people.tombstone_exchange import TombstoneExchange
-from node.hospital.people.unclaimed import Objection, Objections
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.unclaimed import Objection, ObjectionStore
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.tombstones import TombstoneFile, id_of
+from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 
 NOTES_WAIT_S = 3.0
 """How long a request works on the search log. The rest is done in the background."""
@@ -46,7 +46,7 @@ _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 _REPLAY = "replay"
 
-Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
+TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
 _OF_OBJECTIONS, _OF_PROTECTIONS = ("objection", "withdrawal"), ("protection", "release")
 
@@ -61,7 +61,7 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     a ``move`` has left.
     """
 
-    subject: Subject
+    subject: TombstoneKind
     time_ms: int
     did: bytes
     numbers: tuple[str, ...]
@@ -85,18 +85,18 @@ class _Progress(msgspec.Struct, frozen=True):
     is_marked: bool = False
 
 
-class PatientData(NamedTuple):
+class PatientDataStores(NamedTuple):
     """Where one home has data about patients. Both functions say what they have found."""
 
-    data_keys: DataKeys
-    numbers: PatientNumbers
-    names: PatientNames
-    notes: SearchNotes
+    data_keys: DataKeyStore
+    numbers: MrnIndex
+    names: DemographicsStore
+    notes: PatientSearchLog
     forget_mail: Callable[[bytes], Awaitable[bool]]
     forget_in_log: Callable[[Collection[str]], int]
 
 
-class ForgetResult(NamedTuple):
+class PatientErasureResult(NamedTuple):
     """The result of erasing a patient's data.
 
     Attributes:
@@ -113,11 +113,11 @@ class ForgetResult(NamedTuple):
 class _Eraser:
     """Carries out the tombstones of one member in one home. Each step can be repeated."""
 
-    def __init__(self, data: PatientData, encryption_secrets: Sequence[bytes]) -> None:
+    def __init__(self, data: PatientDataStores, encryption_secrets: Sequence[bytes]) -> None:
         self._data = data
         self._secrets = encryption_secrets
         self._progress = data.data_keys.rows("forgot")
-        self._objections, self._protections = Objections(data.data_keys), Protections(data.data_keys)
+        self._objections, self._protections = ObjectionStore(data.data_keys), PatientProtections(data.data_keys)
         self.newest_objection_ms = 0
         """The time of the last objection or withdrawal that ``merge`` has seen."""
 
@@ -131,7 +131,7 @@ class _Eraser:
         content += b" " * (-len(content) % _PADDED_BYTES)
         return b"".join(each.encrypt(content) for each in self._ciphers()[:2])
 
-    def open(self, encrypted: bytes) -> Tombstone | None:
+    def decrypt(self, encrypted: bytes) -> Tombstone | None:
         """Return a tombstone; None unless this member has made it."""
         (first, *others), half = self._ciphers(), len(encrypted) // 2
         for cipher, part in ((first, encrypted[:half]), *((each, encrypted[half:]) for each in others)):
@@ -141,8 +141,10 @@ class _Eraser:
 
     def unfinished(self, encrypted: Iterable[bytes]) -> dict[bytes, Tombstone]:
         """Return, by id, those tombstones that decrypt and are not done here."""
-        due = (each for each in encrypted if (progress := self._load(id_of(each))) is None or not progress.is_marked)
-        opened = {id_of(each): self.open(each) for each in due}
+        due = (
+            each for each in encrypted if (progress := self._load(tombstone_id(each))) is None or not progress.is_marked
+        )
+        opened = {tombstone_id(each): self.decrypt(each) for each in due}
         if count := [*opened.values()].count(None):
             log.warning("%d tombstones cannot be decrypted with this home's keys, and are not applied", count)
         return {
@@ -151,13 +153,13 @@ class _Eraser:
 
     def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
         """Reconcile MRNs, objections, protections and possible matches. Return the missing tombstones."""
-        opened = [*filter(None, map(self.open, encrypted))]
+        opened = [*filter(None, map(self.decrypt, encrypted))]
         merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
         return [missing for merge in merges for missing in merge(opened)]
 
     def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         lacking = self._data.numbers.merge_moves(
-            MovedNumber(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
+            MovedMrn(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
             for each in tombstones
             if each.subject == "move"
         )
@@ -168,12 +170,12 @@ class _Eraser:
 
     def _merge_namesakes(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
-        lacking = OtherFiles(self._data.data_keys).merge_namesakes(told)
+        lacking = ChartRelationStore(self._data.data_keys).merge_possible_matches(told)
         return [Tombstone("namesake", 0, did, (encode_did(other),)) for did, other in lacking]
 
     def _merge_protections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         lacking = self._protections.merge(
-            Mark(each.numbers[0], each.by, each.time_ms, each.subject == "protection")
+            ProtectionFlag(each.numbers[0], each.by, each.time_ms, each.subject == "protection")
             for each in tombstones
             if each.subject in _OF_PROTECTIONS
         )
@@ -186,7 +188,7 @@ class _Eraser:
         found = {subject: list[Objection]() for subject in _OF_OBJECTIONS}
         for each in tombstones:
             if each.subject in found:
-                cause = Cause(each.time_ms, each.by, "")
+                cause = ChangeCause(each.time_ms, each.by, "")
                 found[each.subject] += [Objection(number, cause, each.origin) for number in each.numbers]
                 self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
         lacking = self._objections.merge(found["objection"], found["withdrawal"])
@@ -199,9 +201,9 @@ class _Eraser:
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the search log's entries. Return how many addresses or ids there were."""
         data, found = self._data, 0
-        numbers = await in_thread(data.names.numbers_to_forget, tombstone.did, tombstone.numbers)
+        numbers = await in_thread(data.names.mrns_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
-            await in_thread(self._protections.note_forgotten, numbers)
+            await in_thread(self._protections.mark_forgotten, numbers)
         if (progress := await in_thread(self._load, name)) is None:
             people = await in_thread(data.names.stored, numbers) if tombstone.subject == "names" else []
             await in_thread(self._keep, name, progress := _Progress("begun", tuple(people)))
@@ -214,7 +216,7 @@ class _Eraser:
             await in_thread(self._keep, name, replace(progress, step="removed"))
         return found
 
-    async def clear_notes(self, tombstones: dict[bytes, Tombstone]) -> None:
+    async def redact_search_log(self, tombstones: dict[bytes, Tombstone]) -> None:
         """Remove the patients from the search log, in one pass, and finish their tombstones."""
         if not tombstones:
             return
@@ -225,7 +227,7 @@ class _Eraser:
         await in_thread(self._finish, tombstones)
 
     def _finish(self, names: Iterable[bytes]) -> None:
-        with self._progress.store.together():
+        with self._progress.store.transaction():
             for name in names:
                 self._progress.erase(name)
                 self._keep(name, _Progress("done", is_marked=True))
@@ -238,15 +240,15 @@ class _Eraser:
         self._progress.put(name, msgspec.msgpack.encode(progress))
 
 
-def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: SearchNote) -> SearchNote:
+def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: SearchLogEntry) -> SearchLogEntry:
     """Return a search log entry without the erased data. It still says who has searched, and when."""
     for tombstone, people in wishes:
         if note.time_ms > tombstone.time_ms:
             continue
         ids = tombstone.ids
-        is_typed = bool(note.number) and plain_number(note.number) in map(plain_number, tombstone.numbers)
+        is_typed = bool(note.number) and normalise_mrn(note.number) in map(normalise_mrn, tombstone.numbers)
         # A search with a wrong birth date has found nobody, and still has the name.
-        is_named = bool(note.name) and any(distance(note.name, each) is not None for each in people)
+        is_named = bool(note.name) and any(name_edit_distance(note.name, each) is not None for each in people)
         if ids & {note.patient, *note.found} or ((is_typed or is_named) and not note.found):
             note = replace(note, name="", birth_date="", forgotten=True)
             if tombstone.subject == "log":
@@ -254,7 +256,7 @@ def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: S
     return note
 
 
-class Forgetting(Follower[str]):
+class PatientErasureService(Worker[str]):
     """Erases patients' identifying data, and applies the tombstones that its home has missed.
 
     Attributes:
@@ -266,7 +268,9 @@ class Forgetting(Follower[str]):
     # Mergers of MRNs and of hospitals add objections that have no tombstone yet.
     rescan_s = 24 * 3600.0
 
-    def __init__(self, context: MemberContext, file: TombstoneFile, data: PatientData, *, is_restored: bool) -> None:
+    def __init__(
+        self, context: MemberContext, file: TombstoneFile, data: PatientDataStores, *, is_restored: bool
+    ) -> None:
         """If the home ``is_restored`` from a backup, no name is served until the other members were asked."""
         super().__init__(context)
         self._file = file
@@ -277,9 +281,11 @@ class Forgetting(Follower[str]):
         self.replayed = trio.Event()
         data.names.are_withheld = is_restored
         data.numbers.on_move = self.replay_soon
-        self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self.replay_soon)
+        self.exchange = TombstoneExchange(
+            context, file, lambda each: bool(self._eraser.decrypt(each)), self.replay_soon
+        )
 
-    async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> ForgetResult:
+    async def forget(self, subject: TombstoneKind, did: bytes, numbers: Sequence[str]) -> PatientErasureResult:
         """Erase a patient's demographics, or their ids in the access log.
 
         Raises:
@@ -288,21 +294,21 @@ class Forgetting(Follower[str]):
         now_ms, starts = self._context.wall_ms(), range(0, len(numbers) or 1, _NUMBERS_MAX)
         made = [Tombstone(subject, now_ms, did, tuple(numbers[at : at + _NUMBERS_MAX])) for at in starts]
         encrypted = await in_thread(lambda: [*map(self._eraser.encrypt, made)])
-        tombstones, are_notes_done = dict(zip(map(id_of, encrypted), made, strict=True)), False
+        tombstones, are_notes_done = dict(zip(map(tombstone_id, encrypted), made, strict=True)), False
         try:
             async with self._removing:
                 await in_thread(self._file.add, self._context.member, encrypted)
                 found = sum([await self._eraser.remove(*each) for each in tombstones.items()])
             kept_by = await self.exchange.announce(encrypted)
             with trio.move_on_after(NOTES_WAIT_S):
-                await self._eraser.clear_notes(tombstones)
+                await self._eraser.redact_search_log(tombstones)
                 are_notes_done = True
         finally:
             if not are_notes_done:
                 self.replay_soon()
-        return ForgetResult(found, kept_by, are_notes_done)
+        return PatientErasureResult(found, kept_by, are_notes_done)
 
-    async def note_objection(
+    async def record_objection(
         self, numbers: Sequence[str], by: str, *, is_withdrawn: bool, origin: str = ""
     ) -> list[str]:
         """Store an objection of the patient with these MRNs, or its end. Return the other members that keep it.
@@ -310,7 +316,7 @@ class Forgetting(Follower[str]):
         Raises:
             VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
         """
-        subject: Subject = "withdrawal" if is_withdrawn else "objection"
+        subject: TombstoneKind = "withdrawal" if is_withdrawn else "objection"
         try:
             async with self._removing:
                 made = await in_thread(self._merge)
@@ -334,7 +340,7 @@ class Forgetting(Follower[str]):
         self._file.add(self._context.member, encrypted)
         return encrypted
 
-    async def replay_in(self, predecessor: str, data: PatientData) -> None:
+    async def replay_in(self, predecessor: str, data: PatientDataStores) -> None:
         """Carry out a predecessor's tombstones in its backup, before that is imported."""
         eraser = _Eraser(data, self._context.custodian.encryption_secrets)
         encrypted = await self.exchange.fetch(predecessor)
@@ -342,21 +348,21 @@ class Forgetting(Follower[str]):
         tombstones = await in_thread(eraser.unfinished, encrypted)
         for each in tombstones.items():
             await eraser.remove(*each)
-        await eraser.clear_notes(tombstones)
+        await eraser.redact_search_log(tombstones)
 
     def replay_soon(self) -> None:
         """Have the tombstones compared with the store."""
-        self.want(_REPLAY)
+        self.enqueue(_REPLAY)
 
     @override
-    async def keys_due(self) -> Iterable[str]:
+    async def pending_jobs(self) -> Iterable[str]:
         """Return the only job: the custody store says which tombstones are done."""
         return (_REPLAY,)
 
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Carry out all tombstones that are not done."""
-        has_asked_all, failures = self.exchange.has_asked_all, dict[Subject, VaultError]()
+        has_asked_all, failures = self.exchange.has_asked_all, dict[TombstoneKind, VaultError]()
         try:
             async with self._removing:
                 made = await in_thread(self._merge)
@@ -370,7 +376,7 @@ class Forgetting(Follower[str]):
             # A damaged access log must not keep the names from clinicians.
             if has_asked_all and "names" not in failures:
                 self._names.are_withheld = False
-            await self._eraser.clear_notes(tombstones)
+            await self._eraser.redact_search_log(tombstones)
             if made:
                 await self.exchange.announce(made)
         except VaultError as error:

@@ -18,12 +18,18 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
-from node.formats.fhir.patient_matching import SEXES, birth_dates, distance, is_of_state, one_line
+from node.formats.fhir.patient_matching import (
+    SEXES,
+    is_government_id,
+    name_edit_distance,
+    parse_birth_dates,
+    sanitise_text,
+)
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import NamedPatient, PatientNames
-from node.hospital.people.search_log import SearchNote, SearchNotes
+from node.hospital.people.demographics_store import DemographicsStore, NamedPatient
+from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import (
     CUSTODIANS,
@@ -32,10 +38,10 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     Practitioner,
     acts_for,
-    present_name,
+    current_member_name,
 )
-from node.ledger.contracts.people import has_enrolled
-from node.ledger.contracts.signers import validity
+from node.ledger.contracts.people import has_enrolled_practitioners
+from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.contracts.treatment import TREATING
 
 log = logging.getLogger("caretrace.custody")
@@ -52,7 +58,7 @@ Treats = Callable[[StateReader, bytes, Practitioner, bytes, int], bool]
 """Tells whether a practitioner treats a patient at a time."""
 
 
-class Query(Value, frozen=True):
+class PatientQuery(Value, frozen=True):
     """What somebody has typed: an MRN, or a name and a birth date."""
 
     number: NameText = ""
@@ -60,7 +66,7 @@ class Query(Value, frozen=True):
     birth_date: NameText = ""
 
 
-class Match(msgspec.Struct, frozen=True, kw_only=True):
+class MatchedPatient(msgspec.Struct, frozen=True, kw_only=True):
     """A patient as a hospital knows them. Other hospitals state no address, and MRN and sex only on request."""
 
     did: bytes | None
@@ -73,17 +79,17 @@ class Match(msgspec.Struct, frozen=True, kw_only=True):
     sex: str = ""
 
 
-class EmergencyFiles(Protocol):
+class EmergencyRegistrar(Protocol):
     """Registers charts for the patients without a key whom an emergency search finds (``unclaimed``)."""
 
     is_on: bool
 
-    async def for_emergency(self, matches: Sequence[Match]) -> tuple[list[Match], bool]:
+    async def for_emergency(self, matches: Sequence[MatchedPatient]) -> tuple[list[MatchedPatient], bool]:
         """Return the matches with the DIDs that the emergency may use, and whether all registrations are finished."""
         ...
 
 
-class SearchError(Exception):
+class PatientSearchError(Exception):
     """A search is refused; ``code`` is stable."""
 
     def __init__(self, code: str, detail: str, field: str) -> None:
@@ -128,7 +134,12 @@ class PatientSearch:
     """Searches this hospital's patients, asks other hospitals, and answers them."""
 
     def __init__(
-        self, context: MemberContext, names: PatientNames, notes: SearchNotes, treats: Treats, files: EmergencyFiles
+        self,
+        context: MemberContext,
+        names: DemographicsStore,
+        notes: PatientSearchLog,
+        treats: Treats,
+        files: EmergencyRegistrar,
     ) -> None:
         """Search ``names``, and log each search in ``notes``."""
         self._context = context
@@ -136,13 +147,13 @@ class PatientSearch:
         self.notes = notes
         self._treats = treats
         self._files = files
-        self.look_up: Callable[[Query], Awaitable[bool]] | None = None
+        self.look_up: Callable[[PatientQuery], Awaitable[bool]] | None = None
         """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
         self.on_move: Callable[[bytes], None] = lambda _: None
         """Called with a chart that has got another one's MRN, and so its name."""
-        self.on_emergency: Callable[[Query, bytes, Sequence[Match]], Awaitable[None]] | None = None
+        self.on_emergency: Callable[[PatientQuery, bytes, Sequence[MatchedPatient]], Awaitable[None]] | None = None
         """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
-        self._found: dict[tuple[bytes, bytes], tuple[int, Match]] = {}
+        self._found: dict[tuple[bytes, bytes], tuple[int, MatchedPatient]] = {}
         self._hour = 0
         self._tried = defaultdict[bytes, set[str]](set)
 
@@ -151,14 +162,16 @@ class PatientSearch:
         """The day in UTC."""
         return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
 
-    async def find(self, query: Query, who: bytes | str, *, everywhere: bool = False) -> tuple[list[Match], list[str]]:
+    async def find(
+        self, query: PatientQuery, who: bytes | str, *, everywhere: bool = False
+    ) -> tuple[list[MatchedPatient], list[str]]:
         """Return the patients that fit, the best first, and the hospitals that did not answer.
 
         ``who`` is a practitioner of this hospital, or the name of a person in a staff role.
 
         Raises:
-            SearchError: the query is incomplete or malformed.
-            NoteError: the search cannot be logged.
+            PatientSearchError: the query is incomplete or malformed.
+            SearchLogError: the search cannot be logged.
         """
         self._check(query, who, everywhere=everywhere)
         if everywhere and isinstance(who, bytes):
@@ -171,9 +184,9 @@ class PatientSearch:
             self._remember(who, found)
         return found, silent
 
-    async def _find_everywhere(self, query: Query, who: bytes) -> tuple[list[Match], list[str]]:
+    async def _find_everywhere(self, query: PatientQuery, who: bytes) -> tuple[list[MatchedPatient], list[str]]:
         found, is_finished = await self._in_emergency(query, who, is_for_others=False)
-        others, silent = list[Match](), list[str]()
+        others, silent = list[MatchedPatient](), list[str]()
         if query.name and query.birth_date:
             request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
             others, silent = await self._ask(dict.fromkeys(self.hospitals(), request))
@@ -181,10 +194,12 @@ class PatientSearch:
             # The other hospitals do not know this one's MRNs.
             await self._note(who, self._context.member, found, everywhere=True, **msgspec.structs.asdict(query))
             detail = "this hospital has no patient with this MRN; give the name and the birth date"
-            raise SearchError("search.incomplete", detail, "birth_date" if query.name else "name")
+            raise PatientSearchError("search.incomplete", detail, "birth_date" if query.name else "name")
         return _once([*found, *others]), silent + ([] if is_finished else [self._context.member])
 
-    async def _in_emergency(self, query: Query, who: bytes, *, is_for_others: bool) -> tuple[list[Match], bool]:
+    async def _in_emergency(
+        self, query: PatientQuery, who: bytes, *, is_for_others: bool
+    ) -> tuple[list[MatchedPatient], bool]:
         """Return this hospital's patients with their charts, and whether the result is complete."""
         is_looked_up = await self.look_up(query) if self.look_up else True
         found, is_finished = await self._files.for_emergency(await in_thread(self._matches, query, is_for_others))
@@ -193,47 +208,47 @@ class PatientSearch:
         # An EHR that is down must not hide a patient whom the node knows.
         return found, is_finished and (is_looked_up or any(each.is_exact for each in found))
 
-    def _check(self, query: Query, who: bytes | str, *, everywhere: bool) -> None:
+    def _check(self, query: PatientQuery, who: bytes | str, *, everywhere: bool) -> None:
         if not query.number and not (query.name and query.birth_date):
             detail = "give the name and the birth date" + ("" if everywhere else ", or the MRN")
-            raise SearchError("search.incomplete", detail, "birth_date" if query.name else "name")
-        if query.birth_date and not birth_dates(query.birth_date, self.today):
+            raise PatientSearchError("search.incomplete", detail, "birth_date" if query.name else "name")
+        if query.birth_date and not parse_birth_dates(query.birth_date, self.today):
             detail = "this is not a possible birth date; write it like 1951-02-09 or 9.2.1951"
-            raise SearchError("search.birth_date", detail, "birth_date")
+            raise PatientSearchError("search.birth_date", detail, "birth_date")
         if isinstance(who, bytes) and not query.birth_date:
             # Attack: somebody tries one MRN after the other, and so lists all patients.
             if self._hour != self._context.wall_ms() // _HOUR_MS:
                 self._hour, self._tried = self._context.wall_ms() // _HOUR_MS, defaultdict(set)
             if query.number not in self._tried[who] and len(self._tried[who]) >= NUMBERS_PER_HOUR:
                 detail = f"you have tried {NUMBERS_PER_HOUR} MRNs in this hour; add the patient's birth date"
-                raise SearchError("search.too_many", detail, "birth_date")
+                raise PatientSearchError("search.too_many", detail, "birth_date")
             self._tried[who].add(query.number)
 
-    def fitting(self, query: Query) -> list[Match]:
+    def close_matches(self, query: PatientQuery) -> list[MatchedPatient]:
         """Return the patients who fit a search as closely as another hospital requires. This blocks on the disk."""
         return self._matches(query, is_for_others=True)
 
-    def _matches(self, query: Query, is_for_others: bool) -> list[Match]:
-        days = birth_dates(query.birth_date, self.today)
+    def _matches(self, query: PatientQuery, is_for_others: bool) -> list[MatchedPatient]:
+        days = parse_birth_dates(query.birth_date, self.today)
         ranked: list[tuple[int, NamedPatient]] = []
-        for each in self.names.by_typed_number(query.number) if query.number else ():
+        for each in self.names.by_typed_mrn(query.number) if query.number else ():
             if not days or each.person.birth_date in {day[:end] for day in days for end in (4, 7, 10)}:
-                differs = query.name and distance(query.name, each.person) != 0
+                differs = query.name and name_edit_distance(query.name, each.person) != 0
                 ranked.append((1 if differs else -1, each))
         for each in (each for day in days if query.name for each in self.names.by_birth_date(day)):
-            wrong = distance(query.name, each.person, needs_given=is_for_others)
+            wrong = name_edit_distance(query.name, each.person, needs_given=is_for_others)
             is_whole = each.person.birth_date in days
             # With only a year, a vague name would fit too many.
-            if wrong is not None and (is_whole or distance(query.name, each.person, needs_given=True) == 0):
+            if wrong is not None and (is_whole or name_edit_distance(query.name, each.person, needs_given=True) == 0):
                 ranked.append((wrong + (not is_whole), each))
         ranked.sort(key=lambda each: each[0])
         needs_did = is_for_others and not self._files.is_on
         matches = (self._match(each, is_exact=wrong <= 0) for wrong, each in ranked if each.did or not needs_did)
         return _once(matches)[:FOUND_MAX]
 
-    def _match(self, patient: NamedPatient, *, is_exact: bool = True) -> Match:
+    def _match(self, patient: NamedPatient, *, is_exact: bool = True) -> MatchedPatient:
         person = patient.person
-        return Match(
+        return MatchedPatient(
             did=patient.did,
             member=self._context.member,
             name=person.name,
@@ -244,7 +259,7 @@ class PatientSearch:
             sex=person.sex,
         )
 
-    async def names_of(self, patients: Sequence[bytes], who: bytes | None) -> tuple[list[Match], list[str]]:
+    async def names_of(self, patients: Sequence[bytes], who: bytes | None) -> tuple[list[MatchedPatient], list[str]]:
         """Return the names that a clinician may learn of some patients, and the hospitals that did not answer.
 
         Without ``who``, return the names that this hospital has.
@@ -267,7 +282,7 @@ class PatientSearch:
         for did in patients:
             sponsor = PEOPLE.get(state, did)
             names = (*CUSTODIANS.get(state, did), sponsor.member if sponsor else self._context.member)
-            for member in {present_name(name, state) for name in names} - {self._context.member}:
+            for member in {current_member_name(name, state) for name in names} - {self._context.member}:
                 wanted[member].append(did)
         height = self._context.ledger.head.header.height
         return {to: _Request(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
@@ -278,27 +293,27 @@ class PatientSearch:
         answers = {self._context.member: await in_thread(self._own_deaths, treated)}
 
         async def ask(member: str, request: _Request) -> None:
-            answers[member] = await DEATHS_SERVICE.ask(self._context.peers, member, request) or ()
+            answers[member] = await DEATHS_SERVICE.try_request(self._context.peers, member, request) or ()
 
         async with trio.open_nursery() as nursery:
             for member, request in self._requests(who, treated).items():
                 nursery.start_soon(ask, member, request)
-        told = ((did, member, one_line(day)) for member, answer in answers.items() for did, day in answer)
+        told = ((did, member, sanitise_text(day)) for member, answer in answers.items() for did, day in answer)
         return sorted(each for each in told if each[0] in treated)
 
     def _own_deaths(self, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
         known = ((did, each.person) for did in patients if (each := self.names.by_did(did)))
         return tuple((did, person.death.removeprefix("yes")) for did, person in known if person.has_died)
 
-    async def with_details(self, matches: Sequence[Match], who: bytes) -> list[Match]:
+    async def with_details(self, matches: Sequence[MatchedPatient], who: bytes) -> list[MatchedPatient]:
         """Add sex and MRN to the matches of other hospitals, as far as these tell them to a clinician."""
         height, known = self._context.ledger.head.header.height, dict[tuple[str, bytes | None], tuple[str, str]]()
 
         async def ask(member: str) -> None:
             dids = tuple(each.did for each in matches if each.did and each.member == member)
-            answer = await DETAILS_SERVICE.ask(self._context.peers, member, _Request(who, height, "", "", dids))
+            answer = await DETAILS_SERVICE.try_request(self._context.peers, member, _Request(who, height, "", "", dids))
             for did, sex, number in answer or ():
-                known[member, did] = sex if sex in SEXES else "", one_line(number)
+                known[member, did] = sex if sex in SEXES else "", sanitise_text(number)
 
         async with trio.open_nursery() as nursery:
             for member in {each.member for each in matches} - {self._context.member}:
@@ -306,7 +321,7 @@ class PatientSearch:
         told = ((each, known.get((each.member, each.did), (each.sex, each.number))) for each in matches)
         return [replace(each, sex=sex, number=number) for each, (sex, number) in told]
 
-    def _own(self, patients: Iterable[bytes]) -> list[Match]:
+    def _own(self, patients: Iterable[bytes]) -> list[MatchedPatient]:
         return [self._match(each) for each in map(self.names.by_did, patients) if each and each.person.name]
 
     def _treated(self, who: bytes, patients: Iterable[bytes]) -> set[bytes]:
@@ -315,7 +330,7 @@ class PatientSearch:
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
         return {each for each in patients if self._treats(state, who, person, each, now_ms)}
 
-    def _remember(self, who: bytes, found: Iterable[Match]) -> None:
+    def _remember(self, who: bytes, found: Iterable[MatchedPatient]) -> None:
         """Let the headings of the next pages name the patients whom a clinician has found."""
         while self._found and not self._is_fresh(next(iter(self._found.values()))[0]):
             del self._found[next(iter(self._found))]
@@ -329,9 +344,9 @@ class PatientSearch:
     def _is_fresh(self, time_ms: int) -> bool:
         return self._context.wall_ms() < time_ms + _FOUND_FOR_MS
 
-    async def _note(self, who: bytes | str, member: str, found: Sequence[Match], **asked: str | bool) -> None:
+    async def _note(self, who: bytes | str, member: str, found: Sequence[MatchedPatient], **asked: str | bool) -> None:
         shown = tuple(each.number or encode_did(each.did or b"") for each in found)
-        note = SearchNote(
+        note = SearchLogEntry(
             time_ms=self._context.wall_ms(),
             who=who if isinstance(who, str) else encode_did(who),
             member=member,
@@ -346,16 +361,16 @@ class PatientSearch:
         def treats(name: str) -> bool:
             entry, voted = MEMBERS.get(state, name), TREATING.get(state, name)
             is_validator = entry is not None and "validator" in entry.roles
-            return voted if voted is not None else is_validator or has_enrolled(name, state)
+            return voted if voted is not None else is_validator or has_enrolled_practitioners(name, state)
 
         return [name for name in MEMBER_NAMES.get(state) if name != self._context.member and treats(name)]
 
-    async def _ask(self, requests: Mapping[str, _Request]) -> tuple[list[Match], list[str]]:
+    async def _ask(self, requests: Mapping[str, _Request]) -> tuple[list[MatchedPatient], list[str]]:
         answers: dict[str, _Answer] = dict.fromkeys(sorted(requests))
         unknown: list[str] = []
 
         async def ask(member: str) -> None:
-            answers[member] = await NAMES_SERVICE.ask(self._context.peers, member, requests[member])
+            answers[member] = await NAMES_SERVICE.try_request(self._context.peers, member, requests[member])
             # That hospital may have registered a patient for this search, in a block that this node still lacks.
             if not await self._await_people([did for did, *_ in answers[member] or ()]):
                 unknown.append(member)
@@ -365,7 +380,9 @@ class PatientSearch:
                 nursery.start_soon(ask, member)
         state = self._context.state
         found = [
-            Match(did=did, member=member, name=one_line(name), birth_date=one_line(born), is_exact=is_exact)
+            MatchedPatient(
+                did=did, member=member, name=sanitise_text(name), birth_date=sanitise_text(born), is_exact=is_exact
+            )
             for member, answer in answers.items()
             for did, name, born, is_exact in answer or ()
             if PEOPLE.get(state, did) is not None
@@ -393,7 +410,7 @@ class PatientSearch:
         # Attack: a member asks in the name of another hospital's practitioner, or of a researcher.
         if not isinstance(person, Practitioner) or not acts_for(peer, person.member, state):
             return False
-        return is_clinician(person) and not validity(person, self._context.wall_ms() // 1000, state)
+        return is_clinician(person) and not enrolment_refusal_code(person, self._context.wall_ms() // 1000, state)
 
     @DETAILS_SERVICE.handler
     async def on_details_request(self, peer: str, request: _Request) -> _Details:
@@ -406,7 +423,7 @@ class PatientSearch:
             log.error("cannot answer the request of %s for patients' MRNs: %s", peer, error)
             return None
         return tuple(
-            (each.did, each.sex, "" if is_of_state(each.number) else each.number) for each in found if each.did
+            (each.did, each.sex, "" if is_government_id(each.number) else each.number) for each in found if each.did
         )
 
     @DEATHS_SERVICE.handler
@@ -432,26 +449,29 @@ class PatientSearch:
                 log.error("cannot answer the request of %s for patients' names: %s", peer, error)
         return None
 
-    async def _answer(self, peer: str, request: _Request) -> list[Match] | None:
+    async def _answer(self, peer: str, request: _Request) -> list[MatchedPatient] | None:
         if request.patients:
             return await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
         is_asked = TREATING.get(self._context.state, peer) is not False
-        query, who = Query("", one_line(request.name), one_line(request.birth_date)), request.practitioner
+        query, who = (
+            PatientQuery("", sanitise_text(request.name), sanitise_text(request.birth_date)),
+            request.practitioner,
+        )
         found, is_finished = await self._in_emergency(query, who, is_for_others=True) if is_asked else ([], True)
         # Without one of the patients, the answer would say that this hospital does not know them.
         found = _once(each for each in found if each.did and is_finished)
-        await self.note_for(peer, who, query, found)
+        await self.log_disclosure(peer, who, query, found)
         return found if is_finished else None
 
-    async def note_for(self, peer: str, who: bytes, query: Query, found: Sequence[Match]) -> None:
+    async def log_disclosure(self, peer: str, who: bytes, query: PatientQuery, found: Sequence[MatchedPatient]) -> None:
         """Log that an emergency search discloses patients to another hospital. Raises ``SearchLogError``."""
-        typed = {"name": one_line(query.name), "birth_date": one_line(query.birth_date)}
+        typed = {"name": sanitise_text(query.name), "birth_date": sanitise_text(query.birth_date)}
         await self._note(who, peer, found, everywhere=True, **typed)
 
 
-def _once(matches: Iterable[Match]) -> list[Match]:
+def _once(matches: Iterable[MatchedPatient]) -> list[MatchedPatient]:
     """Return the first match of each patient."""
-    found: dict[bytes | str, Match] = {}
+    found: dict[bytes | str, MatchedPatient] = {}
     for each in matches:
         if each.did or each.name:
             found.setdefault(each.did or each.number, each)

@@ -18,18 +18,25 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower, unfinished_of
-from node.hospital.people.linked_charts import FileRelations, OpenSearch, OtherFiles
-from node.hospital.people.patient_search import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, is_clinician
+from node.hospital.member.workers import Worker, run_jobs_concurrently
+from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore, PendingMatchSearch
+from node.hospital.people.patient_search import (
+    FOUND_MAX,
+    REQUEST_TIMEOUT_S,
+    MatchedPatient,
+    PatientQuery,
+    PatientSearch,
+    is_clinician,
+)
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, Patient, acts_for
-from node.ledger.contracts.signers import acting_name, is_unclaimed
+from node.ledger.contracts.signers import active_member_name, is_unclaimed
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 log = logging.getLogger("caretrace.custody")
 
 
-class NamesakeRequest(Value, frozen=True):
+class PatientMatchRequest(Value, frozen=True):
     """Repeats a practitioner's search, which has found the unclaimed chart ``file`` at the asking hospital."""
 
     practitioner: Bytes32
@@ -39,7 +46,7 @@ class NamesakeRequest(Value, frozen=True):
     birth_date: NameText
 
 
-class NamesakeAnswer(Value, frozen=True):
+class PatientMatchResponse(Value, frozen=True):
     """DIDs of the matching patients. Catch up to block ``height`` before reading their state.
 
     Unclaimed charts are included, because they may be claimed later, and get exclusions.
@@ -49,16 +56,16 @@ class NamesakeAnswer(Value, frozen=True):
     height: Uint
 
 
-NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerService(
+NAMESAKES_SERVICE: PeerService[PatientMatchRequest, PatientMatchResponse | None] = PeerService(
     "custody.namesakes",
-    Form(NamesakeRequest, 4096),
-    Form(NamesakeAnswer | None, 1024),
+    Form(PatientMatchRequest, 4096),
+    Form(PatientMatchResponse | None, 1024),
     3 * REQUEST_TIMEOUT_S,
     lambda _: None,
 )
 
 
-class MoveNotice(Value, frozen=True):
+class MrnMoveNotice(Value, frozen=True):
     """The MRN of the chart ``old`` has moved to the chart ``new``. Both are registered at ``height``."""
 
     old: Bytes32
@@ -66,12 +73,12 @@ class MoveNotice(Value, frozen=True):
     height: Uint
 
 
-MOVES_SERVICE: PeerService[MoveNotice, bool] = PeerService(
-    "custody.namesake-moved", Form(MoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
+MOVES_SERVICE: PeerService[MrnMoveNotice, bool] = PeerService(
+    "custody.namesake-moved", Form(MrnMoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
 )
 
 
-class Namesakes(Follower[bytes]):
+class PatientMatchWorker(Worker[bytes]):
     """Matches the unclaimed charts that emergencies have found with other hospitals' patients, in both directions.
 
     Attributes:
@@ -82,7 +89,11 @@ class Namesakes(Follower[bytes]):
     name = "namesakes"
 
     def __init__(
-        self, context: MemberContext, files: OtherFiles, search: PatientSearch, tell: Callable[[bytes, str], None]
+        self,
+        context: MemberContext,
+        files: ChartRelationStore,
+        search: PatientSearch,
+        tell: Callable[[bytes, str], None],
     ) -> None:
         """``tell`` writes into a patient's list that a member has a chart that may be theirs. It blocks."""
         super().__init__(context)
@@ -94,28 +105,31 @@ class Namesakes(Follower[bytes]):
         search.on_emergency, search.on_move = self.on_emergency, self._on_move
 
     def _on_move(self, patient: bytes) -> None:
-        self.want(patient)
+        self.enqueue(patient)
         self.on_found()
 
-    async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
+    async def on_emergency(self, query: PatientQuery, practitioner: bytes, found: Sequence[MatchedPatient]) -> None:
         """Store that the unclaimed charts among these must be compared, before the clinician learns of them."""
         keyless = {each.did for each in found if each.did and is_unclaimed(self._context.state, each.did)}
         if not (keyless and query.name and query.birth_date):
             return
-        typed, members = Query("", query.name, query.birth_date), {self._context.member, *self._search.hospitals()}
-        search = OpenSearch(typed, practitioner, frozenset(members))
+        typed, members = (
+            PatientQuery("", query.name, query.birth_date),
+            {self._context.member, *self._search.hospitals()},
+        )
+        search = PendingMatchSearch(typed, practitioner, frozenset(members))
 
         def note() -> list[bytes]:
             # A clinician's own hospital also shows patients who fit only by their family name.
-            fitting = [each.did for each in self._search.fitting(typed) if each.did and each.did in keyless]
+            fitting = [each.did for each in self._search.close_matches(typed) if each.did and each.did in keyless]
             for did in fitting:
                 self._files.change(did, partial(replace, search=search))
             return fitting
 
-        self.want(*await in_thread(note))
+        self.enqueue(*await in_thread(note))
 
     @override
-    async def keys_due(self) -> list[bytes]:
+    async def pending_jobs(self) -> list[bytes]:
         """Return the charts that a hospital has not compared yet, or of whose move it must learn."""
         return await in_thread(
             lambda: [did for did, each in self._files.all() if each.search or each.former - each.announced],
@@ -124,7 +138,7 @@ class Namesakes(Follower[bytes]):
 
     def on_connected(self, _member: str) -> None:
         """Ask a hospital at once when it is back."""
-        self.want(*self.pending)
+        self.enqueue(*self.pending)
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -140,27 +154,27 @@ class Namesakes(Follower[bytes]):
 
         async def tell(former: tuple[bytes, str]) -> bool:
             member, notice = (
-                acting_name(former[1], context.state),
-                MoveNotice(former[0], patient, context.ledger.head.height),
+                active_member_name(former[1], context.state),
+                MrnMoveNotice(former[0], patient, context.ledger.head.height),
             )
             if member == context.member:
                 return await self._note_move(notice)
-            return not member or bool(await MOVES_SERVICE.ask(context.peers, member, notice))
+            return not member or bool(await MOVES_SERVICE.try_request(context.peers, member, notice))
 
-        left = await unfinished_of(known.former - known.announced, tell)
+        left = await run_jobs_concurrently(known.former - known.announced, tell)
         await in_thread(self._files.change, patient, partial(replace, announced=known.former - {*left}))
         return not left
 
     @MOVES_SERVICE.handler
-    async def on_moved(self, peer: str, notice: MoveNotice) -> bool:
+    async def on_moved(self, peer: str, notice: MrnMoveNotice) -> bool:
         """Apply a new chart's exclusions like the old one's. Any hospital could also report it as a match."""
         if peer not in self._search.hospitals() or not await self._context.catch_up(notice.height):
             return False
         return isinstance(PEOPLE.get(self._context.state, notice.new), Patient) and await self._note_move(notice)
 
-    async def _note_move(self, notice: MoveNotice) -> bool:
+    async def _note_move(self, notice: MrnMoveNotice) -> bool:
         try:
-            await in_thread(self._files.note_move, notice.old, notice.new)
+            await in_thread(self._files.record_move, notice.old, notice.new)
         except VaultError as error:
             log.error("the new chart of a possible patient match cannot be stored: %s", error)
             return False
@@ -176,7 +190,7 @@ class Namesakes(Follower[bytes]):
         # The name of a patient who was forgotten must not stay here, or travel.
         members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
         height = self._context.ledger.head.height
-        request = NamesakeRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
+        request = PatientMatchRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
 
         async def ask(member: str) -> bool:
             files = None if member in silent else await self._ask(member, request)
@@ -186,16 +200,16 @@ class Namesakes(Follower[bytes]):
                 self.on_found()
             return files is not None
 
-        left = frozenset(await unfinished_of(search.members & members, ask))
+        left = frozenset(await run_jobs_concurrently(search.members & members, ask))
         silent |= left
 
-        def settled(now: FileRelations) -> FileRelations:
+        def settled(now: ChartRelations) -> ChartRelations:
             return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now
 
         await in_thread(self._files.change, patient, settled)
         return not left
 
-    async def _ask(self, member: str, request: NamesakeRequest) -> Sequence[bytes] | None:
+    async def _ask(self, member: str, request: PatientMatchRequest) -> Sequence[bytes] | None:
         """Return the matching charts at a hospital; None if it does not say."""
         context = self._context
         try:
@@ -212,21 +226,21 @@ class Namesakes(Follower[bytes]):
         return [did for did in answer.files if isinstance(PEOPLE.get(context.state, did), Patient)]
 
     @NAMESAKES_SERVICE.handler
-    async def on_request(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
+    async def on_request(self, peer: str, request: PatientMatchRequest) -> PatientMatchResponse | None:
         """Answer another hospital. Answer None if this node cannot tell now."""
         if not all(PEOPLE.get(self._context.state, each) for each in (request.practitioner, request.file)):
             await self._context.catch_up(request.height)
         is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
         return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
 
-    async def _answer(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
-        query = Query("", request.name, request.birth_date)
+    async def _answer(self, peer: str, request: PatientMatchRequest) -> PatientMatchResponse | None:
+        query = PatientQuery("", request.name, request.birth_date)
         try:
-            fitting = await in_thread(self._search.fitting, query, reads_only=True)
+            fitting = await in_thread(self._search.close_matches, query, reads_only=True)
             found = [each for each in fitting if each.did and each.did != request.file]
             if found and peer != self._context.member:
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
-                await self._search.note_for(peer, request.practitioner, query, found)
+                await self._search.log_disclosure(peer, request.practitioner, query, found)
             await in_thread(self._note_namesake, [each.did for each in found if each.did], peer, request.file)
             for did in (each.did for each in found if each.did and not is_unclaimed(self._context.state, each.did)):
                 if self.send_notice:
@@ -236,7 +250,7 @@ class Namesakes(Follower[bytes]):
             return None
         if found:
             self.on_found()
-        return NamesakeAnswer(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
+        return PatientMatchResponse(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
 
     def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
         """Tell patients with a key of a member's chart. Store it for the others: it may be newer than their search."""
@@ -251,6 +265,6 @@ class Namesakes(Follower[bytes]):
                 self._files.change(did, lambda known: replace(known, told_of=known.told_of | {member}))
 
 
-def _with_answer(member: str, files: set[bytes], known: FileRelations) -> FileRelations:
+def _with_answer(member: str, files: set[bytes], known: ChartRelations) -> ChartRelations:
     namesakes = tuple(dict.fromkeys((*known.namesakes, *sorted(files))))
     return replace(known, namesakes=namesakes, compared_by=known.compared_by | {member})

@@ -14,9 +14,9 @@ import msgspec
 from node.config import ProtectionPolicy
 from node.formats.fhir.patient_matching import security_labels
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import plain_number
-from node.hospital.people.patient_index import DESK_SYSTEM
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.demographics_store import normalise_mrn
+from node.hospital.people.mrn_index import DESK_SYSTEM
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 
 PROTECTED, FORGOTTEN = "patient.protected", "patient.forgotten"
@@ -29,7 +29,7 @@ _NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
 _FROM = " from "
 
 
-class Mark(NamedTuple):
+class ProtectionFlag(NamedTuple):
     """The last change of one reason to protect an MRN. Each reason has its own source, which alone can end it."""
 
     number: str
@@ -38,18 +38,18 @@ class Mark(NamedTuple):
     is_set: bool
 
 
-def marks_of_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
+def protection_flags_from_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
     """Return the protection flags that a person's current Patient resources in the EHR set or clear."""
     return {_LABELLED: not LABELS.isdisjoint(security_labels(patients))}
 
 
-def marks_of_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
+def protection_flags_from_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
     """Return the flags in delivered Patient resources. Most senders omit labels, so absence clears nothing."""
     codes = security_labels(patients)
     return {_DELIVERED: bool(codes & LABELS)} if codes & (LABELS | _ORDINARY_LABELS) else {}
 
 
-class Protections:
+class PatientProtections:
     """The protection flags at one hospital. The methods that are not async block on the disk.
 
     Attributes:
@@ -60,7 +60,7 @@ class Protections:
     _changing = Lock()
 
     def __init__(
-        self, data_keys: DataKeys, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
+        self, data_keys: DataKeyStore, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
     ) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._digest, self._rows, self._wall_ms = data_keys.digest, data_keys.rows("protected"), wall_ms
@@ -75,40 +75,40 @@ class Protections:
         """Tell whether a patient was ever forgotten. They may have returned since."""
         return _FORGOTTEN in self._reasons(numbers)
 
-    def note_forgotten(self, numbers: Iterable[str]) -> None:
+    def mark_forgotten(self, numbers: Iterable[str]) -> None:
         """Store that a patient was forgotten."""
-        self.note(numbers, {_FORGOTTEN: True})
+        self.set_flags(numbers, {_FORGOTTEN: True})
 
     def has_moved_objection(self, numbers: Iterable[str]) -> bool:
         """Tell whether one of these MRNs has left a chart to which its patient had objected."""
         return _MOVED_OBJECTION in self._reasons(numbers)
 
-    async def note_moved_objection(self, number: str) -> None:
+    async def mark_moved_objection(self, number: str) -> None:
         """Store that an MRN leaves a chart to which its patient has objected."""
         await self.learn([number], {_MOVED_OBJECTION: True})
 
-    async def pass_on(self, old: str, new: str, origin: str) -> None:
+    async def copy_flags(self, old: str, new: str, origin: str) -> None:
         """Give an MRN the protections of another one. Those with an ``origin`` can be taken back."""
         reasons = await in_thread(self._reasons, [old]) - (_NO_PROTECTIONS if origin else {_FORGOTTEN})
         await self.learn(
             [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
         )
 
-    async def take_back(self, number: str, origin: str) -> None:
+    async def remove_copied_flags(self, number: str, origin: str) -> None:
         """End the protections that an MRN has got from an origin."""
         reasons = await in_thread(self._reasons, [number])
         await self.learn([number], {each: False for each in reasons if each.endswith(_FROM + origin)})
 
     async def learn(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> None:
         """Set or end flags, and have the other members told."""
-        has_changed = await in_thread(self.note, numbers, marks) if marks else False
+        has_changed = await in_thread(self.set_flags, numbers, marks) if marks else False
         if has_changed:
             self.on_change()
 
-    def note(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> bool:
+    def set_flags(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> bool:
         """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
         added, ended = ({mark for mark, is_set in marks.items() if is_set == wanted} for wanted in (True, False))
-        changes = list[Mark]()
+        changes = list[ProtectionFlag]()
         with self._changing:
             for number in filter(_has_system, numbers):
                 known = {(each.number, each.reason): each.is_set for each in self._of(number)}
@@ -116,11 +116,13 @@ class Protections:
                 wanted |= {(number, reason): True for reason in added}
                 # The later one wins, also if the clock was set back.
                 time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in self._read(number))])
-                changes += [Mark(*key, time_ms, new) for key, new in wanted.items() if new != known.get(key, False)]
+                changes += [
+                    ProtectionFlag(*key, time_ms, new) for key, new in wanted.items() if new != known.get(key, False)
+                ]
             self._keep(changes)
         return bool(changes)
 
-    def merge(self, told: Iterable[Mark]) -> list[Mark]:
+    def merge(self, told: Iterable[ProtectionFlag]) -> list[ProtectionFlag]:
         """Store the flags that are newer than the stored ones. Return the stored protections that are not among them.
 
         The order in which they have arrived does not matter.
@@ -133,13 +135,13 @@ class Protections:
                     self._keep([each])
             return [each for each in self._all() if each not in given and each.reason != _FORGOTTEN]
 
-    def adopt(self, old: DataKeys, renamed: Callable[[str], str]) -> None:
+    def adopt(self, old: DataKeyStore, renamed: Callable[[str], str]) -> None:
         """Add a predecessor's flags. ``renamed`` returns what one of its MRNs is called here."""
-        for each in Protections(old)._all():
+        for each in PatientProtections(old)._all():
             if each.is_set:
-                self.note([renamed(each.number)], {each.reason: True})
+                self.set_flags([renamed(each.number)], {each.reason: True})
 
-    def _keep(self, marks: Iterable[Mark]) -> None:
+    def _keep(self, marks: Iterable[ProtectionFlag]) -> None:
         for mark in marks:
             before = self._read(mark.number)
             newest = {(each.number, each.reason): each for each in sorted([*before, mark])}
@@ -149,19 +151,21 @@ class Protections:
     def _reasons(self, numbers: Iterable[str]) -> set[str]:
         return {each.reason for number in filter(_has_system, numbers) for each in self._of(number) if each.is_set}
 
-    def _of(self, number: str) -> list[Mark]:
+    def _of(self, number: str) -> list[ProtectionFlag]:
         return [each for each in self._read(number) if _has_same_system(number, each.number)]
 
-    def _all(self) -> Iterator[Mark]:
-        return (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[Mark]))
+    def _all(self) -> Iterator[ProtectionFlag]:
+        return (
+            each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[ProtectionFlag])
+        )
 
-    def _read(self, number: str) -> list[Mark]:
+    def _read(self, number: str) -> list[ProtectionFlag]:
         """Return the flags of each MRN that has this value."""
         row = self._rows.get(self._name(number))
-        return msgspec.msgpack.decode(row, type=list[Mark]) if row else []
+        return msgspec.msgpack.decode(row, type=list[ProtectionFlag]) if row else []
 
     def _name(self, number: str) -> bytes:
-        return self._digest(plain_number(number)).encode()
+        return self._digest(normalise_mrn(number)).encode()
 
 
 def _has_system(number: str) -> bool:

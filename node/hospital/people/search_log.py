@@ -18,13 +18,13 @@ _NOTE_SUBJECT = b"search"
 _NOTES_FILE = "searches-{}.sealed"
 
 
-class NoteError(VaultUnreachableError):
+class SearchLogError(VaultUnreachableError):
     """A search cannot be logged, so it is not answered."""
 
     code = "search.not_noted"
 
 
-class SearchNote(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+class SearchLogEntry(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """One search, with what was typed.
 
     Attributes:
@@ -46,7 +46,7 @@ class SearchNote(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     forgotten: bool = False
 
 
-class SearchNotes:
+class PatientSearchLog:
     """One member's log of patient searches. It blocks on the disk."""
 
     def __init__(self, folder: Path, custodian: Custodian) -> None:
@@ -54,11 +54,11 @@ class SearchNotes:
         self._folder = folder
         self._custodian = custodian
 
-    def add(self, note: SearchNote) -> None:
+    def add(self, note: SearchLogEntry) -> None:
         """Store an entry durably.
 
         Raises:
-            NoteError: it is not stored.
+            SearchLogError: it is not stored.
         """
         path = self._folder / _NOTES_FILE.format(datetime.fromtimestamp(note.time_ms / 1000, UTC).date())
         line = self._sealed(note)
@@ -73,9 +73,9 @@ class SearchNotes:
             if is_new:
                 sync_folder(self._folder)
         except OSError as error:
-            raise NoteError(f"the node cannot log the search in {path}: {error.strerror}") from None
+            raise SearchLogError(f"the node cannot log the search in {path}: {error.strerror}") from None
 
-    def read(self, first: date, last: date) -> Iterator[SearchNote | None]:
+    def read(self, first: date, last: date) -> Iterator[SearchLogEntry | None]:
         """Yield the entries of some days in UTC, the newest first; None for a line that is damaged."""
         for path in self.files():
             if _NOTES_FILE.format(first) <= path.name <= _NOTES_FILE.format(last):
@@ -85,11 +85,11 @@ class SearchNotes:
         """Return the files of the days, the newest first."""
         return sorted(self._folder.glob(_NOTES_FILE.format("*")), reverse=True)
 
-    def rewrite(self, path: Path, change: Callable[[SearchNote], SearchNote]) -> None:
+    def rewrite(self, path: Path, change: Callable[[SearchLogEntry], SearchLogEntry]) -> None:
         """Change entries in one of the ``files``.
 
         Raises:
-            NoteError: the file is as it was.
+            SearchLogError: the file is as it was.
         """
 
         def changed(line: bytes) -> bytes:
@@ -99,7 +99,7 @@ class SearchNotes:
         try:
             rewrite_lines(path, changed)
         except OSError as error:
-            raise NoteError(f"the node cannot rewrite the search log in {path}: {error.strerror}") from None
+            raise SearchLogError(f"the node cannot rewrite the search log in {path}: {error.strerror}") from None
 
     def is_intact(self, line: bytes) -> bool:
         """Tell whether a line of one of the ``files`` can be decrypted."""
@@ -110,13 +110,13 @@ class SearchNotes:
         note = self._opened(line)
         return (note.time_ms, note.who, note.member) if note else line
 
-    def _sealed(self, note: SearchNote) -> bytes:
+    def _sealed(self, note: SearchLogEntry) -> bytes:
         return b64encode(seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(note), _NOTE_SUBJECT))
 
-    def _opened(self, line: bytes) -> SearchNote | None:
+    def _opened(self, line: bytes) -> SearchLogEntry | None:
         try:
             sealed = b64decode(line, validate=True)  # Otherwise a damaged line break would hide the next entry.
             content = open_at_rest(self._custodian.encryption_secrets, sealed, _NOTE_SUBJECT)
-            return msgspec.msgpack.decode(content, type=SearchNote)
+            return msgspec.msgpack.decode(content, type=SearchLogEntry)
         except (SealError, ValueError):
             return None

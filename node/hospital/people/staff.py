@@ -18,15 +18,23 @@ from typing_extensions import override
 from caretrace.operations.operation import OneLine
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from node.formats.fhir.patient_matching import plain_words
+from node.formats.fhir.patient_matching import name_tokens
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import RAW, PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.folder import Folder
-from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, STUDIES, Practitioner, acts_for, present_name
+from node.hospital.vault.folder import PrivateFolder
+from node.ledger.contracts.entries import (
+    MEMBER_NAMES,
+    MEMBERS,
+    PEOPLE,
+    STUDIES,
+    Practitioner,
+    acts_for,
+    current_member_name,
+)
 
 LIST_BYTES_MAX = 4 << 20
 RETRY_S = 60.0
@@ -68,7 +76,7 @@ _SIGNED: Form[_SignedList] = Form(_SignedList, LIST_BYTES_MAX)
 STAFF_SERVICE: PeerService[_Exchange, bytes] = PeerService("staff", Form(_Exchange, 32), RAW, timeout_s=20.0)
 
 
-class StaffError(Exception):
+class StaffListError(Exception):
     """A staff list cannot be changed in this way; ``code`` is stable, such as ``identity.other_member``."""
 
     def __init__(self, code: str, detail: str) -> None:
@@ -77,15 +85,15 @@ class StaffError(Exception):
         self.code = code
 
 
-def has_words(name: str, typed: str) -> bool:
+def name_matches(name: str, typed: str) -> bool:
     """Tell whether a name has all words that somebody has typed. A title alone matches nobody."""
-    wanted = set(plain_words(typed))
-    return bool(wanted) and wanted <= set(plain_words(name))
+    wanted = set(name_tokens(typed))
+    return bool(wanted) and wanted <= set(name_tokens(name))
 
 
-def find_by_name(lists: Iterable[StaffList], typed: str) -> list[bytes]:
+def find_staff_by_name(lists: Iterable[StaffList], typed: str) -> list[bytes]:
     """Return the DIDs in these lists whose name has all words that somebody has typed."""
-    wanted = plain_words(typed)
+    wanted = name_tokens(typed)
     found = (set.intersection(*(_by_word(each).get(word, set()) for word in wanted)) for each in lists if wanted)
     return sorted(set[bytes]().union(*found))
 
@@ -94,12 +102,12 @@ def find_by_name(lists: Iterable[StaffList], typed: str) -> list[bytes]:
 def _by_word(staff: StaffList) -> dict[str, set[bytes]]:
     index: dict[str, set[bytes]] = {}
     for did, name in staff.names:
-        for word in plain_words(name):
+        for word in name_tokens(name):
             index.setdefault(word, set()).add(did)
     return index
 
 
-class StoredList(NamedTuple):
+class StoredStaffList(NamedTuple):
     """A member's list: the signed bytes, their decoded content, and the names by DID."""
 
     signed: bytes
@@ -107,18 +115,18 @@ class StoredList(NamedTuple):
     names: Mapping[bytes, str]
 
 
-class Staff(Follower[str]):
+class StaffListService(Worker[str]):
     """The staff lists that this node knows, including its own member's. It exchanges them with each other member."""
 
     name = "staff_lists"
     retry_s = RETRY_S
 
-    def __init__(self, context: MemberContext, folder: Folder) -> None:
+    def __init__(self, context: MemberContext, folder: PrivateFolder) -> None:
         """Read the lists in ``folder``; nothing is fetched before ``run``."""
         super().__init__(context)
         self._custodian = context.custodian
         self._folder = folder
-        self._kept: dict[str, StoredList] = {}
+        self._kept: dict[str, StoredStaffList] = {}
         self._changing = trio.Lock()
         for member in folder.names():
             self._read(member)
@@ -142,7 +150,7 @@ class Staff(Follower[str]):
 
     def name_of(self, practitioner: bytes, member: str) -> str | None:
         """Return the name that the member which enrolled a practitioner, or its successor, gives them; or None."""
-        lists = (self._kept.get(each) for each in (present_name(member, self._context.state), member))
+        lists = (self._kept.get(each) for each in (current_member_name(member, self._context.state), member))
         return next((kept.names[practitioner] for kept in lists if kept and practitioner in kept.names), None)
 
     async def adopt(self, signed: bytes) -> None:
@@ -159,16 +167,16 @@ class Staff(Follower[str]):
         """Change this member's list, sign it, and announce it to the others. An empty name removes a person.
 
         Raises:
-            StaffError: a person is not a practitioner of this member, or the list is too long.
+            StaffListError: a person is not a practitioner of this member, or the list is too long.
             VaultFullError: the disk is full, and nothing changed.
         """
         member, state = self._custodian.member, self._context.state
         for did in names:
             person = PEOPLE.get(state, did)
             if not isinstance(person, Practitioner):
-                raise StaffError("identity.not_practitioner", "a staff list names practitioners only")
+                raise StaffListError("identity.not_practitioner", "a staff list names practitioners only")
             if not acts_for(member, person.member, state):
-                raise StaffError("identity.other_member", f"{person.member} enrolled this person, not {member}")
+                raise StaffListError("identity.other_member", f"{person.member} enrolled this person, not {member}")
         return await self._store(hospital, contact, names)
 
     def about_study(self, study: bytes, member: str) -> dict[str, str | None]:
@@ -179,12 +187,12 @@ class Staff(Follower[str]):
         """Change some of the ``STUDY_TEXTS`` of a study. An empty text removes one.
 
         Raises:
-            StaffError: this member does not lead the study, or the list is too long.
+            StaffListError: this member does not lead the study, or the list is too long.
             VaultFullError: the disk is full, and nothing changed.
         """
         entry = STUDIES.get(self._context.state, study)
         if entry is None or not acts_for(self._custodian.member, entry.member, self._context.state):
-            raise StaffError("study.not_yours", "only the node of the member that leads a study can describe it")
+            raise StaffListError("study.not_yours", "only the node of the member that leads a study can describe it")
         await self._store(None, None, {_study_key(study, name): text for name, text in texts.items()})
 
     async def _store(self, hospital: str | None, contact: str | None, names: Mapping[bytes, str]) -> StaffList:
@@ -201,29 +209,29 @@ class Staff(Follower[str]):
             )
             kept = self._sign(content)
             if len(kept.signed) > LIST_BYTES_MAX:
-                raise StaffError("bytes.too_large", f"a staff list has at most {LIST_BYTES_MAX} bytes")
+                raise StaffListError("bytes.too_large", f"a staff list has at most {LIST_BYTES_MAX} bytes")
             await in_thread(self._folder.write, member, kept.signed)
             self._kept[member] = kept
-        self.want(*await self.keys_due())
+        self.enqueue(*await self.pending_jobs())
         return content
 
     @STAFF_SERVICE.handler
     async def on_request(self, peer: str, asked: _Exchange) -> bytes:
         """Send this member's list if the peer's copy is older. If our copy of the peer's list is older, ask for it."""
         if asked.own_ms > self.of(peer).time_ms:
-            self.want(peer)
+            self.enqueue(peer)
         own = self._kept.get(self._custodian.member)
         return own.signed if own and own.content.time_ms > asked.held_ms else b""
 
     @override
-    async def keys_due(self) -> list[str]:
+    async def pending_jobs(self) -> list[str]:
         """Return all other members: only they know whether their lists have changed."""
         return [member for member in MEMBER_NAMES.get(self._context.state) if member != self._custodian.member]
 
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Ask these members at once. Give up on those that have left the network."""
-        state, silent = self._context.state, await unfinished_of(keys, self._ask)
+        state, silent = self._context.state, await run_jobs_concurrently(keys, self._ask)
         return [peer for peer in silent if peer in MEMBER_NAMES.get(state) or MEMBERS.get(state, peer) is None]
 
     async def _ask(self, peer: str) -> bool:
@@ -245,7 +253,7 @@ class Staff(Follower[str]):
             return False
         return True
 
-    def _checked(self, member: str, signed: bytes) -> StoredList:
+    def _checked(self, member: str, signed: bytes) -> StoredStaffList:
         """Check that another member's current service key has signed a list, for this network and this member."""
         statement, entry = _SIGNED.decode(signed), MEMBERS.get(self._context.state, member)
         if entry is None:
@@ -255,12 +263,12 @@ class Staff(Follower[str]):
         # Attack: a member sends another member's list, or one that it signed for another network.
         if (content.chain_id, content.member) != (self._custodian.chain_id, member):
             raise SignatureError("the list is another member's, or of another network")
-        return StoredList(signed, content, dict(content.names))
+        return StoredStaffList(signed, content, dict(content.names))
 
-    def _sign(self, content: StaffList) -> StoredList:
+    def _sign(self, content: StaffList) -> StoredStaffList:
         data = encode(content)
         signed = encode(_SignedList(data, sign(self._custodian.service_seed, _preimage(data))))
-        return StoredList(signed, content, dict(content.names))
+        return StoredStaffList(signed, content, dict(content.names))
 
 
 def _study_key(study: bytes, text: str) -> bytes:

@@ -13,11 +13,11 @@ from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, MemberName, Value
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import PeerService, or_empty
+from node.hospital.member.peer_service import PeerService, optional_codec
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.tombstones import TombstoneFile, id_of
+from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
 from node.ledger.contracts.entries import MEMBER_NAMES, acts_for
 
 TOMBSTONE_BYTES_MAX = 1 << 15
@@ -48,11 +48,11 @@ class _Answer(Value, frozen=True):
 
 _BYTES_MAX = (PAGE + 1) * TOMBSTONE_BYTES_MAX
 TOMBSTONES_SERVICE: PeerService[_Request, _Answer | None] = PeerService(
-    "custody.tombstones", Form(_Request, _BYTES_MAX), or_empty(Form(_Answer, _BYTES_MAX)), timeout_s=5.0
+    "custody.tombstones", Form(_Request, _BYTES_MAX), optional_codec(Form(_Answer, _BYTES_MAX)), timeout_s=5.0
 )
 
 
-class TombstoneExchange(Follower[str]):
+class TombstoneExchange(Worker[str]):
     """Makes each other member's copy of this member's tombstones equal to its own.
 
     Attributes:
@@ -80,7 +80,7 @@ class TombstoneExchange(Follower[str]):
         self.has_asked_all = False
 
     @override
-    async def keys_due(self) -> list[str]:
+    async def pending_jobs(self) -> list[str]:
         """Return all members. This member's own name stands for the end of a round."""
         return [*self._others(), self._context.member]
 
@@ -97,7 +97,7 @@ class TombstoneExchange(Follower[str]):
             returned.extend(theirs or ())
             return theirs is not None and await self._offer(peer, [*{*own} - {*theirs}])
 
-        await unfinished_of([peer for peer in keys if peer != member], compare)
+        await run_jobs_concurrently([peer for peer in keys if peer != member], compare)
         new = await in_thread(self._keep_own, {*returned} - {*own})
         if new or (member in keys and not self.has_asked_all):
             self.has_asked_all |= member in keys
@@ -115,7 +115,7 @@ class TombstoneExchange(Follower[str]):
     async def announce(self, tombstones: Sequence[bytes]) -> list[str]:
         """Give new tombstones to all other members. Return those that have stored them."""
         others = self._others()
-        return sorted({*others} - {*await unfinished_of(others, lambda peer: self._offer(peer, tombstones))})
+        return sorted({*others} - {*await run_jobs_concurrently(others, lambda peer: self._offer(peer, tombstones))})
 
     async def fetch(self, predecessor: str) -> set[bytes]:
         """Return what this node and all reachable members have as tombstones of a predecessor."""
@@ -126,7 +126,7 @@ class TombstoneExchange(Follower[str]):
             found.update(theirs or ())
             return theirs is not None
 
-        if silent := sorted(await unfinished_of(self._others(), ask)):
+        if silent := sorted(await run_jobs_concurrently(self._others(), ask)):
             log.warning(
                 "these members did not send the patient erasure tombstones of %s: %s", predecessor, ", ".join(silent)
             )
@@ -161,7 +161,7 @@ class TombstoneExchange(Follower[str]):
     async def _ask(
         self, peer: str, member: str, offered: Sequence[bytes] = (), after: bytes | None = None
     ) -> _Answer | None:
-        return await TOMBSTONES_SERVICE.ask(self._context.peers, peer, _Request(member, tuple(offered), after))
+        return await TOMBSTONES_SERVICE.try_request(self._context.peers, peer, _Request(member, tuple(offered), after))
 
     async def _offer(self, peer: str, tombstones: Sequence[bytes]) -> bool:
         for start in range(0, len(tombstones), PAGE):
@@ -175,7 +175,7 @@ class TombstoneExchange(Follower[str]):
         # Attack: a member sends pages without end, or slowly, so that this node never serves names again.
         with trio.move_on_after(FETCH_S):
             while size_bytes <= MEMBER_BYTES_MAX + _BYTES_MAX:
-                answer = await self._ask(peer, member, after=id_of(found[-1]) if found else bytes(32))
+                answer = await self._ask(peer, member, after=tombstone_id(found[-1]) if found else bytes(32))
                 if answer is None:
                     break
                 found += answer.page

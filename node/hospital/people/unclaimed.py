@@ -22,20 +22,20 @@ from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityE
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from caretrace.protocol.treatment import BY_TREATMENT
-from node.formats.fhir.patient_matching import Demographics, plain_words, traits_of
+from node.formats.fhir.patient_matching import Demographics, name_tokens, traits_of
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, wait_for_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import PatientNames, plain_number
-from node.hospital.people.linked_charts import OtherFiles
-from node.hospital.people.patient_index import DESK_SYSTEM, Cause, PatientNumbers
-from node.hospital.people.patient_search import Match
-from node.hospital.people.protections import PROTECTED, Protections
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeCause, MrnIndex
+from node.hospital.people.patient_search import MatchedPatient
+from node.hospital.people.protections import PROTECTED, PatientProtections
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
-from node.ledger.contracts.consent import is_closed_by_patient
+from node.ledger.contracts.consent import is_chart_closed_by_patient
 from node.ledger.contracts.entries import PEOPLE, AccessEntry, RecordEntry
-from node.ledger.contracts.people import began_without_key
+from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import is_unclaimed
 
@@ -64,7 +64,7 @@ class RegistrationError(Exception):
         self.code, self.is_passing = code, is_passing
 
 
-class PatientFile(NamedTuple):
+class RegisteredChart(NamedTuple):
     """A patient's DID, and whether this request has registered it."""
 
     did: bytes
@@ -79,7 +79,7 @@ class Objection(msgspec.Struct, frozen=True):
     """
 
     number: str
-    cause: Cause
+    cause: ChangeCause
     origin: str = ""
 
     def ends(self, noted: "Objection") -> bool:
@@ -93,17 +93,17 @@ class IdentityCheck(msgspec.Struct, frozen=True):
 
     key: bytes
     evidence: IdentityEvidence
-    cause: Cause
+    cause: ChangeCause
 
 
 def _may_be_same(number: str, other: str) -> bool:
     """Tell whether two MRNs differ only in their spelling, or in that one was typed without a system."""
     systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
     is_typed = DESK_SYSTEM in systems and "" not in systems
-    return plain_number(number) == plain_number(other) and (len(systems) == 1 or is_typed)
+    return normalise_mrn(number) == normalise_mrn(other) and (len(systems) == 1 or is_typed)
 
 
-class Objections:
+class ObjectionStore:
     """The objections at one hospital. They outlast ``patient forget``. All methods block on the disk.
 
     ``node.hospital.people.patient_erasure`` has the other members keep them, so that they also outlast the disk.
@@ -111,20 +111,20 @@ class Objections:
 
     _changing = Lock()
 
-    def __init__(self, data_keys: DataKeys) -> None:
+    def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._digest = data_keys.digest
         self._rows = data_keys.rows("objection")
-        self._protections = Protections(data_keys)
+        self._protections = PatientProtections(data_keys)
 
     def find(self, numbers: Sequence[str]) -> Objection | None:
         """Return an objection of the patient with these MRNs."""
         found = (each for number in numbers for each in self._near(number) if _may_be_same(number, each.number))
         return next(found, None)
 
-    def to_file(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
+    def for_chart(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
         """Return the objection to a chart with these MRNs. It began without a key, or replaces one that did."""
-        may_have_one = began_without_key(state, did) or self._protections.has_moved_objection(numbers)
+        may_have_one = was_registered_without_key(state, did) or self._protections.has_moved_objection(numbers)
         return self.find(numbers) if may_have_one else None
 
     def add(self, objection: Objection) -> None:
@@ -141,12 +141,12 @@ class Objections:
         """
         ends, rows = defaultdict[str, list[Objection]](list), defaultdict[str, list[Objection]](list)
         for each in withdrawals:
-            ends[plain_number(each.number)].append(each)
+            ends[normalise_mrn(each.number)].append(each)
         with self._changing:
             for each in sorted(
                 {*self.all(), *noted}, key=lambda each: (bool(each.origin), each.cause.time_ms, each.number)
             ):
-                plain = plain_number(each.number)
+                plain = normalise_mrn(each.number)
                 row, is_withdrawn = rows[plain], any(end.ends(each) for end in ends[plain])
                 if not is_withdrawn and all(other.number != each.number for other in row):
                     row.append(each)
@@ -169,13 +169,13 @@ class Objections:
         return msgspec.msgpack.decode(row, type=list[Objection]) if row else []
 
     def _name(self, number: str) -> bytes:
-        return self._digest(plain_number(number)).encode()
+        return self._digest(normalise_mrn(number)).encode()
 
 
-class IdentityChecks:
+class IdentityCheckStore:
     """Who has checked the people who got an unclaimed chart at this hospital. All methods block on the disk."""
 
-    def __init__(self, data_keys: DataKeys) -> None:
+    def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows = data_keys.rows("checked")
         self._changing = Lock()
@@ -196,34 +196,34 @@ class IdentityChecks:
         return [patient for patient, _ in self._rows.items()]
 
 
-def _seed_keys(data_keys: DataKeys) -> list[bytes]:
+def _seed_keys(data_keys: DataKeyStore) -> list[bytes]:
     """Return the key from which this hospital derives its registrations, and then those of its predecessors."""
-    adopted = data_keys.find_known(_ADOPTED_SEEDS)
+    adopted = data_keys.get_value(_ADOPTED_SEEDS)
     return [data_keys.derived_key(_SEEDS), *(msgspec.msgpack.decode(adopted, type=list[bytes]) if adopted else ())]
 
 
-def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]) -> None:
+def copy_predecessor_desk_data(old: DataKeyStore, own: DataKeyStore, renamed: Callable[[str], str]) -> None:
     """Add a predecessor's objections, checks and flags. ``renamed`` returns what one of its MRNs is called."""
-    objections, old_checks, checks = Objections(own), IdentityChecks(old), IdentityChecks(own)
-    for objection in Objections(old).all():
+    objections, old_checks, checks = ObjectionStore(own), IdentityCheckStore(old), IdentityCheckStore(own)
+    for objection in ObjectionStore(old).all():
         objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
-    Protections(own).adopt(old, renamed)
-    own.keep_known(_ADOPTED_SEEDS, msgspec.msgpack.encode(sorted({*_seed_keys(own)[1:], *_seed_keys(old)})))
+    PatientProtections(own).adopt(old, renamed)
+    own.put_value(_ADOPTED_SEEDS, msgspec.msgpack.encode(sorted({*_seed_keys(own)[1:], *_seed_keys(old)})))
     for patient in old_checks.patients():
         for check in old_checks.of(patient):
             checks.add(patient, check)
 
 
-class Registrar:
+class PatientRegistrar:
     """Finds the chart of a hospital's patient, and registers one without a key if there is none."""
 
     def __init__(
         self,
         context: MemberContext,
-        data_keys: DataKeys,
-        numbers: PatientNumbers,
-        names: PatientNames,
-        protections: Protections,
+        data_keys: DataKeyStore,
+        numbers: MrnIndex,
+        names: DemographicsStore,
+        protections: PatientProtections,
         *,
         is_on: bool,
     ) -> None:
@@ -233,15 +233,15 @@ class Registrar:
         self._numbers = numbers
         self._names = names
         self.is_on = is_on
-        self.objections = Objections(data_keys)
+        self.objections = ObjectionStore(data_keys)
         self.protections = protections
-        self.checks = IdentityChecks(data_keys)
+        self.checks = IdentityCheckStore(data_keys)
         self.tombstones_replayed: trio.Event | None = None
         self._changing = trio.Lock()
 
     async def register(
         self, numbers: Sequence[str], person: Demographics, timeout_s: float = COMMIT_TIMEOUT_S
-    ) -> PatientFile:
+    ) -> RegisteredChart:
         """Return the chart of the patient with these MRNs (``system|value``), and register it if there is none.
 
         A patient gets one chart, even if requests run at the same time, or the node is killed. A chart that exists is
@@ -258,7 +258,7 @@ class Registrar:
             await in_thread(self._require_no_objection, numbers, did)
             if did is not None:
                 await self._link(did, numbers, person)
-                return PatientFile(did, is_new=False)
+                return RegisteredChart(did, is_new=False)
             self._require_possible(person)
             if await in_thread(self.protections.policy_for, numbers) == "closed":
                 raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no unclaimed chart")
@@ -271,7 +271,7 @@ class Registrar:
             await self._link(did, numbers, person)
         if owner is None:
             log.info("registered %s without a key", encode_did(did))
-        return PatientFile(did, is_new=owner is None)
+        return RegisteredChart(did, is_new=owner is None)
 
     async def recover(self, number: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
         """Link an unused MRN to its unclaimed chart again, if a restore has lost the link. Return that chart."""
@@ -293,27 +293,27 @@ class Registrar:
         Raises the same errors as ``register``.
         """
         name, pending = _IN_PLACE_OF + wrong, f"{_IN_PLACE_OF.decode()}{encode_did(wrong)}"
-        if (did := await in_thread(self._data_keys.find_known, name)) is None:
-            if obstacle := self.obstacle():
+        if (did := await in_thread(self._data_keys.get_value, name)) is None:
+            if obstacle := self.why_unavailable():
                 raise obstacle
             async with self._changing:
                 seed = await in_thread(self._seed_for, [pending])
             await self._commit(seed, COMMIT_TIMEOUT_S)
             did = public_key_of(seed)
-            await in_thread(self._data_keys.keep_known, name, did)
-        await in_thread(self._data_keys.forget_known, _PENDING + pending.encode())
+            await in_thread(self._data_keys.put_value, name, did)
+        await in_thread(self._data_keys.erase_value, _PENDING + pending.encode())
         return did
 
-    async def for_emergency(self, matches: Sequence[Match]) -> tuple[list[Match], bool]:
+    async def for_emergency(self, matches: Sequence[MatchedPatient]) -> tuple[list[MatchedPatient], bool]:
         """Register the patients whom an emergency has found, and tell whether that is finished.
 
         Those who have objected, are protected, or cannot be registered, are returned without a DID.
         """
         found, errors = list(matches), list[RegistrationError]()
 
-        async def register(place: int, match: Match) -> None:
+        async def register(place: int, match: MatchedPatient) -> None:
             did = match.did
-            if did is None and self.is_on and (known := await in_thread(self._names.by_number, match.number)):
+            if did is None and self.is_on and (known := await in_thread(self._names.by_mrn, match.number)):
                 try:
                     did, _ = await self.register(known.numbers, known.person, EMERGENCY_WAIT_S)
                 except RegistrationError as error:
@@ -330,21 +330,21 @@ class Registrar:
 
     def _is_hidden(self, did: bytes) -> bool:
         is_keyless = is_unclaimed(self._context.state, did)
-        return is_keyless and self.protections.policy_for(self._numbers.numbers_of(did)) == "closed"
+        return is_keyless and self.protections.policy_for(self._numbers.mrns_of(did)) == "closed"
 
     def is_forgotten(self, numbers: Sequence[str]) -> bool:
         """Tell whether a patient was forgotten, and the hospital has not stored their name again. This blocks."""
         if not self.protections.was_forgotten(numbers):
             return False
         typed = (f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in numbers)
-        return not any(known.person.name for known in map(self._names.by_number, (*numbers, *typed)) if known)
+        return not any(known.person.name for known in map(self._names.by_mrn, (*numbers, *typed)) if known)
 
-    def note_return(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
+    def record_readmission(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
         """Store the name of a forgotten patient who is admitted again. This blocks."""
         if self.is_forgotten(numbers):
-            self._names.learn(did, self._numbers.numbers_of(did), person)
+            self._names.learn(did, self._numbers.mrns_of(did), person)
 
-    async def lacks_check(self, call: Transaction) -> bool:
+    async def lacks_identity_check(self, call: Transaction) -> bool:
         """Tell whether a transaction gives an unclaimed chart to somebody not identified here in the last hour.
 
         That is a claim, or the appointment of a guardian by this hospital alone.
@@ -365,24 +365,24 @@ class Registrar:
         """Tell whether a patient has closed their chart, or has objected here to one that began without a key."""
         state = self._context.state
         return await self.is_closed(did) or await in_thread(
-            lambda: self.objections.to_file(state, did, self._numbers.numbers_of(did)) is not None
+            lambda: self.objections.for_chart(state, did, self._numbers.mrns_of(did)) is not None
         )
 
     async def keep_objections(self, moving: Sequence[str]) -> None:
         """Apply the objections under some MRNs to the chart that is about to get them, with their records."""
         for number in moving:
             if await in_thread(self._closes_its_file, number):
-                await self.protections.note_moved_objection(number)
+                await self.protections.mark_moved_objection(number)
 
     def _closes_its_file(self, number: str) -> bool:
         did = self._numbers.owner(number)
-        return did is not None and self.objections.to_file(self._context.state, did, [number]) is not None
+        return did is not None and self.objections.for_chart(self._context.state, did, [number]) is not None
 
     async def is_closed(self, did: bytes) -> bool:
         """Tell whether a patient has closed this chart, or one that they have linked with it."""
         state = self._context.state
-        files, _ = await in_thread(OtherFiles(self._data_keys).linked, state, did, reads_only=True)
-        return any(is_closed_by_patient(state, each) for each in files)
+        files, _ = await in_thread(ChartRelationStore(self._data_keys).linked, state, did, reads_only=True)
+        return any(is_chart_closed_by_patient(state, each) for each in files)
 
     async def lacks_tombstones(self) -> bool:
         """Wait briefly. Tell whether the home may still not know of an objection, a protection or a moved MRN.
@@ -400,7 +400,9 @@ class Registrar:
         Raises:
             WithheldError: the reader may ask again.
         """
-        may_be_closed = permit.consent == BY_TREATMENT or began_without_key(self._context.state, record.patient)
+        may_be_closed = permit.consent == BY_TREATMENT or was_registered_without_key(
+            self._context.state, record.patient
+        )
         if self._names.are_withheld and may_be_closed:
             detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
             raise WithheldError(VaultUnreachableError.code, detail)
@@ -410,7 +412,7 @@ class Registrar:
         why = self._too_old()
         return f"register_without_key has no effect: {why}" if self.is_on and why else ""
 
-    def obstacle(self) -> RegistrationError | None:
+    def why_unavailable(self) -> RegistrationError | None:
         """Return why this member can register nobody without a key, or None if it can."""
         if not self.is_on:
             detail = "this hospital registers no patients without a key: register_without_key is off in config.toml"
@@ -432,7 +434,7 @@ class Registrar:
         typed = (
             other
             for number in own
-            for known in self._names.by_typed_number(number.rpartition("|")[2])
+            for known in self._names.by_typed_mrn(number.rpartition("|")[2])
             if not traits_of([known.person.resource()]).differences(traits)
             for other in known.numbers
             if _may_be_same(number, other)
@@ -448,14 +450,14 @@ class Registrar:
     def _require_no_objection(self, numbers: Sequence[str], did: bytes | None) -> None:
         objections, state = self.objections, self._context.state
         if (
-            objections.to_file(state, did, [*numbers, *self._numbers.numbers_of(did)])
+            objections.for_chart(state, did, [*numbers, *self._numbers.mrns_of(did)])
             if did
             else objections.find(numbers)
         ):
             raise RegistrationError(OBJECTED, "the patient has objected to an unclaimed chart")
 
     def _require_possible(self, person: Demographics) -> None:
-        if obstacle := self.obstacle():
+        if obstacle := self.why_unavailable():
             raise obstacle
         if not (person.name and person.birth_date):
             detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the chart"
@@ -464,10 +466,10 @@ class Registrar:
     def _seed_for(self, numbers: Sequence[str], person: Demographics | None = None) -> bytes:
         """Return the key of a pending registration, or store a new one. It is stored before the submission."""
         names = [_PENDING + each.encode() for each in numbers if not each.startswith("|")]
-        seed = next(filter(None, map(self._data_keys.find_known, names)), None)
+        seed = next(filter(None, map(self._data_keys.get_value, names)), None)
         seed = seed or (self._derived_seed(numbers, person) if person else None) or random(32)
         for name in names:
-            self._data_keys.keep_known(name, seed)
+            self._data_keys.put_value(name, seed)
         return seed
 
     def _derived_seed(self, numbers: Sequence[str], person: Demographics) -> bytes | None:
@@ -477,11 +479,11 @@ class Registrar:
         Return None if that chart has another MRN, or was claimed: the home may have lost that the claim was wrong.
         """
         number = next(each for each in numbers if not each.startswith("|"))
-        given = plain_words(person.given)[:1]
-        about = msgspec.json.encode((number.rpartition("|")[0], plain_number(number), person.birth_date, given))
+        given = name_tokens(person.given)[:1]
+        about = msgspec.json.encode((number.rpartition("|")[0], normalise_mrn(number), person.birth_date, given))
         seeds, state = [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)], self._context.state
         for seed in seeds:
-            if is_unclaimed(state, did := public_key_of(seed)) and not self._numbers.numbers_of(did):
+            if is_unclaimed(state, did := public_key_of(seed)) and not self._numbers.mrns_of(did):
                 return seed
         return seeds[0] if PEOPLE.get(state, public_key_of(seeds[0])) is None else None
 
@@ -496,7 +498,7 @@ class Registrar:
         signatures = [sign_body(body, each) for each in (seed, custodian.service_seed)]
         (answer,) = await context.submit([encode_envelope(body, signatures)])
         if isinstance(answer, bytes):
-            refusal = await why_refused(context.ledger, context.commits, transaction_id(body), timeout_s)
+            refusal = await wait_for_refusal(context.ledger, context.commits, transaction_id(body), timeout_s)
         else:
             refusal = answer.code, answer.detail
         if refusal and PEOPLE.get(context.state, did) is None:
@@ -516,7 +518,7 @@ class Registrar:
         await self._numbers.learn(did, numbers, traits)
         await in_thread(self._names.learn, did, numbers, person)
         for name in pending:
-            await in_thread(self._data_keys.forget_known, name)
+            await in_thread(self._data_keys.erase_value, name)
 
     def _pending(self, numbers: Sequence[str]) -> list[bytes]:
-        return [name for name in (_PENDING + each.encode() for each in numbers) if self._data_keys.find_known(name)]
+        return [name for name in (_PENDING + each.encode() for each in numbers) if self._data_keys.get_value(name)]

@@ -21,21 +21,21 @@ from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower, unfinished_of
-from node.hospital.people.patient_index import Cause
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.member.workers import Worker, run_jobs_concurrently
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import (
     MEMBER_KEYS,
     MEMBER_NAMES,
     PEOPLE,
     RECORDS,
-    are_one,
+    are_same_member,
+    current_member_name,
     former_hospitals,
-    present_name,
 )
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.contracts.signers import acting_names
+from node.ledger.contracts.signers import active_member_names
 
 log = logging.getLogger("caretrace.custody")
 
@@ -44,7 +44,7 @@ START_WAIT_S = 3.0
 _KIND = "closure"
 
 
-class Closure(Value, frozen=True):
+class ChartHold(Value, frozen=True):
     """A member's hold on a chart (a DID) or a record (its first version). The member's newest one applies.
 
     For a chart, ``count`` is 1 while it is frozen. For a record, the first ``count`` versions are blocked.
@@ -56,26 +56,26 @@ class Closure(Value, frozen=True):
     time_ms: Uint
 
 
-class SignedClosure(Value, frozen=True):
+class SignedHold(Value, frozen=True):
     """A hold, with the signature of a service key of its member."""
 
-    closure: Closure
+    closure: ChartHold
     key: Bytes32
     signature: Bytes64
 
 
-class StoredClosure(msgspec.Struct, frozen=True):
+class StoredHold(msgspec.Struct, frozen=True):
     """A stored hold. Only the issuing member has the ``cause``, and the pending recipients in ``owed_to``."""
 
-    signed: SignedClosure
-    cause: Cause | None = None
+    signed: SignedHold
+    cause: ChangeCause | None = None
     owed_to: tuple[str, ...] = ()
 
 
-_Page = Annotated[tuple[SignedClosure, ...], msgspec.Meta(max_length=2 * PAGE_LENGTH)]
+_Page = Annotated[tuple[SignedHold, ...], msgspec.Meta(max_length=2 * PAGE_LENGTH)]
 
 
-class ClosureExchange(Value, frozen=True):
+class HoldExchangeRequest(Value, frozen=True):
     """Sends holds to a peer. With ``after``, it requests both members' holds on subjects after that one."""
 
     closures: _Page
@@ -83,16 +83,16 @@ class ClosureExchange(Value, frozen=True):
     after: Annotated[bytes, msgspec.Meta(max_length=32)] | None = None
 
 
-CLOSURES_SERVICE: PeerService[ClosureExchange, tuple[SignedClosure, ...] | None] = PeerService(
+HOLDS_SERVICE: PeerService[HoldExchangeRequest, tuple[SignedHold, ...] | None] = PeerService(
     "custody.closures",
-    Form(ClosureExchange, PAGE_LENGTH * 512),
+    Form(HoldExchangeRequest, PAGE_LENGTH * 512),
     Form(_Page | None, PAGE_LENGTH * 512),
     10.0,
     lambda _: None,
 )
 
 
-class Closures(Follower[str]):
+class ChartHolds(Worker[str]):
     """Stores the holds that this member knows. As a worker, it exchanges them with each other member."""
 
     name = "closures"
@@ -100,7 +100,7 @@ class Closures(Follower[str]):
     needs_current_ledger = True
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeys, tell_of_reads: Callable[[bytes, Sequence[bytes]], None]
+        self, context: MemberContext, data_keys: DataKeyStore, tell_of_reads: Callable[[bytes, Sequence[bytes]], None]
     ) -> None:
         """Store them with the data keys. ``tell_of_reads`` adds the reads of some records to a patient's list."""
         super().__init__(context)
@@ -113,7 +113,7 @@ class Closures(Follower[str]):
 
     # The next methods block on the disk.
 
-    def freezes(self, patient: bytes) -> list[StoredClosure]:
+    def freezes(self, patient: bytes) -> list[StoredHold]:
         """Return the freezes of a chart that are in force, of any member."""
         return [each for each in self._load(patient) if each.signed.closure.count]
 
@@ -124,11 +124,12 @@ class Closures(Follower[str]):
         """
         state, holders = self._context.state, {custodian or self._context.member, self._context.member}
         return any(
-            any(are_one(member, each, state) for each in holders) or freezes_all(state, member, patient)
+            any(are_same_member(member, each, state) for each in holders)
+            or freeze_covers_all_custodians(state, member, patient)
             for member in (each.signed.closure.member for each in self.freezes(patient))
         )
 
-    def frozen_files(self) -> list[StoredClosure]:
+    def frozen_charts(self) -> list[StoredHold]:
         """Return the freezes of all charts that are in force, the newest first."""
         found = (each for each in self._all() if each.signed.closure.count)
         files = (each for each in found if PEOPLE.get(self._context.state, each.signed.closure.subject))
@@ -141,14 +142,14 @@ class Closures(Follower[str]):
         closures = (each.signed.closure for each in self._load(versions[0]))
         return any(record in versions[: each.count] and _has_made(state, each.member, versions) for each in closures)
 
-    def _load(self, subject: bytes) -> list[StoredClosure]:
+    def _load(self, subject: bytes) -> list[StoredHold]:
         row = self._rows.get(subject)
         return _decode(row) if row else []
 
-    def _all(self) -> Iterator[StoredClosure]:
+    def _all(self) -> Iterator[StoredHold]:
         return (each for _, row in self._rows.items() for each in _decode(row))
 
-    def _keep(self, new: StoredClosure) -> None:
+    def _keep(self, new: StoredHold) -> None:
         """Store a hold, unless a newer one from the same member is stored."""
         closure, state = new.signed.closure, self._context.state
         try:
@@ -156,46 +157,50 @@ class Closures(Follower[str]):
         except (RowDamagedError, DataKeyDamagedError) as error:
             log.warning("a damaged row of chart holds is replaced with another member's copy: %s", error)
             known = []
-        same = [each for each in known if are_one(each.signed.closure.member, closure.member, state)]
+        same = [each for each in known if are_same_member(each.signed.closure.member, closure.member, state)]
         if all(each.signed.closure.time_ms < closure.time_ms for each in same):
             self._store(closure.subject, [*(each for each in known if each not in same), new])
 
-    def _store(self, subject: bytes, closures: list[StoredClosure]) -> None:
+    def _store(self, subject: bytes, closures: list[StoredHold]) -> None:
         self._rows.put(subject, msgspec.msgpack.encode(closures))
 
     # --- Placing holds ------------------------------------------------------------------------------------------------
 
-    async def freeze(self, patient: bytes, cause: Cause, *, is_frozen: bool = True) -> None:
+    async def freeze(self, patient: bytes, cause: ChangeCause, *, is_frozen: bool = True) -> None:
         """Freeze a chart for everybody, or end this member's freeze of it."""
         await self._close(patient, int(is_frozen), cause)
 
-    async def misfile(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
+    async def mark_misfiled(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
         """Block the first ``count`` versions of another patient's record, and tell that patient who has read it."""
         await self._close(versions[0], count, None)
         if right_patient:
             await in_thread(self._tell_of_reads, right_patient, versions)
 
-    async def _close(self, subject: bytes, count: int, cause: Cause | None) -> None:
+    async def _close(self, subject: bytes, count: int, cause: ChangeCause | None) -> None:
         context, custodian, others = self._context, self._context.custodian, self._others()
         async with self._changing:
             known = (each.signed.closure for each in await in_thread(self._load, subject))
-            own = next((each for each in known if are_one(each.member, context.member, context.state)), None)
+            own = next((each for each in known if are_same_member(each.member, context.member, context.state)), None)
             if count != (own.count if own else 0):
-                closure = Closure(context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0))
+                closure = ChartHold(
+                    context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0)
+                )
                 signature = sign(custodian.service_seed, _preimage(custodian.chain_id, closure))
-                signed = SignedClosure(closure, custodian.service_key, signature)
-                await in_thread(self._keep, StoredClosure(signed, cause, others))
+                signed = SignedHold(closure, custodian.service_key, signature)
+                await in_thread(self._keep, StoredHold(signed, cause, others))
                 self._informed.clear()
-                self.want(*others)
+                self.enqueue(*others)
 
-    async def adopt(self, old: DataKeys) -> None:
+    async def adopt(self, old: DataKeyStore) -> None:
         """Add the holds in a predecessor's store."""
         rows = await in_thread(lambda: [row for _, row in old.rows(_KIND).items()], reads_only=True)
         await self._accept([each.signed for row in rows for each in _decode(row)])
 
     def _others(self) -> tuple[str, ...]:
         state = self._context.state
-        return tuple(name for name in acting_names(MEMBER_NAMES.get(state), state) if name != self._context.member)
+        return tuple(
+            name for name in active_member_names(MEMBER_NAMES.get(state), state) if name != self._context.member
+        )
 
     # --- The exchange -------------------------------------------------------------------------------------------------
 
@@ -205,17 +210,17 @@ class Closures(Follower[str]):
             await self._has_asked.wait()
 
     @override
-    async def keys_due(self) -> set[str]:
+    async def pending_jobs(self) -> set[str]:
         """Return the members with which no exchange has ended since the start, or since the newest hold."""
         return {*self._others()} - self._informed
 
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Exchange holds with these members. One that is offline, or runs 0.6.0, is due again at the next scan."""
-        due = {*keys} & await self.keys_due()
+        due = {*keys} & await self.pending_jobs()
         self._informed |= due
         try:
-            due = {*await unfinished_of(due, self._exchange_with)}
+            due = {*await run_jobs_concurrently(due, self._exchange_with)}
         finally:
             self._informed -= due
         self._has_asked.set()
@@ -224,9 +229,9 @@ class Closures(Follower[str]):
     async def _exchange_with(self, member: str) -> bool:
         """Fetch a member's holds once, and send it the pending ones. Return whether it responded."""
 
-        async def ask(closures: tuple[SignedClosure, ...], after: bytes | None) -> tuple[SignedClosure, ...] | None:
-            request = ClosureExchange(closures, self._context.ledger.head.height, after)
-            return await CLOSURES_SERVICE.ask(self._context.peers, member, request)
+        async def ask(closures: tuple[SignedHold, ...], after: bytes | None) -> tuple[SignedHold, ...] | None:
+            request = HoldExchangeRequest(closures, self._context.ledger.head.height, after)
+            return await HOLDS_SERVICE.try_request(self._context.peers, member, request)
 
         after = None if member in self._fetched else b""
         while after is not None:
@@ -241,10 +246,10 @@ class Closures(Follower[str]):
             if await ask(some, None) is None:
                 return False
             async with self._changing:
-                await in_thread(self._note_delivery, member, some)
+                await in_thread(self._mark_delivered, member, some)
         return True
 
-    def _note_delivery(self, member: str, closures: Iterable[SignedClosure]) -> None:
+    def _mark_delivered(self, member: str, closures: Iterable[SignedHold]) -> None:
         for signed in closures:
             stored = [
                 replace(each, owed_to=tuple({*each.owed_to} - {member})) if each.signed == signed else each
@@ -252,34 +257,34 @@ class Closures(Follower[str]):
             ]
             self._store(signed.closure.subject, stored)
 
-    @CLOSURES_SERVICE.handler
-    async def on_exchange(self, peer: str, request: ClosureExchange) -> tuple[SignedClosure, ...] | None:
+    @HOLDS_SERVICE.handler
+    async def on_exchange(self, peer: str, request: HoldExchangeRequest) -> tuple[SignedHold, ...] | None:
         """Store a member's holds, and return a page of its own and of this member's."""
         if request.closures and not await self._context.catch_up(request.height):
             return None
         await self._accept(request.closures)
         return () if request.after is None else await in_thread(self._page, peer, request.after, reads_only=True)
 
-    def _page(self, peer: str, after: bytes) -> tuple[SignedClosure, ...]:
+    def _page(self, peer: str, after: bytes) -> tuple[SignedHold, ...]:
         state, pair = self._context.state, (peer, self._context.member)
         later = [each.signed for each in self._all() if each.signed.closure.subject > after]
-        wanted = [each for each in later if present_name(each.closure.member, state) in pair]
+        wanted = [each for each in later if current_member_name(each.closure.member, state) in pair]
         subjects = set(nsmallest(PAGE_LENGTH, {each.closure.subject for each in wanted}))
         return tuple(each for each in wanted if each.closure.subject in subjects)
 
-    async def _accept(self, closures: Sequence[SignedClosure]) -> list[bytes]:
+    async def _accept(self, closures: Sequence[SignedHold]) -> list[bytes]:
         """Store the valid holds, and return their subjects."""
 
         def accept() -> list[bytes]:
             valid = [*filter(self._is_valid, closures)]
             for each in valid:
-                self._keep(StoredClosure(each))
+                self._keep(StoredHold(each))
             return [each.closure.subject for each in valid]
 
         async with self._changing:
             return await in_thread(accept) if closures else []
 
-    def _is_valid(self, signed: SignedClosure) -> bool:
+    def _is_valid(self, signed: SignedHold) -> bool:
         """Attack: a member returns a hold that this one never made, or a false end of a freeze."""
         state, closure = self._context.state, signed.closure
         owner = MEMBER_KEYS.get(state, signed.key)
@@ -295,21 +300,21 @@ class Closures(Follower[str]):
         return bool(PEOPLE.get(state, closure.subject) or RECORDS.get(state, closure.subject))
 
 
-def freezes_all(state: StateReader, member: str, patient: bytes) -> bool:
+def freeze_covers_all_custodians(state: StateReader, member: str, patient: bytes) -> bool:
     """Tell whether a member's freeze covers other hospitals' records too: it is, or was, the patient's hospital."""
     person = PEOPLE.get(state, patient)
     hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
-    return any(are_one(member, each, state) for each in hospitals)
+    return any(are_same_member(member, each, state) for each in hospitals)
 
 
-def _decode(row: bytes) -> list[StoredClosure]:
-    return msgspec.msgpack.decode(row, type=list[StoredClosure])
+def _decode(row: bytes) -> list[StoredHold]:
+    return msgspec.msgpack.decode(row, type=list[StoredHold])
 
 
 def _has_made(state: StateReader, member: str, versions: Iterable[bytes]) -> bool:
     entries = (RECORDS.get(state, version) for version in versions)
-    return any(each and are_one(member, each.custodian, state) for each in entries)
+    return any(each and are_same_member(member, each.custodian, state) for each in entries)
 
 
-def _preimage(chain_id: bytes, closure: Closure) -> bytes:
+def _preimage(chain_id: bytes, closure: ChartHold) -> bytes:
     return b"CARETRACE/closure/1" + chain_id + encode(closure)

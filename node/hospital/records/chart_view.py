@@ -5,14 +5,14 @@ from functools import cached_property, lru_cache
 
 from caretrace.protocol.codes import HIDDEN_LABEL
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.identity_keys import Facts, short_name
+from node.formats.analysis.identity_keys import IdentityKeys, to_relative_reference
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.hospital.records.classification import DeniedTopics, Topics
-from node.hospital.records.fact_store import KnownRecords
+from node.hospital.records.classification import DeniedTopics, RecordLabels
+from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.held_records import denied_records, find_label_key
 from node.hospital.records.identity_index import FactIndex, Key, VersionFacts
 from node.hospital.records.label_tags import has_hidden_labels, read_labels
-from node.hospital.records.record_identity import Document, is_lookalike, is_unchanged, name_keys, search_keys
+from node.hospital.records.record_identity import VersionedRecord, is_lookalike, is_unchanged, name_keys, search_keys
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_kinds, load_versions
 
@@ -22,7 +22,7 @@ DIGESTS_KEPT = 4096
 """A request needs the digest of each text three times: to pair its resource, to decide about it, and to store it."""
 
 
-class PatientFile:
+class ChartView:
     """Finds a patient's records by facts and names: the stored ones, and those that a request is about to add.
 
     Records are named by their first version.
@@ -30,8 +30,8 @@ class PatientFile:
     All methods block on the disk. It remembers what it has read from the ledger, so use it for one request only.
     """
 
-    def __init__(self, known: KnownRecords, patient: bytes, size_bytes: int = 0) -> None:
-        """Read the patient's facts if they are not in memory. ``KnownRecords.index_of`` explains ``size_bytes``."""
+    def __init__(self, known: RecordFactStore, patient: bytes, size_bytes: int = 0) -> None:
+        """Read the patient's facts if they are not in memory. ``RecordFactStore.index_of`` explains ``size_bytes``."""
         self.patient = patient
         self.size_bytes = size_bytes
         self.stored = known.index_of(patient, size_bytes)
@@ -39,16 +39,16 @@ class PatientFile:
         self._known = known
         self._state = known.ledger.state
         self._planned = FactIndex()
-        self._documents: dict[str, Document | None] = {}
+        self._documents: dict[str, VersionedRecord | None] = {}
 
-    def document(self, record: str) -> Document | None:
+    def document(self, record: str) -> VersionedRecord | None:
         """Return a record; None if this member has no facts of it, or the ledger has refused it."""
         if record not in self._documents:
             versions = [*self.versions(record).values(), *self._planned.versions(record).values()]
             self._documents[record] = self._document(record, versions)
         return self._documents[record]
 
-    def documents(self) -> list[Document]:
+    def documents(self) -> list[VersionedRecord]:
         """Return all stored records, the oldest first."""
         return [document for record in self.stored.all_records() if (document := self.document(record))]
 
@@ -75,7 +75,7 @@ class PatientFile:
         registered = load_versions(self._state, first) if RECORDS.get(self._state, first) else ()
         return [*dict.fromkeys((*registered, *pending))]
 
-    def of_another_patient(self, version: bytes) -> Document | None:
+    def of_another_patient(self, version: bytes) -> VersionedRecord | None:
         """Return a record of this member that is in another patient's chart."""
         entry = RECORDS.get(self._state, version)
         if entry is None or entry.patient == self.patient:
@@ -83,22 +83,22 @@ class PatientFile:
         versions = (self._known.find(each) for each in load_versions(self._state, version))
         return self._document(self._known.first_of(version), [each for each in versions if each])
 
-    def plan(self, record: str, facts: Facts) -> None:
+    def plan(self, record: str, facts: IdentityKeys) -> None:
         """Suppose that a record gets a version, so that later entries of the request are compared with it."""
         count = len(self._planned.versions(record))
         self._planned.add(f"{record} {count}".encode(), VersionFacts(self.patient, record, facts))
         self._documents.pop(record, None)
 
-    def near(self, facts: Facts, *more: Key) -> list[Document]:
+    def near(self, facts: IdentityKeys, *more: Key) -> list[VersionedRecord]:
         """Return all records that a resource may belong to, and those that are listed under ``more``."""
         return self._listed((*search_keys(facts), *more))
 
-    def near_delivery(self, facts: Facts, *more: Key) -> list[Document]:
+    def near_delivery(self, facts: IdentityKeys, *more: Key) -> list[VersionedRecord]:
         """Like ``near``, but quick for a resource that comes again unchanged, however many others look alike."""
         named = self._listed((*name_keys(facts), *more))
         return named if is_unchanged(named, facts) else self.near(facts, *more)
 
-    def near_paired(self, facts: Facts, *more: Key) -> list[Document]:
+    def near_paired(self, facts: IdentityKeys, *more: Key) -> list[VersionedRecord]:
         """Like ``near_delivery``, without mere lookalikes. ``more`` lists those that the pairing has found."""
         named = self._listed((*name_keys(facts), *more))
         if is_unchanged(named, facts):
@@ -111,9 +111,9 @@ class PatientFile:
         if record := self._known.record_named(name, self.patient):
             return record
         found = self._listed([("name", self.digest(name))])
-        if not found and short_name(name) != name:
+        if not found and to_relative_reference(name) != name:
             # Exports without a ``fullUrl`` still refer by the whole address.
-            found = self._listed([("name", self.digest(short_name(name)))])
+            found = self._listed([("name", self.digest(to_relative_reference(name)))])
             found = [each for each in found if any(one.system == system and not one.server for one in each.addresses)]
         if not found and self.stored.has_old_records and (old := self._known.named_earlier(self.patient, name)):
             return self._known.first_of(old) if RECORDS.get(self._state, old) else ""
@@ -122,7 +122,7 @@ class PatientFile:
         found.sort(key=lambda each: (each.is_erased, all(one.system != system for one in each.addresses)))
         return found[0].record if found else ""
 
-    def topics(self, record: str) -> Topics:
+    def topics(self, record: str) -> RecordLabels:
         """Return the labels of a record's newest registered version, and the category ``genetics``."""
         registered = [(each, entry) for each in self.ids(record) if (entry := RECORDS.get(self._state, each))]
         topics = set[str]()
@@ -132,10 +132,10 @@ class PatientFile:
                 topics |= {HIDDEN_LABEL} if has_hidden_labels(entry.tags, self._label_key) else set()
             topics |= {GENETICS} & {*load_kinds(self._state, version, entry).categories}
         for version in self.ids(record)[len(registered) :]:
-            about = self._known.deposits.about(version)
+            about = self._known.deposits.pending_metadata(version)
             topics |= {*about.sensitivities, *{GENETICS} & {*about.categories}} if about else set()
         lifted = self.lifted(record)
-        return Topics(frozenset(topics), frozenset(each for each in topics if self.digest(each) in lifted))
+        return RecordLabels(frozenset(topics), frozenset(each for each in topics if self.digest(each) in lifted))
 
     def was_genetic(self, record: str) -> bool:
         """Tell whether a registered version of a record has the category ``genetics``."""
@@ -178,12 +178,12 @@ class PatientFile:
         found = (each for each in self._listed([("name", name)]) if each.newest.address.name == name)
         return next((each.record for each in found if each.record != beside), "")
 
-    def containing(self, medicine: str) -> list[Document]:
+    def containing(self, medicine: str) -> list[VersionedRecord]:
         """Return the records into which the Medication with this name was inserted."""
-        found = self._listed([("follows", self.digest(short_name(medicine)))])
+        found = self._listed([("follows", self.digest(to_relative_reference(medicine)))])
         return [each for each in found if each.newest.inserted and not each.is_erased]
 
-    def erased_whole(self, facts: Facts) -> str:
+    def erased_whole(self, facts: IdentityKeys) -> str:
         """Return an erased record that a new resource is a part of; empty if there is none, or another one is here."""
         wholes = self._listed([*(("part", name) for name in facts.names), *(("name", name) for name in facts.wholes)])
         return wholes[0].record if wholes and all(each.is_erased for each in wholes) else ""
@@ -197,17 +197,19 @@ class PatientFile:
         keys += [(named_as, name) for name in document.names if named_as]
         return [each.record for each in self._listed(keys) if each.record != record and not each.is_erased]
 
-    def _listed(self, keys: Iterable[Key]) -> list[Document]:
+    def _listed(self, keys: Iterable[Key]) -> list[VersionedRecord]:
         indexes = self.stored, self._planned
         records = dict.fromkeys(record for key in keys for index in indexes for record in index.records(key))
         return [document for record in records if (document := self.document(record))]
 
-    def _document(self, record: str, versions: list[VersionFacts]) -> Document | None:
+    def _document(self, record: str, versions: list[VersionFacts]) -> VersionedRecord | None:
         facts = tuple(each.facts for each in versions if each.facts)
         if not facts or versions[-1].is_joined:
             return None
         ids = self.ids(record)
-        return Document(record, facts, bool(ids) and self._known.is_erased(ids[-1]), not self._shut.isdisjoint(ids))
+        return VersionedRecord(
+            record, facts, bool(ids) and self._known.is_erased(ids[-1]), not self._shut.isdisjoint(ids)
+        )
 
     @cached_property
     def _shut(self) -> set[bytes]:

@@ -15,20 +15,20 @@ from caretrace.protocol.codes import SENSITIVITIES, supported_categories
 from node.formats.analysis.classification import (
     WRITTEN,
     Classification,
-    StatedFacts,
-    classify,
-    days_of,
-    in_order,
-    is_dated,
+    ClassificationHints,
+    classify_resource,
+    clinical_dates_of,
+    has_date,
+    sort_strictest_first,
 )
 from node.formats.analysis.identity_keys import NOT_STRICT, RESULTS
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.fhir.file_formats import resource_in_pieces
+from node.formats.fhir.file_formats import read_stream_as_resource
 from node.hospital.member.custodian import Custodian
-from node.hospital.records.held_records import Details, HeldRecords, read_details, show_date
+from node.hospital.records.held_records import HeldRecords, RecordDetails, format_record_date, read_record_details
 from node.hospital.records.label_tags import read_labels
-from node.hospital.records.uploads import About
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, acts_for
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.protocol import version_in_force
@@ -36,7 +36,9 @@ from node.ledger.contracts.record_state import load_holders, load_versions
 from storage.ledger import Ledger
 
 
-def filed_by(resource: dict[str, Any], about: About, now_ms: int, version: int) -> tuple[About, Classification]:
+def classify_with_metadata(
+    resource: dict[str, Any], about: RecordMetadata, now_ms: int, version: int
+) -> tuple[RecordMetadata, Classification]:
     """Combine the classification of a resource with the statements of its sender. Return both results.
 
     Categories that the protocol ``version`` does not have are left out.
@@ -44,8 +46,8 @@ def filed_by(resource: dict[str, Any], about: About, now_ms: int, version: int) 
     year_max = datetime.fromtimestamp(now_ms / 1000, UTC).year + 1
     first, last = (f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}" for day in about.days)
     days = None if about.days == UNDATED else (first, last)
-    found = classify(
-        resource, None, year_max, StatedFacts(about.categories, days, about.sensitivities, about.not_about)
+    found = classify_resource(
+        resource, None, year_max, ClassificationHints(about.categories, days, about.sensitivities, about.not_about)
     )
     numbers = tuple(int(day.replace("-", "")) for day in (found.first_day, found.last_day) if day)
     # Leave out the resource's labels that are not sensitivities. If the sender states one, it is refused later.
@@ -55,7 +57,7 @@ def filed_by(resource: dict[str, Any], about: About, now_ms: int, version: int) 
         categories=supported_categories(found.categories, version),
         sensitivities=(*found.labels, *unknown),
         days=(numbers[0], numbers[1]) if numbers else UNDATED,
-        is_written_date=days_of(resource, year_max).guess == WRITTEN,
+        is_written_date=clinical_dates_of(resource, year_max).guess == WRITTEN,
     )
     return joined, found
 
@@ -66,17 +68,17 @@ def filed_by(resource: dict[str, Any], about: About, now_ms: int, version: int) 
 # pass their labels down. The category ``genetics`` counts as a label.
 
 
-class Topics(NamedTuple):
+class RecordLabels(NamedTuple):
     """The labels of a record. Those in ``lifted`` say nothing about its parts, so they do not go down."""
 
     all: frozenset[str]
     lifted: frozenset[str] = frozenset()
 
 
-class Relations(Protocol):
+class RecordRelations(Protocol):
     """The records of one patient, by the ids of their first versions."""
 
-    def topics(self, record: str) -> Topics:
+    def topics(self, record: str) -> RecordLabels:
         """Return the labels that a record has now."""
 
     def denied(self, record: str) -> Iterable[str]:
@@ -98,9 +100,9 @@ class Relations(Protocol):
         """Return the encounter and the medicine of a record."""
 
 
-def spread(delivered: Mapping[str, Topics], file: Relations) -> dict[str, Topics]:
+def propagate_labels(delivered: Mapping[str, RecordLabels], file: RecordRelations) -> dict[str, RecordLabels]:
     """Propagate labels between related records. Return those of the delivered and the changed records."""
-    passing = _Passing(delivered, file)
+    passing = _LabelPropagation(delivered, file)
     for record in delivered:
         for whole in (*file.wholes(record), *file.follows(record)):
             passing.down(whole, record)
@@ -117,10 +119,10 @@ def spread(delivered: Mapping[str, Topics], file: Relations) -> dict[str, Topics
     return passing.found
 
 
-class _Passing:
+class _LabelPropagation:
     """The labels that records have so far, and the records whose labels must still be passed on."""
 
-    def __init__(self, delivered: Mapping[str, Topics], file: Relations) -> None:
+    def __init__(self, delivered: Mapping[str, RecordLabels], file: RecordRelations) -> None:
         self.found = dict(delivered)
         self.pending = dict.fromkeys(delivered)
         self._file = file
@@ -137,14 +139,14 @@ class _Passing:
             is_genetic = self._file.type(whole) in RESULTS or self._file.type(part) == "Binary"
             self._give(part, given if is_genetic else given - {GENETICS}, goes_up=False)
 
-    def _topics(self, record: str) -> Topics:
+    def _topics(self, record: str) -> RecordLabels:
         return self.found.get(record) or self._file.topics(record)
 
     def _give(self, record: str, given: frozenset[str], *, goes_up: bool) -> None:
         before = self._topics(record)
         if missing := given - before.all:
             missing -= {*self._file.denied(record)}
-        after = Topics(before.all | missing, before.lifted | missing if goes_up else before.lifted - given)
+        after = RecordLabels(before.all | missing, before.lifted | missing if goes_up else before.lifted - given)
         if after != before:
             self.found[record], self.pending[record] = after, None
 
@@ -156,23 +158,23 @@ class _Passing:
 class DeniedTopics:
     """Topics that a record is not about: labels, or the category ``genetics``. All methods block on the disk."""
 
-    def __init__(self, ledger: Ledger, data_keys: DataKeys) -> None:
+    def __init__(self, ledger: Ledger, data_keys: DataKeyStore) -> None:
         """Store the topics with the data keys, so that every backup has them."""
         self._ledger = ledger
         self._data_keys = data_keys
 
     def find(self, record: bytes) -> tuple[str, ...]:
         """Return the topics that were denied for a record, or for a record that it corrects."""
-        found = self._data_keys.find_known(self._name(record))
+        found = self._data_keys.get_value(self._name(record))
         return tuple(found.decode().split()) if found else ()
 
     def keep(self, record: bytes, topics: Iterable[str]) -> None:
         """Store all topics that were denied for a record and its corrections. They replace the stored ones."""
         denied = tuple(sorted(set(topics)))
         if denied != self.find(record):
-            self._data_keys.keep_known(self._name(record), " ".join(denied).encode())
+            self._data_keys.put_value(self._name(record), " ".join(denied).encode())
 
-    def applied(self, record: bytes, about: About) -> About:
+    def applied(self, record: bytes, about: RecordMetadata) -> RecordMetadata:
         """Return the metadata for a record's correction, without denied topics that were only guessed again."""
         stated = {*about.categories, *about.sensitivities} - {*about.guessed}
         denied = ({*self.find(record)} - stated) | {*about.not_about}
@@ -206,18 +208,18 @@ class ReviewedRecord(msgspec.Struct, frozen=True, kw_only=True):
     entry: RecordEntry
     size_bytes: int
     resource: dict[str, Any]
-    stored: Details
-    right: About
+    stored: RecordDetails
+    right: RecordMetadata
     wrong: tuple[str, ...]
     guesses: tuple[str, ...]
     is_withdrawn: bool
 
-    def corrected(self, record: bytes) -> About:
+    def corrected(self, record: bytes) -> RecordMetadata:
         """Return the metadata for a correction of the record; ``record`` is its id."""
         return replace(self.right, amends=record, withdraws=self.is_withdrawn, overrides=("category", "date"))
 
 
-class MisfiledRecords:
+class ClassificationReviewer:
     """Compares the records of one custodian with their content. All methods block on the disk."""
 
     def __init__(
@@ -225,7 +227,7 @@ class MisfiledRecords:
         custodian: Custodian,
         ledger: Ledger,
         held: HeldRecords,
-        data_keys: DataKeys,
+        data_keys: DataKeyStore,
         wall_ms: Callable[[], int],
     ) -> None:
         """Review the records that ``custodian`` holds."""
@@ -255,19 +257,21 @@ class MisfiledRecords:
         entry = RECORDS.get(self._ledger.state, record)
         if entry is None or not self._is_current(record, entry):
             return None
-        resource = resource_in_pieces(self._held.content(record, entry))
+        resource = read_stream_as_resource(self._held.content(record, entry))
         if resource is None:
             return None
         location = self._data_keys.locate(record, entry.pointer, entry.commitment)
-        stored = read_details(entry, location)
+        stored = read_record_details(entry, location)
         denied = tuple(dict.fromkeys((*self.denied.find(record), *not_about)))
         stated = tuple(category for category in stored.categories if category not in {*unstated, *denied})
         is_unrecognised = stated == (UNRECOGNISED,)
         days = self._stated_days(resource, stored)
-        about = About(patient=entry.patient, categories=() if is_unrecognised else stated, days=days, not_about=denied)
-        right, found = filed_by(resource, about, self._wall_ms(), version_in_force(self._ledger.state))
+        about = RecordMetadata(
+            patient=entry.patient, categories=() if is_unrecognised else stated, days=days, not_about=denied
+        )
+        right, found = classify_with_metadata(resource, about, self._wall_ms(), version_in_force(self._ledger.state))
         if is_unrecognised:
-            right = replace(right, categories=in_order((*right.categories, UNRECOGNISED)))
+            right = replace(right, categories=sort_strictest_first((*right.categories, UNRECOGNISED)))
         checks = {
             "category": set(right.categories) != set(stored.categories),
             "date": right.days != stored.days,
@@ -293,12 +297,12 @@ class MisfiledRecords:
             and load_holders(state, record, entry).requested_ms is None
         )
 
-    def _stated_days(self, resource: dict[str, Any], stored: Details) -> tuple[int, int]:
+    def _stated_days(self, resource: dict[str, Any], stored: RecordDetails) -> tuple[int, int]:
         """Return the stored days if somebody has stated them. Days from the resource itself may be wrong."""
-        day = show_date(stored.days)
-        return UNDATED if day and is_dated(resource, day) else stored.days
+        day = format_record_date(stored.days)
+        return UNDATED if day and has_date(resource, day) else stored.days
 
-    def _is_wrongly_labelled(self, entry: RecordEntry, right: About) -> bool:
+    def _is_wrongly_labelled(self, entry: RecordEntry, right: RecordMetadata) -> bool:
         """Tell whether a record lacks a label, or has one that was denied."""
         key = self._data_keys.find_label_key(entry.patient) if entry.tags else None
         labels, needed = {label.code for label in read_labels(entry.tags, key).values()}, {*right.sensitivities}

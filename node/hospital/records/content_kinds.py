@@ -9,7 +9,7 @@ from caretrace.keys.encryption import (
 )
 from node.formats.analysis.identity_keys import title_of
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import may_have_text, resource_in
+from node.formats.fhir.file_formats import may_have_text, read_file_as_resource
 
 _BEGINNINGS = {
     b"%PDF-": "application/pdf",
@@ -29,24 +29,24 @@ class ContentKind(NamedTuple):
     title: str
 
 
-def kind_of_blob(data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int) -> ContentKind:
+def detect_blob_kind(data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int) -> ContentKind:
     """Return the type and title of a record from the first chunk of its ciphertext, which has ``size_bytes`` in all.
 
     Raises:
         BlobError: the chunk is damaged, or does not match the commitment on the ledger.
     """
     if len(beginning) == size_bytes:
-        return kind_of(b"".join(decrypt_stream(data_key, [beginning], commitment)))
+        return detect_content_kind(b"".join(decrypt_stream(data_key, [beginning], commitment)))
     return ContentKind(_media_type(BlobOpener(data_key, commitment).update(beginning)), "")
 
 
-def kind_of(content: bytes) -> ContentKind:
+def detect_content_kind(content: bytes) -> ContentKind:
     """Return the type and title of a complete content."""
     content_type = _media_type(content)
     if content_type not in (_JSON, _XML):
         return ContentKind(content_type, "")
     try:
-        resource = resource_in(content)
+        resource = read_file_as_resource(content)
     except FhirError:
         resource = None
     if resource is None or resource["resourceType"] == "Binary":

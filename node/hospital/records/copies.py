@@ -28,25 +28,25 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import (
     CHUNK_BYTES_MAX,
     DETAIL_CHARACTERS_MAX,
-    Chunk,
+    CiphertextChunk,
     PeerRefusal,
     PeerUnreachableError,
     SealedKey,
     WithheldError,
-    withheld_for,
+    to_peer_refusal,
 )
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.records.access import Gatekeeper
-from node.hospital.records.erasure import destroy
-from node.hospital.records.held_records import ALL_READ, RecordLinks
-from node.hospital.records.release_policy import DENIED, words_for
-from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.records.erasure import destroy_record
+from node.hospital.records.held_records import ALL_READ, PartLinkService
+from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.records.release_policy import DENIED, refusal_message
+from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
-from node.ledger.contracts.record import must_give_back
-from node.ledger.contracts.record_state import keeping_members, load_holders, serving_members
+from node.ledger.contracts.record import must_destroy_copy
+from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, serving_members
 
 log = logging.getLogger("caretrace.custody")
 
@@ -78,8 +78,10 @@ class CopiedKey(Value, frozen=True, tag="copy"):
 
 
 COPY_REQUEST: Form[CopyRequest] = Form(CopyRequest, 64)
-COPY_ANSWER: Form[CopiedKey | Chunk | PeerRefusal] = Form(CopiedKey | Chunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
-COPY_SERVICE = PeerService("custody.copy", COPY_REQUEST, COPY_ANSWER, 10.0, withheld_for)
+COPY_ANSWER: Form[CopiedKey | CiphertextChunk | PeerRefusal] = Form(
+    CopiedKey | CiphertextChunk | PeerRefusal, CHUNK_BYTES_MAX + 1024
+)
+COPY_SERVICE = PeerService("custody.copy", COPY_REQUEST, COPY_ANSWER, 10.0, to_peer_refusal)
 DETAILS: Form[int] = Form(Uint, 9)
 
 
@@ -93,7 +95,7 @@ BEGIN_EVERY_S = 0.04
 CHECKED_BYTES_MAX = 64 << 20
 """Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the response too much."""
 
-T = TypeVar("T", Chunk, CopiedKey)
+T = TypeVar("T", CiphertextChunk, CopiedKey)
 
 
 class CopyError(Exception):
@@ -123,7 +125,7 @@ class FetchProgress(NamedTuple):
     come_bytes: int
 
 
-class _Arrival:
+class _PartialCopy:
     """The part of a copy that has arrived so far. Each chunk is checked before it is stored.
 
     Attributes:
@@ -161,11 +163,11 @@ class _Arrival:
         self.come_bytes = 0
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether the copy is complete."""
         return self.come_bytes == self.size_bytes
 
-    async def take(self, chunk: Chunk) -> None:
+    async def append(self, chunk: CiphertextChunk) -> None:
         """Add the next chunk.
 
         Raises:
@@ -176,7 +178,7 @@ class _Arrival:
         await in_thread(self._file.write, chunk.data)
         self.come_bytes += len(chunk.data)
 
-    async def keep(self) -> None:
+    async def commit(self) -> None:
         """Make the copy available in the vault, if it matches the commitment on the ledger.
 
         Raises:
@@ -191,11 +193,16 @@ class _Arrival:
         self._file.abandon()
 
 
-class Copies:
+class RecordCopyService:
     """Sends copies to members that may have one, and fetches the copies that this member should hold."""
 
     def __init__(
-        self, context: MemberContext, gatekeeper: Gatekeeper, vault: Vault, data_keys: DataKeys, wholes: RecordLinks
+        self,
+        context: MemberContext,
+        gatekeeper: KeyReleaseService,
+        vault: Vault,
+        data_keys: DataKeyStore,
+        wholes: PartLinkService,
     ) -> None:
         """Send copies from ``vault`` and ``data_keys``, and store fetched copies there."""
         self._context = context
@@ -206,17 +213,17 @@ class Copies:
         self.on_kept: list[Callable[[bytes], None]] = []
         """Callbacks for each record whose copy is complete."""
         self._fetching = trio.Lock()
-        self._arrivals: dict[bytes, _Arrival] = {}
+        self._arrivals: dict[bytes, _PartialCopy] = {}
         # By record: the members that sent wrong content, with the error.
         self._false_answers: dict[bytes, dict[str, CopyError]] = {}
         # The members that have asked for the details of a record, and so store them with its copy.
         self._asked_for_details: set[tuple[str, bytes]] = set()
 
     @COPY_SERVICE.handler
-    async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | Chunk | PeerRefusal:
+    async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | CiphertextChunk | PeerRefusal:
         """Send the key, or a chunk of ciphertext, to a member that should hold a record."""
         try:
-            await self._gatekeeper.be_ready(request.height)
+            await self._gatekeeper.wait_until_ready(request.height)
             held = self._held(request.record, peer, must_be_permitted=request.offset != INTACT_OFFSET)
             # A custodian that has lost its record also gets it from a copy that was taken back.
             is_rescue = acts_for(peer, held.entry.custodian, self._context.state)
@@ -224,14 +231,14 @@ class Copies:
             location, clearance = await self._gatekeeper.find(request.record)
             if request.offset == DETAILS_OFFSET:
                 self._asked_for_details.add((peer, request.record))
-                return Chunk(sealed_size_bytes(location.size_bytes), encode(location.details))
+                return CiphertextChunk(sealed_size_bytes(location.size_bytes), encode(location.details))
             if request.offset == INTACT_OFFSET:
-                return Chunk(await in_thread(self._check, request.record, location, reads_only=True), b"")
+                return CiphertextChunk(await in_thread(self._check, request.record, location, reads_only=True), b"")
             if request.offset is None:
                 time_s = self._context.ledger.head.header.time_ms // 1000
                 if code := clearance.for_copy(self._context.state, peer, time_s):
                     why = "the patient has not permitted this member to have a copy"
-                    raise CopyError("record.not_permitted", why if code == DENIED else words_for(code))
+                    raise CopyError("record.not_permitted", why if code == DENIED else refusal_message(code))
                 key = await in_thread(self._data_keys.get, request.record)
                 log.info("sending %s the key for its copy of record %s", peer, request.record.hex())
                 # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.
@@ -243,7 +250,7 @@ class Copies:
             size_bytes = sealed_size_bytes(location.size_bytes)
             is_over = request.offset >= size_bytes
             data = b"" if is_over else await in_thread(self._vault.read, location.blob, request.offset)
-            return Chunk(size_bytes, data)
+            return CiphertextChunk(size_bytes, data)
         except (WithheldError, CopyError) as error:
             log.warning("refused to send a record copy to %s: %s", peer, error.code)
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
@@ -256,7 +263,7 @@ class Copies:
         size_bytes = sealed_size_bytes(location.size_bytes)
         if self._size_bytes(record) != size_bytes:
             raise CopyError("record.damaged", "this member has only a part of the record")
-        for _ in self._vault.pieces(location.blob, size_bytes) if size_bytes <= CHECKED_BYTES_MAX else ():
+        for _ in self._vault.chunks(location.blob, size_bytes) if size_bytes <= CHECKED_BYTES_MAX else ():
             pass
         return size_bytes
 
@@ -274,7 +281,7 @@ class Copies:
         if holders.requested_ms is not None:
             raise CopyError("record.erased", "the patient has asked for the record's erasure")
         time_s = self._context.ledger.head.header.time_ms // 1000
-        if must_be_permitted and must_give_back(self._context.state, member, record, entry, time_s):
+        if must_be_permitted and must_destroy_copy(self._context.state, member, record, entry, time_s):
             raise CopyError("record.not_permitted", f"the patient has revoked the copy at {member}")
         return _HeldRecord(entry, members)
 
@@ -333,7 +340,7 @@ class Copies:
         entry, state = RECORDS.get(self._context.state, record), self._context.state
         assert entry is not None, "a copy is of a registered record"
         request = CopyRequest(record, self._context.ledger.head.header.height, INTACT_OFFSET)
-        for member in keeping_members(state, record, load_holders(state, record, entry)):
+        for member in members_with_valid_copy(state, record, load_holders(state, record, entry)):
             if member == self._context.member or member in silent:
                 continue
             await trio.sleep(BEGIN_EVERY_S / 2)
@@ -360,9 +367,11 @@ class Copies:
         # Put it at the end. So the first arrival is the one that was requested least recently.
         self._arrivals[record] = arrival
         until, before_bytes = trio.current_time() + TURN_S, arrival.come_bytes
-        while not arrival.is_whole:
+        while not arrival.is_complete:
             try:
-                chunk, arrival.source = await self._from_any(record, held, Chunk, arrival.come_bytes, arrival.source)
+                chunk, arrival.source = await self._from_any(
+                    record, held, CiphertextChunk, arrival.come_bytes, arrival.source
+                )
             except CopyError as error:
                 if error.code == "custodian.unreachable" and arrival.come_bytes > before_bytes:
                     # Report the progress, so that the caller asks again.
@@ -370,19 +379,19 @@ class Copies:
                 raise
             if not chunk.data or arrival.come_bytes + len(chunk.data) > arrival.size_bytes:
                 raise BlobChangedError("the received content has the wrong length")
-            await arrival.take(chunk)
+            await arrival.append(chunk)
             if trio.current_time() >= until:
                 break
-        if arrival.is_whole:
+        if arrival.is_complete:
             await self._keep(record, arrival)
         return FetchProgress(arrival.size_bytes, arrival.come_bytes)
 
-    async def _start(self, record: bytes, held: _HeldRecord) -> _Arrival:
+    async def _start(self, record: bytes, held: _HeldRecord) -> _PartialCopy:
         await trio.sleep(BEGIN_EVERY_S)
         details, first = await self._details(record, held)
         await self.wholes.follow(held.entry.patient)
         if acts_for(self._context.member, held.entry.custodian, self._context.state):
-            await in_thread(self._data_keys.forget_known, ALL_READ)
+            await in_thread(self._data_keys.erase_value, ALL_READ)
         while True:
             copied, source = await self._from_any(record, held, CopiedKey, first=first)
             try:
@@ -396,7 +405,7 @@ class Copies:
 
     async def _details(self, record: bytes, held: _HeldRecord) -> tuple[int, str]:
         """Ask for the details of a record. Also return which member answered."""
-        answer, source = await self._from_any(record, held, Chunk, DETAILS_OFFSET)
+        answer, source = await self._from_any(record, held, CiphertextChunk, DETAILS_OFFSET)
         # An older release has no details. It treats the offset as one beyond the end, and answers with no data.
         if not answer.data:
             return 0, source
@@ -407,11 +416,11 @@ class Copies:
 
     def _new_arrival(
         self, record: bytes, entry: RecordEntry, data_key: bytes, copied: CopiedKey, details: int, source: str
-    ) -> _Arrival:
+    ) -> _PartialCopy:
         before = None
         with suppress(SealError):
             before = self._data_keys.locate(record, entry.pointer, entry.commitment)
-        return _Arrival(self._vault, data_key, entry.commitment, copied, details, source, before)
+        return _PartialCopy(self._vault, data_key, entry.commitment, copied, details, source, before)
 
     def _opened(self, record: bytes, entry: RecordEntry, copied: CopiedKey) -> bytes:
         # Attack: with a false day, consents for records of other years would permit reading the copy.
@@ -420,8 +429,8 @@ class Copies:
         meant = CopyFor(self._context.custodian.chain_id, record, self._context.member, entry.commitment)
         return open_copied_key(self._context.custodian.encryption_secrets, copied.sealed_key, meant)
 
-    async def _keep(self, record: bytes, arrival: _Arrival) -> None:
-        await arrival.keep()
+    async def _keep(self, record: bytes, arrival: _PartialCopy) -> None:
+        await arrival.commit()
         del self._arrivals[record]
         self._false_answers.pop(record, None)
         location = arrival.location
@@ -434,7 +443,7 @@ class Copies:
                 for listener in self.on_kept:
                     listener(record)
             except CopyError:
-                await in_thread(destroy, self._vault, self._data_keys, record)
+                await in_thread(destroy_record, self._vault, self._data_keys, record)
                 raise
             finally:
                 if arrival.before:
@@ -467,7 +476,7 @@ class Copies:
         silent = [error for error in errors if error.code == "custodian.unreachable"]
         raise next(iter(silent or errors), CopyError("record.not_held", "no other member holds the record"))
 
-    async def _ask(self, member: str, request: CopyRequest) -> Chunk | CopiedKey:
+    async def _ask(self, member: str, request: CopyRequest) -> CiphertextChunk | CopiedKey:
         try:
             answer = await COPY_SERVICE.request(self._context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:

@@ -13,14 +13,14 @@ from caretrace.protocol.codes import EMERGENCY_ROLES
 from caretrace.protocol.record import ReleaseRecord, release_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import why_refused
+from node.hospital.member.custodian import wait_for_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import find_label_key
 from node.hospital.records.label_tags import has_hidden_labels, read_labels
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, acts_for
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record import RELEASES, clinician_of
+from node.ledger.contracts.record import RELEASES, clinician_by_key
 from node.ledger.contracts.record_state import load_versions
 
 WAITING_LABEL = "TBOO"
@@ -33,7 +33,7 @@ WAITS = "record.waits"
 _RELEASED = b"released "
 
 
-class ReleaseError(Exception):
+class DelayedReleaseError(Exception):
     """A record is not released to its patient.
 
     Attributes:
@@ -46,16 +46,16 @@ class ReleaseError(Exception):
         self.code = code
 
 
-def why_waits(custodian: str, until_ms: int) -> str:
+def format_delay_message(custodian: str, until_ms: int) -> str:
     """Return the message for a patient who has to wait."""
     until = datetime.fromtimestamp(until_ms / 1000, UTC).isoformat(timespec="minutes").replace("+00:00", "Z")
     return f"the patient can read this record at {until}, or as soon as a clinician of {custodian} releases it"
 
 
-class WaitingRecords:
+class DelayedReleases:
     """Delays a patient's access to records labelled TBOO until a clinician releases them."""
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Store releases with the data keys."""
         self._context = context
         self._data_keys = data_keys
@@ -95,31 +95,34 @@ class WaitingRecords:
         # Attack: a hospital corrects a record repeatedly, so that its patient can never read the newest version.
         begun_ms = min([entry.time_ms, *(each.time_ms for each in earlier if each and is_labelled(each.tags))])
         until_ms = begun_ms + WAIT_MS_MAX
-        return None if now_ms >= until_ms or self._data_keys.find_known(_RELEASED + record) else until_ms
+        return None if now_ms >= until_ms or self._data_keys.get_value(_RELEASED + record) else until_ms
 
     async def release(self, record: bytes, signing_key: bytes, signature: bytes) -> None:
         """Release a waiting record to its patient. A clinician of this hospital must have signed ``release_preimage``.
 
         Raises:
-            ReleaseError: the record is not waiting here, the signer is not a clinician of this hospital, or the ledger
+            DelayedReleaseError: the record is not waiting here, the signer is not a clinician of this hospital, or the
+            ledger
                 refuses the release.
         """
         entry = RECORDS.get(self._context.state, record)
         is_own = entry is not None and acts_for(self._context.member, entry.custodian, self._context.state)
         if not is_own or (await self.until([record])) == [None]:
-            raise ReleaseError("release.not_waiting", f"{self._context.member} has no such record awaiting release")
+            raise DelayedReleaseError(
+                "release.not_waiting", f"{self._context.member} has no such record awaiting release"
+            )
         state, now_ms = self._context.state, max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
-        did = clinician_of(state, self._context.member, signing_key, now_ms // 1000)
+        did = clinician_by_key(state, self._context.member, signing_key, now_ms // 1000)
         if did is None:
             roles = ", ".join(sorted(EMERGENCY_ROLES))
             detail = f"the signer must have one of these roles at {self._context.member}: {roles}"
-            raise ReleaseError("release.not_permitted", detail)
+            raise DelayedReleaseError("release.not_permitted", detail)
         try:
             verify_signature(signing_key, release_preimage(self._context.custodian.chain_id, record), signature)
         except SignatureError as error:
-            raise ReleaseError(error.code, str(error)) from None
+            raise DelayedReleaseError(error.code, str(error)) from None
         if version_in_force(state) < 1:
-            await in_thread(self._data_keys.keep_known, _RELEASED + record, did)
+            await in_thread(self._data_keys.put_value, _RELEASED + record, did)
             return
         # From version 1 on, the release is a transaction on the ledger, so that the patient sees who released the
         # record.
@@ -127,14 +130,14 @@ class WaitingRecords:
         _, envelope = self._context.custodian.sign(now_ms // 1000 + RELEASE_LIFETIME_S, "record.released", call)
         (answer,) = await self._context.submit((envelope,))
         if not isinstance(answer, bytes):
-            raise ReleaseError(answer.code, answer.detail)
-        refused = await why_refused(self._context.ledger, self._context.commits, answer, RELEASE_TIMEOUT_S)
+            raise DelayedReleaseError(answer.code, answer.detail)
+        refused = await wait_for_refusal(self._context.ledger, self._context.commits, answer, RELEASE_TIMEOUT_S)
         # Another clinician may have released it at the same time.
         if refused and refused[0] != "release.known":
-            raise ReleaseError(*refused)
+            raise DelayedReleaseError(*refused)
 
 
-def adopt_release(own: DataKeys, old: DataKeys, record: bytes) -> None:
+def copy_predecessor_release(own: DataKeyStore, old: DataKeyStore, record: bytes) -> None:
     """Copy a clinician's release of a delayed record from a predecessor's store."""
-    if clinician := old.find_known(_RELEASED + record):
-        own.keep_known(_RELEASED + record, clinician)
+    if clinician := old.get_value(_RELEASED + record):
+        own.put_value(_RELEASED + record, clinician)

@@ -26,23 +26,23 @@ from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasur
 from caretrace.protocol.transaction import calls_of, derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.records.held_records import Knowledge
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.records.held_records import AccessFactsReader
 from node.hospital.records.search_index import erase_search_index
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, DiskMissingError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import CONSENTS, RECORDS, RecordEntry, acts_for, all_names
+from node.ledger.contracts.entries import CONSENTS, RECORDS, RecordEntry, acts_for, member_and_predecessors
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record import must_give_back
+from node.ledger.contracts.record import must_destroy_copy
 from node.ledger.contracts.record_state import (
     ERASURE_COUNTS,
-    is_owed,
-    keeping_members,
-    load_erasure_place,
+    holder_entries_of,
+    is_erasure_pending,
     load_holders,
-    own_holders,
+    load_pending_erasure_at,
+    members_with_valid_copy,
 )
 
 LOOK_EVERY_S = 3600.0
@@ -53,7 +53,7 @@ RECORDS_PER_TURN = 100
 log = logging.getLogger("caretrace.custody")
 
 
-class Retention(NamedTuple):
+class RetentionPolicy(NamedTuple):
     """The law that requires this member to keep records, and for how many years after the year of the record.
 
     0 years means that there is no such law.
@@ -81,11 +81,11 @@ class HeldCopies(Protocol):
 def is_destroyed_at(state: StateReader, member: str, record: bytes) -> bool:
     """Tell whether a member has confirmed on the ledger that it has destroyed a record."""
     entry = RECORDS.get(state, record)
-    own = own_holders(state, load_holders(state, record, entry), member) if entry else ()
+    own = holder_entries_of(state, load_holders(state, record, entry), member) if entry else ()
     return bool(own) and all(each.destroyed_ms is not None for each in own)
 
 
-def destroy(vault: Vault, data_keys: DataKeys, record: bytes) -> None:
+def destroy_record(vault: Vault, data_keys: DataKeyStore, record: bytes) -> None:
     """Remove the ciphertext of a record, and overwrite and remove its key. It is no error if they are already gone.
 
     Raises:
@@ -93,7 +93,7 @@ def destroy(vault: Vault, data_keys: DataKeys, record: bytes) -> None:
         VaultFullError: the store's disk is full. Repeat the call.
     """
     vault.files.require()
-    with data_keys.store.together():
+    with data_keys.store.transaction():
         # The key goes last: while it is there, the next attempt can still find both.
         with suppress(BlobNotFoundError, DataKeyDamagedError):
             if not vault.is_row(blob := data_keys.get(record).blob):
@@ -116,7 +116,7 @@ _REQUESTS = b""
 """The job for all erasure requests on the ledger. The other jobs are patients with copies here."""
 
 
-class Erasures(Follower[bytes]):
+class ErasureWorker(Worker[bytes]):
     """Carries out patients' requests to erase records, and confirms on the ledger that this member has done so."""
 
     name = "erasures"
@@ -128,7 +128,12 @@ class Erasures(Follower[bytes]):
     ends_node = True
 
     def __init__(
-        self, context: MemberContext, vault: Vault, data_keys: DataKeys, retention: Retention, copies: HeldCopies
+        self,
+        context: MemberContext,
+        vault: Vault,
+        data_keys: DataKeyStore,
+        retention: RetentionPolicy,
+        copies: HeldCopies,
     ) -> None:
         """Erase records from ``vault`` and ``data_keys``, unless ``retention`` requires to keep them.
 
@@ -151,7 +156,7 @@ class Erasures(Follower[bytes]):
         """Predecessors whose backups are not imported yet. Their erasures wait, because the keys are still there."""
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Find requests to erase, new copies and ended permissions in a block."""
         state = self._ledger.state
         for transaction in calls_of(block.transactions, RequestErasure, TakeBackCopy, HoldRecord, Revoke, Exclude):
@@ -160,22 +165,22 @@ class Erasures(Follower[bytes]):
                     yield _REQUESTS
                 case HoldRecord() if transaction.body.payer == self._custodian.member:
                     self._answered_until_s.pop(call.record, None)
-                    self.note_copy(call.record)
+                    self.track_copy(call.record)
                 case Revoke() | Exclude() if self._copies:
                     rule = CONSENTS.get(state, call.consent if isinstance(call, Revoke) else derived_id(transaction.id))
                     if rule is not None and rule.patient in self._copies:
                         yield rule.patient
 
     @override
-    async def keys_due(self) -> Iterable[bytes]:
+    async def pending_jobs(self) -> Iterable[bytes]:
         """Return the ledger's requests, and all patients of whom the store has a copy."""
         for number, record in enumerate(await in_thread(self._data_keys.copies, reads_only=True)):
-            self.note_copy(record)
+            self.track_copy(record)
             if number % RECORDS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
         return (_REQUESTS, *self._copies)
 
-    def note_copy(self, record: bytes) -> None:
+    def track_copy(self, record: bytes) -> None:
         """Watch a record from now on, if this member has it as a copy."""
         entry = RECORDS.get(self._ledger.state, record)
         if entry is not None and not acts_for(self._custodian.member, entry.custodian, self._ledger.state):
@@ -205,19 +210,25 @@ class Erasures(Follower[bytes]):
             self._copies[entry.patient].discard(record)
             return False
         time_s = self._ledger.head.header.time_ms // 1000
-        if is_owed(state, record, member) or not must_give_back(state, member, record, entry, time_s, known=known):
+        if is_erasure_pending(state, record, member) or not must_destroy_copy(
+            state, member, record, entry, time_s, known=known
+        ):
             return False
         return record in self._answered_until_s or await self._answer(record)
 
     def _known(self, record: bytes) -> RecordFacts | None:
         with suppress(SealError):
             # A denial that might match the record's label blocks reads of the copy, but must not destroy it.
-            return replace(Knowledge(self._ledger.state, self._data_keys).kept(record).known, marks=())
+            return replace(AccessFactsReader(self._ledger.state, self._data_keys).kept(record).known, marks=())
         return None
 
     async def _answer_all(self) -> bool:
         """Respond to all erasure requests. Return True if a response is not committed yet."""
-        names = [name for name in all_names(self._custodian.member, self._ledger.state) if name not in self.adopting]
+        names = [
+            name
+            for name in member_and_predecessors(self._custodian.member, self._ledger.state)
+            if name not in self.adopting
+        ]
         return any([await self._answer_list(name) for name in names])
 
     async def _answer_list(self, member: str) -> bool:
@@ -226,7 +237,7 @@ class Erasures(Follower[bytes]):
         # seen.
         for number in reversed(range(ERASURE_COUNTS.get(self._ledger.state, member))):
             if number < ERASURE_COUNTS.get(self._ledger.state, member):
-                record = load_erasure_place(self._ledger.state, number, member)
+                record = load_pending_erasure_at(self._ledger.state, number, member)
                 is_waiting |= record in self._answered_until_s or await self._answer(record)
             if number % RECORDS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
@@ -255,7 +266,7 @@ class Erasures(Follower[bytes]):
                     log.warning("the copy of record %s stays until another holder confirms it has it", record.hex())
                 return True
         await in_thread(erase_search_index, self._data_keys, entry.patient)
-        await in_thread(destroy, self._vault, self._data_keys, record)
+        await in_thread(destroy_record, self._vault, self._data_keys, record)
         log.info("record %s was erased here at its patient's request", record.hex())
         await self._submit_answer(DestroyedRecord(record))
         return True
@@ -264,13 +275,15 @@ class Erasures(Follower[bytes]):
         """Tell whether a merger has joined a copy that was taken back with one that stays. There is only one key."""
         state, member = self._ledger.state, self._custodian.member
         holders = load_holders(state, record, entry)
-        is_due = any(is_owed(state, record, each.member) for each in own_holders(state, holders, member))
-        return is_due and holders.requested_ms is None and member in keeping_members(state, record, holders)
+        is_due = any(
+            is_erasure_pending(state, record, each.member) for each in holder_entries_of(state, holders, member)
+        )
+        return is_due and holders.requested_ms is None and member in members_with_valid_copy(state, record, holders)
 
     def _holder(self, record: bytes, entry: RecordEntry) -> Holder | None:
         """Return this member's entry. Of several after a merger, return the one that must keep the key longest."""
         state = self._ledger.state
-        own = own_holders(state, load_holders(state, record, entry), self._custodian.member)
+        own = holder_entries_of(state, load_holders(state, record, entry), self._custodian.member)
         return max(own, key=lambda each: (each.destroyed_ms is None, each.until_s or 0), default=None)
 
     def _require_disks(self) -> None:

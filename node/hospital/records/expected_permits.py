@@ -9,9 +9,9 @@ from caretrace.protocol.transaction import Transaction, derived_id
 from node.hospital.member.context import MemberContext
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, AccessEntry, Practitioner
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import execute
-from node.ledger.contracts.rule import Call, ContractError, Overlay
-from node.ledger.execution.includable import AdmissionError, admit, check_method, check_payer
+from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateOverlay
+from node.ledger.execution.includable import AdmissionError, admit_transaction, check_method, check_payer
 
 
 class ExpectedPermits(NamedTuple):
@@ -23,13 +23,13 @@ class ExpectedPermits(NamedTuple):
     draft: StateReader
 
 
-def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:
+def predict_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:
     """Simulate a practitioner's signed read request. Return None if it is refused, or is another transaction.
 
     Attack: a member sends invented requests, so that the custodian pays for servings that the ledger refuses.
     """
     try:
-        request = admit(envelope, context.custodian.chain_id, context.now_s(), verify=True)
+        request = admit_transaction(envelope, context.custodian.chain_id, context.now_s(), verify=True)
         check_method(request, state)
         check_payer(request, state)
     except AdmissionError:
@@ -51,7 +51,7 @@ def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) 
 
 def _state_after(context: MemberContext, state: StateReader, request: Transaction) -> StateReader:
     header, body = context.ledger.head.header, request.body
-    call = Call(
+    call = ExecutionContext(
         tx_id=request.id,
         signers=body.signers,
         payer=body.payer,
@@ -64,6 +64,6 @@ def _state_after(context: MemberContext, state: StateReader, request: Transactio
         chain_id=context.custodian.chain_id,
         version=version_in_force(state),
     )
-    draft = Overlay(state)
-    draft.apply(execute(call, state).writes)
+    draft = StateOverlay(state)
+    draft.apply(execute_rule(call, state).writes)
     return draft

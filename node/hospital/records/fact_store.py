@@ -31,26 +31,26 @@ from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import security_labels
 from node.formats.analysis.identity_keys import (
     RECORD_URN,
-    Facts,
-    begin_digest,
-    facts_in,
-    keyed,
-    linked,
-    stays_by_identifier,
+    IdentityKeys,
+    blind_identity_keys,
+    encounter_identifier_queries,
+    identity_keys_of_content,
+    new_content_hasher,
+    resolve_references,
 )
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, can_be_read, resource_in
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, is_classifiable, read_file_as_resource
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import ALL_READ, HeldRecords
-from node.hospital.records.identity_index import FACTS, FactIndex, StoredIndex, VersionFacts
+from node.hospital.records.identity_index import FACTS, FactIndex, StoredFactIndex, VersionFacts
 from node.hospital.records.lost_records import LostRecords
-from node.hospital.records.record_identity import Document
-from node.hospital.records.uploads import Deposits, is_withdrawal
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.record_identity import VersionedRecord
+from node.hospital.records.uploads import UploadService, is_withdrawal
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for, all_names
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for, member_and_predecessors
 from node.ledger.contracts.record_state import load_holders, load_versions
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
@@ -70,10 +70,12 @@ _COMPLETE = b"\x02"
 _decode = msgspec.msgpack.Decoder(VersionFacts).decode
 
 
-class KnownRecords:
+class RecordFactStore:
     """Stores the facts that identify one member's records. Methods that are not ``async`` block on the disk."""
 
-    def __init__(self, member: str, ledger: Ledger, data_keys: DataKeys, held: HeldRecords, deposits: Deposits) -> None:
+    def __init__(
+        self, member: str, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords, deposits: UploadService
+    ) -> None:
         """Read nothing yet."""
         self.member = member
         self.ledger = ledger
@@ -81,12 +83,12 @@ class KnownRecords:
         self.deposits = deposits
         self.lost = LostRecords(ledger, data_keys, held)
         self._held = held
-        self._indexes: OrderedDict[bytes, StoredIndex] = OrderedDict()
+        self._indexes: OrderedDict[bytes, StoredFactIndex] = OrderedDict()
         # Also those that only a request still has: two indexes of one patient would overwrite each other's pages.
-        self._in_use = WeakValueDictionary[bytes, StoredIndex]()
+        self._in_use = WeakValueDictionary[bytes, StoredFactIndex]()
         self._choosing = Lock()
 
-    def index_of(self, patient: bytes, size_bytes: int = 0) -> StoredIndex:
+    def index_of(self, patient: bytes, size_bytes: int = 0) -> StoredFactIndex:
         """Return a patient's records. ``size_bytes`` is the length of a large content that will be compared with them.
 
         Raises:
@@ -102,9 +104,9 @@ class KnownRecords:
             found.save_if_due()
         return found
 
-    def _index(self, patient: bytes) -> StoredIndex:
+    def _index(self, patient: bytes) -> StoredFactIndex:
         with self._choosing:
-            found = self._in_use.get(patient) or StoredIndex(self.data_keys, patient, self._find_or_read)
+            found = self._in_use.get(patient) or StoredFactIndex(self.data_keys, patient, self._find_or_read)
             self._indexes[patient] = self._in_use[patient] = found
             self._indexes.move_to_end(patient)
             if len(self._indexes) > PATIENTS_MAX:
@@ -115,17 +117,17 @@ class KnownRecords:
         """Return what stored indexes must name to be current. A restored or repaired store has lost its notes."""
         store = self.data_keys.store
         with self._choosing:
-            if (number := store.note(_ORIGIN)) is None:
+            if (number := store.get_metadata(_ORIGIN)) is None:
                 number = randbits(62)
                 # On a full disk, no index is stored either.
                 with suppress(VaultError):
-                    store.keep_note(_ORIGIN, number)
-        return " ".join((str(number), sys.byteorder, *all_names(self.member, self.ledger.state)))
+                    store.set_metadata(_ORIGIN, number)
+        return " ".join((str(number), sys.byteorder, *member_and_predecessors(self.member, self.ledger.state)))
 
-    def read_again(self) -> None:
+    def drop_indexes(self) -> None:
         """Drop all indexes, because this member has adopted records that they lack."""
         with self._choosing:
-            self.data_keys.store.keep_note(_ORIGIN, None)
+            self.data_keys.store.set_metadata(_ORIGIN, None)
             for index in self._in_use.values():
                 index.drop()
             self._in_use.clear()
@@ -134,7 +136,7 @@ class KnownRecords:
     def find(self, version: bytes) -> VersionFacts | None:
         """Return what is stored about a version; None if nothing is, or if the file is damaged."""
         try:
-            stored = self.data_keys.find_known(FACTS + version)
+            stored = self.data_keys.get_value(FACTS + version)
             return None if stored is None else _decode(stored)
         except (DataKeyDamagedError, msgspec.DecodeError) as error:
             log.error("the facts of record %s are damaged: %s", version.hex(), error)
@@ -147,14 +149,14 @@ class KnownRecords:
             VaultFullError: nothing changed.
         """
         if known.facts:
-            own = self.data_keys.digest(own_name(IdKind.RECORD.id(version)))
+            own = self.data_keys.digest(record_reference(IdKind.RECORD.id(version)))
             known = structs.replace(known, facts=structs.replace(known.facts, names=known.facts.names | {own}))
         index = self._index(known.patient)
         with index.changing:
             if RECORDS.get(self.ledger.state, version):
                 index.open(self._origin)
-                index.note_change(version)
-            self.data_keys.keep_known(FACTS + version, msgspec.msgpack.encode(known))
+                index.mark_changed(version)
+            self.data_keys.put_value(FACTS + version, msgspec.msgpack.encode(known))
             if index.is_current or index.has(version):
                 index.add(version, known)
 
@@ -163,22 +165,25 @@ class KnownRecords:
         self.keep(version, known)
         if known.facts and not known.facts.withdrawn:
             for name in _pointers(known.facts):
-                self.data_keys.keep_known(name, IdKind.RECORD.parse(known.first))
+                self.data_keys.put_value(name, IdKind.RECORD.parse(known.first))
 
     def keep_content(
-        self, version: bytes, patient: bytes, first: str, facts: Facts, resource: Any = None
+        self, version: bytes, patient: bytes, first: str, facts: IdentityKeys, resource: Any = None
     ) -> VersionFacts:
         """Store the facts of a content whose references already name records."""
         records = {name: record for name in facts.references if (record := self.record_named(name, patient))}
         known = VersionFacts(
-            patient, first, keyed(linked(facts, records), self.data_keys.digest), self.lifted_in(resource)
+            patient,
+            first,
+            blind_identity_keys(resolve_references(facts, records), self.data_keys.digest),
+            self.lifted_in(resource),
         )
         self.keep_new(version, known)
         return known
 
-    def add_stays(self, version: bytes, resource: dict[str, Any]) -> None:
+    def add_encounters(self, version: bytes, resource: dict[str, Any]) -> None:
         """Add the encounters that a version names by identifier to its facts. Earlier releases have left them out."""
-        stays = frozenset(map(self.data_keys.digest, stays_by_identifier(resource)))
+        stays = frozenset(map(self.data_keys.digest, encounter_identifier_queries(resource)))
         known = self.find(version) if stays else None
         if known and known.facts and not stays <= known.facts.follows:
             facts = structs.replace(known.facts, follows=known.facts.follows | stays)
@@ -190,11 +195,11 @@ class KnownRecords:
             return frozenset()
         return frozenset(map(self.data_keys.digest, SENSITIVITIES.keys() - {*security_labels(resource)}))
 
-    def elsewhere(self, facts: Facts) -> set[bytes]:
+    def find_in_all_charts(self, facts: IdentityKeys) -> set[bytes]:
         """Return the records of any patient that were last delivered under a name of this resource."""
-        return {found for name in _pointers(facts) if (found := self.data_keys.find_known(name))}
+        return {found for name in _pointers(facts) if (found := self.data_keys.get_value(name))}
 
-    def with_lost_address(self, document: Document, new: Facts) -> Document:
+    def with_lost_address(self, document: VersionedRecord, new: IdentityKeys) -> VersionedRecord:
         """Give a record a resource's address if it came under that before.
 
         Damaged facts are read from the content again, which has the id but not the sender.
@@ -202,7 +207,7 @@ class KnownRecords:
         name = "" if new.has_position else new.address.name
         if not (name and any(each.name == name and not each.system for each in document.addresses)):
             return document
-        first = self.data_keys.find_known(_pointers(new)[0])
+        first = self.data_keys.get_value(_pointers(new)[0])
         if first is None or IdKind.RECORD.id(first) != document.record:
             return document
         newest = structs.replace(document.newest, aliases=(*document.newest.aliases, new.address))
@@ -230,9 +235,9 @@ class KnownRecords:
         """Remove the facts of an erased version. After that, a delivery can add it again."""
         first, known = self.first_of(version), self.find(version)
         for name in _pointers(known.facts) if known and known.facts else ():
-            if self.data_keys.find_known(name) == IdKind.RECORD.parse(first):
-                self.data_keys.forget_known(name)
-        self.data_keys.forget_known(FACTS + version)
+            if self.data_keys.get_value(name) == IdKind.RECORD.parse(first):
+                self.data_keys.erase_value(name)
+        self.data_keys.erase_value(FACTS + version)
         # The empty entry also hides the names that an earlier release has stored.
         self.keep(version, VersionFacts(patient, first, None))
         index = self._index(patient)
@@ -252,9 +257,9 @@ class KnownRecords:
             elements = ("code", "medicationCodeableConcept", "medicationReference", "vaccineCode", "type")
             code = json.dumps(next(filter(None, map(resource.get, elements)), None), sort_keys=True)
             place += b" about " + blake2b(code.encode(), digest_size=32).digest()
-        if stored := self.data_keys.find_known(b"resource " + place):
+        if stored := self.data_keys.get_value(b"resource " + place):
             return bytes(msgspec.msgpack.decode(stored)[0])
-        return self.data_keys.find_known(b"source " + place)
+        return self.data_keys.get_value(b"source " + place)
 
     async def withdrawals(self, corrections: Mapping[bytes, bytes]) -> set[bytes]:
         """Return the corrections that withdraw their record as entered in error. Each is given with its record."""
@@ -265,9 +270,9 @@ class KnownRecords:
         """Give all records of earlier releases their facts, once. ``on_patient`` gets each of their patients."""
         while True:
             try:
-                if await in_thread(self.data_keys.find_known, ALL_READ) != _COMPLETE:
+                if await in_thread(self.data_keys.get_value, ALL_READ) != _COMPLETE:
                     await self.read_all(on_patient)
-                    await in_thread(self.data_keys.keep_known, ALL_READ, _COMPLETE)
+                    await in_thread(self.data_keys.put_value, ALL_READ, _COMPLETE)
                 return
             except VaultError as error:
                 log.warning("records of earlier releases cannot be read now; the node retries: %s", error)
@@ -294,23 +299,23 @@ class KnownRecords:
                 patients.add(known.patient)
         return bool(some)
 
-    def _read_on(self, patient: bytes, listed: StoredIndex) -> None:
+    def _read_on(self, patient: bytes, listed: StoredFactIndex) -> None:
         """List the records that were registered since the last call, and at first the changed and pending ones."""
         # Ask for pending ones first, because a block may register them meanwhile.
         pending = () if listed.is_current else self.deposits.undecided()
         listed.load_changed()
         person, added = PEOPLE.get(self.ledger.state, patient), list[bytes]()
         newest = person.newest_record if isinstance(person, Patient) else None
-        for record, _ in chain(newest, partial(RECORDS.get, self.ledger.state), _RECORDS_MAX):
+        for record, _ in walk_linked_list(newest, partial(RECORDS.get, self.ledger.state), _RECORDS_MAX):
             if record == listed.newest:
                 break
             added.append(record)
         for record in reversed(added):
             if listed.has(record) or self._learn(record, listed, listed.unopened):
-                listed.note_new(record)
+                listed.mark_new(record)
             listed.newest = record
         for record in pending:
-            about = self.deposits.about(record)
+            about = self.deposits.pending_metadata(record)
             known = self.find(record) if about is None or about.patient == patient else None
             if known and known.patient == patient:
                 listed.add(record, known)
@@ -341,13 +346,13 @@ class KnownRecords:
         size_bytes = self.data_keys.locate(record, entry.pointer, entry.commitment).size_bytes
         pieces = self._held.content(record, entry)
         beginning, resource = next(filter(None, pieces), b""), None
-        if size_bytes <= (RESOURCE_BYTES_MAX if can_be_read(beginning[:64]) else SMALL_BYTES_MAX):
+        if size_bytes <= (RESOURCE_BYTES_MAX if is_classifiable(beginning[:64]) else SMALL_BYTES_MAX):
             content = b"".join((beginning, *pieces))
             with suppress(FhirError):  # An ambiguous resource is compared byte for byte.
-                resource = resource_in(content)
-            facts = facts_in(content, resource)
+                resource = read_file_as_resource(content)
+            facts = identity_keys_of_content(content, resource)
         elif unopened is None:
-            facts = Facts(content=_digest_of(beginning, pieces))
+            facts = IdentityKeys(content=_digest_of(beginning, pieces))
         else:
             unopened.setdefault(size_bytes, []).append(record)
             return None
@@ -356,13 +361,13 @@ class KnownRecords:
 
 
 def _digest_of(beginning: bytes, rest: Iterable[bytes]) -> str:
-    digest = begin_digest(beginning)
+    digest = new_content_hasher(beginning)
     for piece in rest:
         digest.update(piece)
     return digest.hexdigest()
 
 
-def _pointers(facts: Facts) -> list[bytes]:
+def _pointers(facts: IdentityKeys) -> list[bytes]:
     """Return the names under which a resource is found among all patients. Each name costs a file."""
     name, server, system = facts.address.name, facts.address.server, facts.address.system
     names = [f"{name} {server or system}"] if name and not facts.has_position else []
@@ -371,6 +376,6 @@ def _pointers(facts: Facts) -> list[bytes]:
     return [_POINTER + each.encode(errors="replace") for each in names]
 
 
-def own_name(record: str) -> str:
+def record_reference(record: str) -> str:
     """Return the reference that names a record by its id."""
     return RECORD_URN + record

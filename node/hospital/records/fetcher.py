@@ -11,11 +11,11 @@ from msgspec.structs import replace as replace_fields
 
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.study import EXPORT_SINCE
-from node.hospital.member.batching import Batcher, all_at_once
+from node.hospital.member.batching import RequestBatcher, run_concurrently
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import Chunk, PeerRefusal, PeerUnreachableError, WithheldError
+from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, WithheldError
 from node.hospital.member.peer_service import PeerService
-from node.hospital.records.access import Gatekeeper, view_only_error
+from node.hospital.records.key_release import KeyReleaseService, view_only_error
 from node.hospital.records.read_messages import (
     ANNOUNCE_GROUP_SERVICE,
     ANNOUNCE_SERVICE,
@@ -34,7 +34,7 @@ from node.hospital.records.read_messages import (
 )
 from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.access_decisions import releasing_members
-from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, acts_for, present_name
+from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, acts_for, current_member_name
 from node.ledger.contracts.protocol import version_in_force
 
 T = TypeVar("T")
@@ -80,15 +80,15 @@ class CustodianUnreachableError(Exception):
 _KeysAnswer = ReleasedKeys | PeerRefusal | CustodianUnreachableError
 
 
-class Reader:
+class RecordFetcher:
     """Fetches ciphertext and keys for this member's readers from the custodian, which may be this member itself."""
 
-    def __init__(self, context: MemberContext, own: Gatekeeper) -> None:
+    def __init__(self, context: MemberContext, own: KeyReleaseService) -> None:
         """Ask ``own`` for records that this member keeps itself, and other members for the rest."""
         self._context = context
         self._own = own
         self._silent_since_ms: dict[str, int] = {}
-        self._groups = Batcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
+        self._groups = RequestBatcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
 
     async def announce(self, custodian: str, envelope: bytes, *, is_group: bool = False) -> None:
         """Show a custodian a signed request, so that it can serve early. The caller then fetches the keys as usual.
@@ -97,12 +97,12 @@ class Reader:
         """
         context, service = self._context, ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
         announced = AnnouncedRead(envelope, context.ledger.head.height)
-        member = present_name(custodian, context.state)
+        member = current_member_name(custodian, context.state)
         if member == context.member:
             with trio.move_on_after(service.timeout_s):
                 await self._own.serve_with_request(member, announced)
         elif member not in self._silent_since_ms:
-            await service.ask(context.peers, member, announced)
+            await service.try_request(context.peers, member, announced)
 
     async def fetch_key(self, access_id: bytes, *, builds_view: bool = False) -> ReleasedKey:
         """Return the record's key, wrapped for the reader of an access.
@@ -246,9 +246,9 @@ class Reader:
     async def _ask_together(self, custodian: str, requests: Sequence[KeysRequest]) -> dict[KeysRequest, _KeysAnswer]:
         answers: Sequence[_KeysAnswer] = ()
         if len(requests) > 1:
-            answers = await GROUP_SERVICE.ask(self._context.peers, custodian, tuple(requests)) or ()
+            answers = await GROUP_SERVICE.try_request(self._context.peers, custodian, tuple(requests)) or ()
         if len(answers) != len(requests):  # Release 0.5.0 does not take groups.
-            answers = await all_at_once([partial(self._ask_alone, custodian, each) for each in requests])
+            answers = await run_concurrently([partial(self._ask_alone, custodian, each) for each in requests])
         return dict(zip(requests, answers, strict=True))
 
     async def _ask_alone(self, custodian: str, request: KeysRequest) -> _KeysAnswer:
@@ -257,7 +257,7 @@ class Reader:
         except CustodianUnreachableError as error:
             return error
 
-    async def fetch_chunk(self, access_id: bytes, offset: int) -> Chunk:
+    async def fetch_chunk(self, access_id: bytes, offset: int) -> CiphertextChunk:
         """Return up to 1 MiB of the ciphertext from an offset. Only the reader's wallet can check it.
 
         Raises:
@@ -268,7 +268,7 @@ class Reader:
         request = ContentRequest(access_id, access.height, offset)
         return await self._from_any(members, lambda member: self._chunk(member, request))
 
-    async def _chunk(self, custodian: str, request: ContentRequest) -> Chunk:
+    async def _chunk(self, custodian: str, request: ContentRequest) -> CiphertextChunk:
         if custodian == self._context.member:
             return await self._own.content(self._context.member, request)
         answer = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
@@ -299,7 +299,7 @@ class Reader:
         if access is None:
             raise WithheldError("access.not_found", "the ledger of this node has no such permit")
         if not acts_for(self._context.member, access.member, self._context.state):
-            member = present_name(access.member, self._context.state)
+            member = current_member_name(access.member, self._context.state)
             raise WithheldError("access.other_member", f"ask the node of {member}, the reader's member")
         record = RECORDS.get(self._context.state, access.record)
         assert record is not None, "a permit is for a registered record"

@@ -14,27 +14,27 @@ import trio
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.codes import NOT_FOR_GUARDIANS
-from node.formats.analysis.classification import stated_labels
+from node.formats.analysis.classification import labels_with_attachments
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import resource_in_pieces
+from node.formats.fhir.file_formats import read_stream_as_resource
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import WithheldError
-from node.hospital.member.peer_service import PeerService, or_empty
+from node.hospital.member.peer_service import PeerService, optional_codec
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import unfinished_of
-from node.hospital.people.demographics_store import PatientNames
+from node.hospital.member.workers import run_jobs_concurrently
+from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.records.held_records import HeldRecords, find_label_key
-from node.hospital.records.label_tags import read_labels, unread_tags
+from node.hospital.records.label_tags import read_labels, unreadable_tags
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, AccessEntry, Patient, RecordEntry
-from node.ledger.contracts.people import began_without_key
-from node.ledger.contracts.record_state import load_holders, load_known, load_versions, serving_members
+from node.ledger.contracts.people import was_registered_without_key
+from node.ledger.contracts.record_state import load_holders, load_record_facts, load_versions, serving_members
 from node.ledger.contracts.signers import DELEGATIONS, is_guardian
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 ADULT_AGE = 18
 FRESH_S = 10.0
@@ -43,33 +43,36 @@ _CACHED_RECORDS_MAX = 50_000
 _NO_TOPICS = NOT_STRICT | {"TBOO"}
 
 
-class _Question(Value, frozen=True):
+class _HiddenRecordsRequest(Value, frozen=True):
     patient: Bytes32
     guardian: Bytes32
     height: Uint
 
 
-class _Answer(Value, frozen=True):
+class _HiddenRecordsResponse(Value, frozen=True):
     by_age: bool
     records: tuple[Bytes32, ...]
 
 
-class ClosedRecords(NamedTuple):
+class HiddenRecords(NamedTuple):
     """The records hidden from a guardian. ``by_age``: sensitive topics are hidden, even if there are none."""
 
     by_age: bool
     records: frozenset[bytes]
 
 
-NOTHING_CLOSED = ClosedRecords(False, frozenset())
-CLOSED_SERVICE: PeerService[_Question, _Answer | None] = PeerService(
-    "custody.closed_to_guardian", Form(_Question, 128), or_empty(Form(_Answer, 4 << 20)), timeout_s=5.0
+NOTHING_CLOSED = HiddenRecords(False, frozenset())
+CLOSED_SERVICE: PeerService[_HiddenRecordsRequest, _HiddenRecordsResponse | None] = PeerService(
+    "custody.closed_to_guardian",
+    Form(_HiddenRecordsRequest, 128),
+    optional_codec(Form(_HiddenRecordsResponse, 4 << 20)),
+    timeout_s=5.0,
 )
 
 
 class _Cached(NamedTuple):
     patient: Patient
-    closed: ClosedRecords
+    closed: HiddenRecords
     until_s: float
 
 
@@ -88,7 +91,12 @@ class GuardianLimits:
     """Decides which records this member hides from guardians, and asks the other members about theirs."""
 
     def __init__(
-        self, context: MemberContext, held: HeldRecords, data_keys: DataKeys, names: PatientNames, topics_age: int
+        self,
+        context: MemberContext,
+        held: HeldRecords,
+        data_keys: DataKeyStore,
+        names: DemographicsStore,
+        topics_age: int,
     ) -> None:
         """``topics_age`` is the setting ``private_from_age``."""
         self._context = context
@@ -117,7 +125,7 @@ class GuardianLimits:
         except VaultUnreachableError as error:
             raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
 
-    async def closed_to(self, guardian: bytes, patient: bytes) -> ClosedRecords:
+    async def hidden_from(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         """Return the records that any member hides from a person; none unless that is the patient's guardian."""
         state, now_s = self._context.state, trio.current_time()
         person = PEOPLE.get(state, patient)
@@ -130,44 +138,44 @@ class GuardianLimits:
             self._answers[patient, guardian] = last
         return last.closed
 
-    async def _ask_holders(self, guardian: bytes, patient: bytes) -> ClosedRecords:
+    async def _ask_holders(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         context = self._context
         records = await in_thread(lambda: [*self._records_of(patient)], reads_only=True)
         answers = [await in_thread(self._closed_here, guardian, patient, reads_only=True)]
-        question = _Question(patient, guardian, context.ledger.head.height)
+        question = _HiddenRecordsRequest(patient, guardian, context.ledger.head.height)
 
         async def ask(member: str) -> bool:
-            if answer := await CLOSED_SERVICE.ask(context.peers, member, question):
+            if answer := await CLOSED_SERVICE.try_request(context.peers, member, question):
                 # Attack: a member hides another hospital's records from a parent.
                 its_own = {record for record, _, holder in records if holder == member}
-                answers.append(ClosedRecords(answer.by_age, frozenset(its_own.intersection(answer.records))))
+                answers.append(HiddenRecords(answer.by_age, frozenset(its_own.intersection(answer.records))))
             return answer is not None
 
-        silent = await unfinished_of(sorted({holder for *_, holder in records} - {context.member, ""}), ask)
+        silent = await run_jobs_concurrently(sorted({holder for *_, holder in records} - {context.member, ""}), ask)
         # If its holder does not respond, a record that may be sensitive is hidden.
         unknown = {record for record, entry, holder in records if holder in silent and self._may_be(record, entry)}
         closed = frozenset(unknown.union(*(each.records for each in answers)))
-        return ClosedRecords(any(each.by_age for each in answers), closed)
+        return HiddenRecords(any(each.by_age for each in answers), closed)
 
     @CLOSED_SERVICE.handler
-    async def on_question(self, _peer: str, question: _Question) -> _Answer | None:
+    async def on_request(self, _peer: str, question: _HiddenRecordsRequest) -> _HiddenRecordsResponse | None:
         """Tell another member which of this member's records to leave out for a guardian who asks there."""
         if not await self._context.catch_up(question.height):
             return None
         if not is_guardian(self._context.state, question.patient, question.guardian):
             return None
         closed = await in_thread(self._closed_here, question.guardian, question.patient, reads_only=True)
-        return _Answer(closed.by_age, tuple(sorted(closed.records)))
+        return _HiddenRecordsResponse(closed.by_age, tuple(sorted(closed.records)))
 
     def _records_of(self, patient: bytes) -> Iterator[tuple[bytes, RecordEntry, str]]:
         """Yield each record with the member that a reader asks first; the custodian if none serves it any more."""
         state = self._context.state
         person = PEOPLE.get(state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
-        for record, entry in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+        for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             yield record, entry, next(iter(serving_members(state, load_holders(state, record, entry))), entry.custodian)
 
-    def _closed_here(self, guardian: bytes, patient: bytes) -> ClosedRecords:
+    def _closed_here(self, guardian: bytes, patient: bytes) -> HiddenRecords:
         own = [(record, entry) for record, entry, holder in self._records_of(patient) if holder == self._context.member]
         by_age, closed = bool(own) and self._has_age(patient, guardian), set[bytes]()
         for record, entry in own:
@@ -176,25 +184,25 @@ class GuardianLimits:
                     closed.add(record)
             except VaultUnreachableError:
                 closed.add(record)
-        return ClosedRecords(by_age, frozenset(closed))
+        return HiddenRecords(by_age, frozenset(closed))
 
     def _has_age(self, patient: bytes, guardian: bytes) -> bool:
         """Tell whether sensitive topics are hidden from a guardian. One who was appointed for an adult reads them."""
         state, known = self._context.state, self._names.by_did(patient)
         if known is None or not (born := known.person.birth_date):
             # Children get their charts without a key.
-            return began_without_key(state, patient)
+            return was_registered_without_key(state, patient)
         appointment = DELEGATIONS.get(state, patient, guardian)
         assert appointment is not None, "a guardian has a delegation"
         was_minor = age_on(_day_of(appointment.time_ms), born, at_most=False) < ADULT_AGE
         return was_minor and age_on(_day_of(self._context.wall_ms()), born, at_most=True) >= self.topics_age
 
     def _may_be(self, record: bytes, entry: RecordEntry) -> bool:
-        return bool(entry.tags) or GENETICS in load_known(self._context.state, record, entry).categories
+        return bool(entry.tags) or GENETICS in load_record_facts(self._context.state, record, entry).categories
 
     def _is_closed(self, record: bytes, entry: RecordEntry, *, by_age: bool) -> bool:
         state, kept = self._context.state, self._held.kept(record)
-        known = kept.known if kept else load_known(state, record, entry)
+        known = kept.known if kept else load_record_facts(state, record, entry)
         versions = load_versions(state, record)
         if by_age and GENETICS in known.categories:
             return True
@@ -202,7 +210,7 @@ class GuardianLimits:
         tags = {tag for each in versions[versions.index(record) :] for tag in self._tags_of(each)}
         key = find_label_key(self._data_keys, entry.patient) if tags else None
         labels = {label.code for label in read_labels(tags, key).values()}
-        if labels & NOT_FOR_GUARDIANS or unread_tags(tags, key) or (by_age and labels - _NO_TOPICS):
+        if labels & NOT_FOR_GUARDIANS or unreadable_tags(tags, key) or (by_age and labels - _NO_TOPICS):
             return True
         return any(map(self._is_labelled_inside, (*versions, *known.together)))
 
@@ -225,7 +233,7 @@ class GuardianLimits:
         if entry is None:
             raise VaultError("the ledger does not have the record yet")
         try:
-            resource = resource_in_pieces(self._held.content(record, entry))
+            resource = read_stream_as_resource(self._held.content(record, entry))
         except FhirError:
             return True
-        return resource is not None and not NOT_FOR_GUARDIANS.isdisjoint(stated_labels(resource))
+        return resource is not None and not NOT_FOR_GUARDIANS.isdisjoint(labels_with_attachments(resource))

@@ -34,19 +34,19 @@ from caretrace.protocol.record import (
     RegisterRecords,
 )
 from caretrace.protocol.transaction import Transaction, calls_of, decode_transaction
-from node.formats.analysis.search_fields import SearchFacts
+from node.formats.analysis.search_fields import SearchFields
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
-from node.hospital.member.patient_worker import PatientFollower
+from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, unfinished_of
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.label_tags import group_tags, marks_to_cover, suspected_tags
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.lost_exclusions import LostExclusions, Outline, has_returned
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.lost_exclusions import LostExclusions, RecordOutline, is_recovered
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
-from node.hospital.vault.lru_cache import Recent
+from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import (
     CONSENTS,
@@ -57,26 +57,26 @@ from node.ledger.contracts.entries import (
     Patient,
     RecordEntry,
     acts_for,
-    all_names,
+    member_and_predecessors,
 )
-from node.ledger.contracts.policy import DAY_MAX, UNDATED, RecordFacts, days_of
-from node.ledger.contracts.record import must_give_back
+from node.ledger.contracts.policy import DAY_MAX, UNDATED, RecordFacts, day_range
+from node.ledger.contracts.record import must_destroy_copy
 from node.ledger.contracts.record_state import (
     KINDS,
     VERSIONS_MAX,
-    is_owed,
-    join_kinds,
-    known_by,
+    facts_from_kinds,
+    holder_entries_of,
+    is_erasure_pending,
     load_holders,
     load_kinds,
-    load_known,
+    load_record_facts,
     load_versions,
-    own_holders,
+    merge_record_facts,
     serving_members,
 )
-from node.ledger.contracts.signers import acting_names
+from node.ledger.contracts.signers import active_member_names
 from node.ledger.views.people import all_patients
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
@@ -113,13 +113,13 @@ class HeldRecords:
         just_filed: the facts of new records, until ``search_index`` takes them. That saves decrypting these records.
     """
 
-    def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeys) -> None:
+    def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeyStore) -> None:
         """Read the records that one member holds."""
         self._custodian = custodian
         self._ledger = ledger
         self._vault = vault
         self.data_keys = data_keys
-        self.just_filed = Recent[bytes, SearchFacts](JUST_FILED_MAX)
+        self.just_filed = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
         self._from_state: tuple[int, tuple[str, ...], list[bytes]] | None = None
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
@@ -137,11 +137,13 @@ class HeldRecords:
     def _held_by_state(self) -> list[bytes]:
         """Return this member's records, in order, at a height from which on all blocks are stored."""
         ledger, found = self._ledger, self._from_state
-        height, names = ledger.head.height, all_names(self._custodian.member, ledger.state)
+        height, names = ledger.head.height, member_and_predecessors(self._custodian.member, ledger.state)
         # A successor holds more records, although no block names them.
         if found is None or found[0] + 1 < ledger.history_from or found[1] != names:
             load = partial(RECORDS.get, ledger.state)
-            lists = (chain(patient.newest_record, load, CHAIN_LENGTH_MAX) for _, patient in all_patients(ledger))
+            lists = (
+                walk_linked_list(patient.newest_record, load, CHAIN_LENGTH_MAX) for _, patient in all_patients(ledger)
+            )
             held = sorted(record for each in lists for record, _ in each if self._holds(record))
             found = self._from_state = height, names, held
         return found[2]
@@ -153,7 +155,7 @@ class HeldRecords:
             BlobError, SealError, VaultError: it is damaged or missing, or the vault cannot be reached.
         """
         data_key = self.data_keys.get(record)
-        ciphertext = self._vault.pieces(*self.place(record, entry, location))
+        ciphertext = self._vault.chunks(*self.place(record, entry, location))
         return decrypt_stream(data_key.key, ciphertext, entry.commitment)
 
     def place(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> tuple[bytes, int]:
@@ -169,70 +171,72 @@ class HeldRecords:
         """
         return self.data_keys.locate(record, entry.pointer, entry.commitment)
 
-    def note_return(self) -> None:
+    def mark_recovered(self) -> None:
         """Mark that a lost record was recovered, so that the node reads its facts at the next start."""
-        self.data_keys.forget_known(ALL_READ)
+        self.data_keys.erase_value(ALL_READ)
 
-    def kept(self, record: bytes) -> "KeptRecord | None":
+    def kept(self, record: bytes) -> "StoredRecordInfo | None":
         """Return the location of a record, and what this member knows about it; None if it does not keep it."""
         with suppress(SealError):
             return self.knowledge().kept(record)
         return None
 
     def known(self, record: bytes) -> RecordFacts | None:
-        """Return ``Knowledge.known`` for a single record."""
+        """Return ``AccessFactsReader.known`` for a single record."""
         return self.knowledge().known(record)
 
     def has_returned(self, record: bytes) -> bool:
         """Tell whether a lost version was sent again, and is here as a later version."""
-        return has_returned(self._ledger.state, self.data_keys, record, self.knowledge().outline)
+        return is_recovered(self._ledger.state, self.data_keys, record, self.knowledge().outline)
 
     def must_keep(self, record: bytes, time_s: int) -> bool:
         """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
         state, member = self._ledger.state, self._custodian.member
         if (entry := RECORDS.get(state, record)) is None:
             return False
-        holders = own_holders(state, load_holders(state, record, entry), member)
+        holders = holder_entries_of(state, load_holders(state, record, entry), member)
         own = [each for each in holders if each.destroyed_ms is None]
         if any(each.until_s is not None and time_s <= each.until_s for each in own):
             return True
-        is_due = any(is_owed(state, record, each.member) for each in own)
-        return bool(own) and not is_due and not must_give_back(state, member, record, entry, time_s)
+        is_due = any(is_erasure_pending(state, record, each.member) for each in own)
+        return bool(own) and not is_due and not must_destroy_copy(state, member, record, entry, time_s)
 
-    def knowledge(self) -> "Knowledge":
+    def knowledge(self) -> "AccessFactsReader":
         """Return what this member knows now, for a request about several records."""
-        return Knowledge(self._ledger.state, self.data_keys, self._custodian.member)
+        return AccessFactsReader(self._ledger.state, self.data_keys, self._custodian.member)
 
     def _holds(self, subject: bytes) -> bool:
         entry = RECORDS.get(self._ledger.state, subject)
         if entry is None:
             return False
-        own = own_holders(self._ledger.state, load_holders(self._ledger.state, subject, entry), self._custodian.member)
+        own = holder_entries_of(
+            self._ledger.state, load_holders(self._ledger.state, subject, entry), self._custodian.member
+        )
         return any(each.destroyed_ms is None for each in own)
 
 
 # --- What counts for access -------------------------------------------------------------------------------------------
 
 
-class KeptRecord(NamedTuple):
+class StoredRecordInfo(NamedTuple):
     """The location of a record, and everything that counts for decisions about access to it."""
 
     location: Location
     known: RecordFacts
 
 
-class Knowledge:
+class AccessFactsReader:
     """Reads the off-ledger facts about records that access decisions need. All methods block on the disk.
 
     It reads each patient's links and label key once, so use it for one request only.
     """
 
-    def __init__(self, state: StateReader, data_keys: DataKeys, member: str = "") -> None:
+    def __init__(self, state: StateReader, data_keys: DataKeyStore, member: str = "") -> None:
         """With the name of the ``member``, ``known`` does not try to decrypt the pointers of other custodians."""
         self._member = member
         self._state = state
         self._data_keys = data_keys
-        self._links = cache(partial(load_links, data_keys))
+        self._links = cache(partial(load_part_links, data_keys))
         self._label_key = cache(partial(find_label_key, data_keys))
         self._lost: dict[bytes, LostExclusions] = {}
 
@@ -245,13 +249,13 @@ class Knowledge:
             )
         return self._lost[patient]
 
-    def outline(self, version: bytes) -> Outline | None:
+    def outline(self, version: bytes) -> RecordOutline | None:
         """Return what the ledger tells about a version that this member has ingested; None for any other."""
         if entry := RECORDS.get(self._state, version):
             with suppress(SealError):
-                location = self._data_keys.open_pointer(entry.pointer, entry.commitment)
-                categories, days = read_details(entry, location)
-                return Outline(
+                location = self._data_keys.decrypt_pointer(entry.pointer, entry.commitment)
+                categories, days = read_record_details(entry, location)
+                return RecordOutline(
                     frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, location.blob
                 )
         return None
@@ -269,13 +273,13 @@ class Knowledge:
         together = self._links(entry.patient).together(self._state, record)
         if not (marks := marks_in(entry.tags)) and not together:
             return None
-        return replace(load_known(self._state, record, entry), together=together, marks=marks, is_partial=True)
+        return replace(load_record_facts(self._state, record, entry), together=together, marks=marks, is_partial=True)
 
     def _has_copy(self, record: bytes, entry: RecordEntry) -> bool:
         holders = load_holders(self._state, record, entry)
-        return bool(own_holders(self._state, holders, self._member)) and self._data_keys.has(record)
+        return bool(holder_entries_of(self._state, holders, self._member)) and self._data_keys.has(record)
 
-    def kept(self, record: bytes) -> KeptRecord:
+    def kept(self, record: bytes) -> StoredRecordInfo:
         """Return the location of a record, and what this member knows about it.
 
         Raises:
@@ -284,7 +288,7 @@ class Knowledge:
         entry = RECORDS.get(self._state, record)
         assert entry is not None, "the caller has found the record"
         location = self._data_keys.locate(record, entry.pointer, entry.commitment)
-        return KeptRecord(location, self._facts(record, entry, location))
+        return StoredRecordInfo(location, self._facts(record, entry, location))
 
     def _facts(self, record: bytes, entry: RecordEntry, location: Location) -> RecordFacts:
         """Categories and labels that a correction adds count too. Otherwise the old version would stay readable."""
@@ -308,7 +312,7 @@ class Knowledge:
         linked = self._links(entry.patient).together(state, record)
         doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
         return replace(
-            join_kinds(known),
+            merge_record_facts(known),
             labels=tuple(labels),
             together=(*linked, *doubtful),
             doubtful=doubtful,
@@ -318,19 +322,19 @@ class Knowledge:
 
 
 def _known(entry: RecordEntry, location: Location) -> RecordFacts:
-    categories, days = read_details(entry, location)
+    categories, days = read_record_details(entry, location)
     return RecordFacts(categories=categories, labels=(), days=days)
 
 
-def _known_of_correction(state: StateReader, data_keys: DataKeys, record: bytes, entry: RecordEntry) -> RecordFacts:
+def _known_of_correction(state: StateReader, data_keys: DataKeyStore, record: bytes, entry: RecordEntry) -> RecordFacts:
     try:
         return _known(entry, data_keys.locate(record, entry.pointer, entry.commitment))
     except SealError:
         # Another member has made this correction.
-        return known_by(load_kinds(state, record, entry))
+        return facts_from_kinds(load_kinds(state, record, entry))
 
 
-def find_label_key(data_keys: DataKeys, patient: bytes) -> bytes | None:
+def find_label_key(data_keys: DataKeyStore, patient: bytes) -> bytes | None:
     """Return the key of a patient's labels; None if it is not here or damaged. This blocks on the disk."""
     try:
         return data_keys.find_label_key(patient)
@@ -354,14 +358,14 @@ _CATEGORY_NAMES = tuple(CATEGORIES)
 assert len(_CATEGORY_NAMES) <= _CATEGORY_BITS, "each category has a bit"
 
 
-class Details(NamedTuple):
+class RecordDetails(NamedTuple):
     """The categories of a record, the one on the ledger first, and its earliest and latest day (20261103)."""
 
     categories: tuple[str, ...]
     days: tuple[int, int]
 
 
-def pack_details(details: Details) -> int:
+def pack_record_details(details: RecordDetails) -> int:
     """Return the details that neither the ledger nor the location's day contains, as a number; 0 if there are none."""
     main, *further = details.categories
     number = sum(1 << _CATEGORY_NAMES.index(category) for category in {*further} - {main})
@@ -372,18 +376,18 @@ def pack_details(details: Details) -> int:
     return number | packed << _CATEGORY_BITS
 
 
-def read_details(record: RecordEntry, location: Location) -> Details:
+def read_record_details(record: RecordEntry, location: Location) -> RecordDetails:
     """Return the details that a holder of a record knows, from the ledger and the location."""
     further = (name for place, name in enumerate(_CATEGORY_NAMES) if location.details >> place & 1)
     packed = location.details >> _CATEGORY_BITS
     if packed:
         days = _unpack_day(packed & _DAY_MASK) or 0, _unpack_day(packed >> _DAY_BITS & _DAY_MASK) or DAY_MAX
     else:
-        days = days_of(record.year, int(location.date.replace("-", "") or 0))
-    return Details(tuple(dict.fromkeys((record.category, *further))), days)
+        days = day_range(record.year, int(location.date.replace("-", "") or 0))
+    return RecordDetails(tuple(dict.fromkeys((record.category, *further))), days)
 
 
-def show_date(days: tuple[int, int]) -> str:
+def format_record_date(days: tuple[int, int]) -> str:
     """Return the day of a record in ISO 8601; empty if it has several days or none."""
     return _date(days[0]).isoformat() if days[0] == days[1] else ""
 
@@ -424,7 +428,7 @@ Link = tuple[bytes, bytes]
 """A whole and one of its parts, each by any of its versions."""
 
 
-class WholesRequest(Value, frozen=True):
+class PartLinksRequest(Value, frozen=True):
     """Asks for the links between a patient's records, as of ``height`` or later."""
 
     patient: Bytes32
@@ -432,9 +436,9 @@ class WholesRequest(Value, frozen=True):
 
 
 WHOLES: Form[tuple[Link, ...]] = Form(tuple[tuple[Bytes32, Bytes32], ...], 16 << 20)
-WHOLES_SERVICE: PeerService[WholesRequest, tuple[Link, ...] | None] = PeerService(
+WHOLES_SERVICE: PeerService[PartLinksRequest, tuple[Link, ...] | None] = PeerService(
     "custody.wholes",
-    Form(WholesRequest, 64),
+    Form(PartLinksRequest, 64),
     Form(tuple[tuple[Bytes32, Bytes32], ...] | None, WHOLES.size_bytes_max),
     WHOLES_TIMEOUT_S,
     lambda _: None,
@@ -445,7 +449,7 @@ _SOME_LOST: Link = (bytes(32), bytes(32))
 """Takes the place of links that were damaged."""
 
 
-class Links:
+class PartLinks:
     """The whole/part links between one patient's records."""
 
     def __init__(self, links: Iterable[Link] = ()) -> None:
@@ -481,26 +485,26 @@ def _reached(state: StateReader, start: Iterable[bytes], steps: Mapping[bytes, l
     return found
 
 
-def load_links(data_keys: DataKeys, patient: bytes) -> Links:
+def load_part_links(data_keys: DataKeyStore, patient: bytes) -> PartLinks:
     """Return the links that this member knows. This blocks on the disk."""
     try:
         return _read_links(data_keys, patient)
     except VaultError as error:
         log.error("the links between a patient's records cannot be read now: %s", error)
-        return Links([_SOME_LOST])
+        return PartLinks([_SOME_LOST])
 
 
-def _read_links(data_keys: DataKeys, patient: bytes) -> Links:
+def _read_links(data_keys: DataKeyStore, patient: bytes) -> PartLinks:
     try:
-        return _decode_links(data_keys.find_known(_links_name(patient)))
+        return _decode_links(data_keys.get_value(_links_name(patient)))
     except (DataKeyDamagedError, DecodeError) as error:
         log.error("record links are damaged, so an exclusion now covers all possibly linked records: %s", error)
-        return Links([_SOME_LOST])
+        return PartLinks([_SOME_LOST])
 
 
 @lru_cache(maxsize=16)
-def _decode_links(content: bytes | None) -> Links:
-    return Links(WHOLES.decode(content) if content else ())
+def _decode_links(content: bytes | None) -> PartLinks:
+    return PartLinks(WHOLES.decode(content) if content else ())
 
 
 def _links_name(patient: bytes) -> bytes:
@@ -515,7 +519,7 @@ class _LastFetch(NamedTuple):
     until_s: float
 
 
-class RecordLinks(PatientFollower):
+class PartLinkService(PatientWorker):
     """Stores whole/part links, gives them to other members, and fetches theirs.
 
     It keeps the links of copies current: a copy is read when its custodian is offline, and then it is too late to ask.
@@ -526,7 +530,7 @@ class RecordLinks(PatientFollower):
     gather_s = GATHER_S
     retry_s = FRESH_S
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Store the links beside the data keys."""
         super().__init__(context, data_keys)
         self._writing = trio.Lock()
@@ -550,7 +554,7 @@ class RecordLinks(PatientFollower):
         def add() -> None:
             known = _read_links(self._data_keys, patient).all
             if not links <= known:
-                self._data_keys.keep_known(_links_name(patient), encode(sorted(known | links)))
+                self._data_keys.put_value(_links_name(patient), encode(sorted(known | links)))
 
         if links:
             async with self._writing:
@@ -577,7 +581,7 @@ class RecordLinks(PatientFollower):
     async def follow(self, patient: bytes) -> None:
         """Fetch the links, because this member gets a copy of a patient's record."""
         if not await self._fetch_once(patient, as_holder=True):
-            self.want(patient)
+            self.enqueue(patient)
 
     async def _fetch_once(self, patient: bytes, *, as_holder: bool) -> bool:
         person, last, now_s = PEOPLE.get(self._context.state, patient), self._fetched.get(patient), trio.current_time()
@@ -592,15 +596,15 @@ class RecordLinks(PatientFollower):
 
     async def _fetch(self, patient: bytes) -> bool:
         """Ask all other custodians of the patient, and store their links. Return whether all have answered."""
-        request = WholesRequest(patient, self._context.ledger.head.header.height)
+        request = PartLinksRequest(patient, self._context.ledger.head.header.height)
         links = set[Link]()
 
         async def ask(member: str) -> bool:
-            told = await WHOLES_SERVICE.ask(self._context.peers, member, request)
+            told = await WHOLES_SERVICE.try_request(self._context.peers, member, request)
             links.update(await in_thread(self._its_own, member, patient, told or (), reads_only=True))
             return told is not None
 
-        silent = await unfinished_of(self._others(patient), ask)
+        silent = await run_jobs_concurrently(self._others(patient), ask)
         try:
             await self.add(patient, links)
         except VaultError as error:
@@ -611,7 +615,9 @@ class RecordLinks(PatientFollower):
     def _others(self, patient: bytes) -> list[str]:
         state = self._context.state
         return [
-            member for member in acting_names(CUSTODIANS.get(state, patient), state) if member != self._context.member
+            member
+            for member in active_member_names(CUSTODIANS.get(state, patient), state)
+            if member != self._context.member
         ]
 
     def _its_own(self, member: str, patient: bytes, links: Iterable[Link]) -> list[Link]:
@@ -625,14 +631,14 @@ class RecordLinks(PatientFollower):
         return [link for link in links if all(map(is_its, link))]
 
     @WHOLES_SERVICE.handler
-    async def on_request(self, peer: str, request: WholesRequest) -> tuple[Link, ...] | None:
+    async def on_request(self, peer: str, request: PartLinksRequest) -> tuple[Link, ...] | None:
         """Give all links to a member that holds a record of the patient, and those of denied records to the others."""
         if not await self._context.catch_up(request.height):
             return None
         return tuple(await in_thread(self._links_for, peer, request.patient, reads_only=True))
 
     def _links_for(self, peer: str, patient: bytes) -> list[Link]:
-        state, links = self._context.state, load_links(self._data_keys, patient)
+        state, links = self._context.state, load_part_links(self._data_keys, patient)
         if not links.all or self._holds_any(peer, patient):
             return sorted(links.all)
         denied = denied_records(state, patient)
@@ -642,11 +648,11 @@ class RecordLinks(PatientFollower):
     def _holds_any(self, member: str, patient: bytes) -> bool:
         state, person = self._context.state, PEOPLE.get(self._context.state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
-        records = chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+        records = walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
         return any(member in serving_members(state, load_holders(state, *each)) for each in records)
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients whose links a block may have changed, or made important."""
         state, transactions = self._context.state, block.transactions
         for each in calls_of(transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
@@ -696,7 +702,7 @@ def denied_records(state: StateReader, patient: bytes) -> set[bytes]:
 def _rules_of(state: StateReader, patient: bytes) -> Iterator[ConsentEntry]:
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    return (rule for _, rule in chain(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX))
+    return (rule for _, rule in walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX))
 
 
 def _denied_in(provision: Provision) -> Iterator[bytes]:
@@ -710,7 +716,7 @@ def _denied_in(provision: Provision) -> Iterator[bytes]:
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class DamagedRecord:
     """A record that this member cannot serve any more, with the reason as a code and as text."""
 
     record: bytes
@@ -719,10 +725,10 @@ class Damage:
 
 
 @dataclass(frozen=True, slots=True)
-class Findings:
+class IntegrityReport:
     """The number of checked records, and those that are damaged, were restored from a backup, or were discarded."""
 
     records: int
-    damaged: tuple[Damage, ...]
+    damaged: tuple[DamagedRecord, ...]
     restored: tuple[bytes, ...] = ()
     discarded: tuple[bytes, ...] = ()

@@ -17,12 +17,12 @@ import msgspec
 from msgspec.structs import replace
 from typing_extensions import override
 
-from node.formats.analysis.identity_keys import Facts
+from node.formats.analysis.identity_keys import IdentityKeys
 from node.hospital.records.record_identity import index_keys
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.rows import INDEX
-from node.hospital.vault.store import synced_later
+from node.hospital.vault.store import deferred_sync
 
 log = logging.getLogger("caretrace.custody")
 
@@ -50,7 +50,7 @@ class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
 
     patient: bytes
     first: str
-    facts: Facts | None
+    facts: IdentityKeys | None
     lifted: frozenset[str] = frozenset()
     is_joined: bool = False
 
@@ -144,7 +144,7 @@ def _hashed(key: Key) -> int:
     return int.from_bytes(blake2b(text, digest_size=6).digest()) << _PLACE_BITS
 
 
-class StoredIndex(FactIndex):
+class StoredFactIndex(FactIndex):
     """The index of one patient. All methods but ``versions`` block on the disk.
 
     Attributes:
@@ -154,7 +154,7 @@ class StoredIndex(FactIndex):
         changing: the lock for opening, changing and saving it.
     """
 
-    def __init__(self, data_keys: DataKeys, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
+    def __init__(self, data_keys: DataKeyStore, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
         """``find`` loads the facts of a version."""
         super().__init__()
         self.newest: bytes | None = None
@@ -236,11 +236,11 @@ class StoredIndex(FactIndex):
         for version in [*self._unsaved]:
             self._load(version, self._place_of(version))
 
-    def note_new(self, version: bytes) -> None:
+    def mark_new(self, version: bytes) -> None:
         """Mark that a listed version is registered, and belongs into the pages."""
         self._unsaved[version] = None
 
-    def note_change(self, version: bytes) -> None:
+    def mark_changed(self, version: bytes) -> None:
         """Store that the facts of a registered version are about to change.
 
         Raises:
@@ -248,7 +248,7 @@ class StoredIndex(FactIndex):
         """
         if self._head and not self._is_dropped and version not in self._head.changed:
             head = replace(self._head, changed=(*self._head.changed, version))
-            with synced_later():  # It is durable once the facts are.
+            with deferred_sync():  # It is durable once the facts are.
                 self._rows.put(self._name, msgspec.msgpack.encode(head))
             self._head = head
         if (place := self._place_of(version)) is not None:
@@ -274,7 +274,7 @@ class StoredIndex(FactIndex):
             has_old_records=self.has_old_records,
         )
         try:
-            with synced_later(), self._rows.store.together():
+            with deferred_sync(), self._rows.store.transaction():
                 for number in changed:
                     content = self._origin, pages[number].ids, pages[number].numbers.tobytes()
                     self._rows.put(self._page_name(number), msgspec.msgpack.encode(content))

@@ -11,29 +11,29 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RegisterRecords
 from caretrace.protocol.refusals import refusal_of
-from node.formats.analysis.identity_keys import Facts, keyed, with_records
-from node.formats.analysis.search_fields import search_facts_of
+from node.formats.analysis.identity_keys import IdentityKeys, blind_identity_keys, replace_references_with_records
+from node.formats.analysis.search_fields import search_fields_of
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
-from node.hospital.member.custodian import why_refused
+from node.hospital.member.custodian import wait_for_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_view import PLANNED, PatientFile
+from node.hospital.records.chart_view import PLANNED, ChartView
 from node.hospital.records.classification import UNRECOGNISED
-from node.hospital.records.fact_store import own_name
-from node.hospital.records.filing_plan import (
+from node.hospital.records.fact_store import record_reference
+from node.hospital.records.identity_index import VersionFacts
+from node.hospital.records.ingest_planner import (
     ADDING,
     CORRECTING,
     REPEATING,
-    FilingError,
-    Obstacle,
-    Plan,
-    Step,
-    with_topics,
+    IngestError,
+    IngestErrorKind,
+    IngestPlan,
+    IngestStep,
+    with_labels,
 )
-from node.hospital.records.identity_index import VersionFacts
-from node.hospital.records.ingest_request import FilingParts, FilingResult, as_chunks
-from node.hospital.records.record_identity import merges_in
-from node.hospital.records.uploads import About, DepositedRecord, withdrawal_of
+from node.hospital.records.ingest_request import IngestComponents, IngestResult, as_chunks
+from node.hospital.records.record_identity import find_merged_versions
+from node.hospital.records.uploads import RecordMetadata, UploadedRecord, as_entered_in_error
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_versions
@@ -49,23 +49,23 @@ Ids = dict[str, str]
 """The records that were added, by their planned ids."""
 
 
-class Storing:
+class IngestExecutor:
     """Executes an ingest plan. The caller must hold the patient's lock."""
 
-    def __init__(self, parts: FilingParts) -> None:
+    def __init__(self, parts: IngestComponents) -> None:
         """Store records for a node's member."""
         self._parts = parts
         self._known = parts.known
         self._deposits = parts.deposits
 
-    async def carry_out(self, plan: Plan, streamed: DepositedRecord | None = None) -> list[FilingResult]:
+    async def execute(self, plan: IngestPlan, streamed: UploadedRecord | None = None) -> list[IngestResult]:
         """Store everything, and return the result of each step. ``streamed``: the only step's content is stored.
 
         Raises:
-            FilingError: the ledger has not registered a record in time that is to be corrected.
+            IngestError: the ledger has not registered a record in time that is to be corrected.
             DepositError, LabelError, LabelKeyError, VaultError: as for ``UploadService.upload``.
         """
-        ids, made = Ids(), dict[int, DepositedRecord]()
+        ids, made = Ids(), dict[int, UploadedRecord]()
         if streamed and streamed.transaction:
             made[0] = streamed
             ids |= {step.record: IdKind.RECORD.id(streamed.record) for step in plan.steps if step.record[0] == PLANNED}
@@ -86,28 +86,28 @@ class Storing:
             await self._withdraw_moved(plan, step, each.deposited)
         return filed
 
-    def foresee(self, plan: Plan) -> list[FilingResult]:
+    def dry_run(self, plan: IngestPlan) -> list[IngestResult]:
         """Return the result of each step without storing anything."""
         return [self._filed(plan, step, {}, None, {}, 0) for step in plan.steps]
 
-    async def prepare(self, plan: Plan, step: Step, ids: Mapping[str, str] | None = None) -> About:
+    async def prepare(self, plan: IngestPlan, step: IngestStep, ids: Mapping[str, str] | None = None) -> RecordMetadata:
         """Return the metadata of a step's new version. A correction waits until the ledger has its record."""
         if step.decision.answer in CORRECTING:
             newest = await self.newest(plan.file, (ids or {}).get(step.record, step.record))
             step.about = replace(step.about, amends=newest)
         return step.about
 
-    async def remember(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
+    async def store_facts(self, plan: IngestPlan, step: IngestStep, ids: Ids, version: bytes) -> None:
         """Store the facts and the links of a step's new version, before the ledger can register it."""
         await in_thread(self._keep, plan, step, version, ids)
         await self._link_new(plan, step, ids, version)
 
-    async def _link_new(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
+    async def _link_new(self, plan: IngestPlan, step: IngestStep, ids: Ids, version: bytes) -> None:
         await self._link(
             plan, ids | ({step.record: IdKind.RECORD.id(version)} if step.decision.answer in ADDING else {})
         )
 
-    async def _link(self, plan: Plan, ids: Ids) -> None:
+    async def _link(self, plan: IngestPlan, ids: Ids) -> None:
         """Store which records are excluded together, as far as they have ids yet."""
         parts = dict[bytes, list[bytes]]()
         for link in [*plan.together]:
@@ -117,19 +117,19 @@ class Storing:
                 plan.together.remove(link)
         await self._parts.wholes.link(plan.file.patient, parts)
 
-    def _keep(self, plan: Plan, step: Step, version: bytes, ids: Mapping[str, str]) -> None:
+    def _keep(self, plan: IngestPlan, step: IngestStep, version: bytes, ids: Mapping[str, str]) -> None:
         """Store the facts of a step's new version. This blocks on the disk."""
         first = IdKind.RECORD.id(version) if step.decision.answer in ADDING else ids.get(step.record, step.record)
         lifted = frozenset(map(plan.file.digest, plan.topics[step.record].lifted))
         lifted |= self._known.lifted_in(step.delivery.resource)
-        with self._known.data_keys.store.together():
+        with self._known.data_keys.store.transaction():
             self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
         resource = step.delivery.resource
         # Of other contents, ``resource`` may be only an outline, or a translation.
         if resource and resource["resourceType"] in ALL_KINDS and step.delivery.content.startswith(b"{"):
-            self._parts.held.just_filed.put(version, search_facts_of(resource, ()))
+            self._parts.held.just_filed.put(version, search_fields_of(resource, ()))
 
-    def number_of(self, first: str, version: bytes) -> int:
+    def version_number(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""
         state, raw = self._parts.ledger.state, IdKind.RECORD.parse(first)
         versions = [*dict.fromkeys((*load_versions(state, raw), version))]
@@ -137,13 +137,13 @@ class Storing:
 
     async def register_again(
         self,
-        file: PatientFile,
+        file: ChartView,
         record: str,
-        about: About,
+        about: RecordMetadata,
         *,
         content_of: bytes | None = None,
         known: VersionFacts | None = None,
-    ) -> tuple[DepositedRecord, bytes] | None:
+    ) -> tuple[UploadedRecord, bytes] | None:
         """Correct a record with a stored content: by default its own. Return the new version and the one before it.
 
         ``content_of`` is the version whose content and facts are used. ``known`` replaces those facts. If ``about``
@@ -162,23 +162,23 @@ class Storing:
         if about.withdraws and not facts.withdrawn:
             _, size_bytes = await in_thread(self._parts.held.place, version, entry)
             whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in content])
-            content = aiter(as_chunks(await in_thread(withdrawal_of, whole)))
+            content = aiter(as_chunks(await in_thread(as_entered_in_error, whole)))
             facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
         again = changed(known, first=record, facts=facts)
         about = replace(about, amends=newest, withdraws=facts.withdrawn)
-        made = await self._deposits.take(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
+        made = await self._deposits.upload(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
         return made, newest
 
-    async def register_apart(self, version: bytes, known: VersionFacts, about: About, is_shut: bool) -> None:
+    async def register_as_new(self, version: bytes, known: VersionFacts, about: RecordMetadata, is_shut: bool) -> None:
         """Register the content of a version as a new record, and wait for its commit.
 
-        If the old record is excluded (``is_shut``), the exclusion also covers the new one.
+        If the old record is excluded (``is_blocked_by_erasure``), the exclusion also covers the new one.
 
         Raises:
-            FilingError: the ledger has refused it, or has not decided in time.
+            IngestError: the ledger has refused it, or has not decided in time.
         """
         assert known.facts is not None, "the caller has compared its facts"
-        names = known.facts.names - {self._known.data_keys.digest(own_name(IdKind.RECORD.id(version)))}
+        names = known.facts.names - {self._known.data_keys.digest(record_reference(IdKind.RECORD.id(version)))}
         apart = changed(known, facts=changed(known.facts, names=names))
 
         async def remember(new: bytes) -> None:
@@ -186,7 +186,7 @@ class Storing:
             if is_shut:
                 await self._parts.wholes.link(known.patient, {IdKind.RECORD.parse(known.first): [new]})
 
-        made = await self._deposits.take(self._content(version), about, remember=remember)
+        made = await self._deposits.upload(self._content(version), about, remember=remember)
         await self._require_registered(made)
 
     async def _content(self, version: bytes) -> AsyncIterator[bytes]:
@@ -196,17 +196,17 @@ class Storing:
         while (piece := await in_thread(lambda: next(pieces, None))) is not None:
             yield piece
 
-    async def _add_new(self, plan: Plan, ids: Ids) -> dict[int, DepositedRecord]:
+    async def _add_new(self, plan: IngestPlan, ids: Ids) -> dict[int, UploadedRecord]:
         """Register the new records, and add their ids to ``ids``. Return them by the positions of their steps."""
         left = [(place, step) for place, step in enumerate(plan.steps) if step.decision.answer in ADDING]
-        made = dict[int, DepositedRecord]()
+        made = dict[int, UploadedRecord]()
         is_joint = version_in_force(self._parts.ledger.state) >= DECLARED[RegisterRecords].since
         if not is_joint or (len(plan.steps) == 1 and not plan.steps[0].about.repeats):
             for place, step in left:
                 made[place] = await self._take(plan, step, ids)
                 ids[step.record] = IdKind.RECORD.id(made[place].record)
             return made
-        abouts = [self._deposits.completed(step.about) for _, step in left]
+        abouts = [self._deposits.complete_metadata(step.about) for _, step in left]
         groups = await self._deposits.plan(plan.file.patient, abouts) if left else []
         planned = [each.record for group in groups for each in group.planned]
         ids |= {step.record: IdKind.RECORD.id(record) for (_, step), record in zip(left, planned, strict=True)}
@@ -215,22 +215,25 @@ class Storing:
             count = len(group.planned)
             part, left, stated, abouts = left[:count], left[count:], abouts[:count], abouts[count:]
             steps = [step for _, step in part]
-            contents = [with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
+            contents = [replace_references_with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
             keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
-            deposited = await self._deposits.take_together(group, stated, contents, keep)
+            deposited = await self._deposits.upload_group(group, stated, contents, keep)
             made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
         return made
 
-    def _keep_all(self, plan: Plan, steps: Sequence[Step], ids: Ids, *versions: bytes) -> None:
+    def _keep_all(self, plan: IngestPlan, steps: Sequence[IngestStep], ids: Ids, *versions: bytes) -> None:
         """Store the facts of the steps' new versions, and the MRNs under which they arrived."""
         for step, version in zip(steps, versions, strict=True):
             self._keep(plan, step, version, ids)
         self._parts.patient_numbers.keep_delivery(versions, plan.named_by)
 
-    async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
+    async def _take(self, plan: IngestPlan, step: IngestStep, ids: Ids) -> UploadedRecord:
         """Register one new version in a transaction of its own."""
-        about, content = await self.prepare(plan, step, ids), with_records(step.delivery.content, plan.links(step, ids))
-        made = await self._deposits.take(
+        about, content = (
+            await self.prepare(plan, step, ids),
+            replace_references_with_records(step.delivery.content, plan.links(step, ids)),
+        )
+        made = await self._deposits.upload(
             as_chunks(content),
             about,
             remember=partial(self._link_new, plan, step, ids),
@@ -240,16 +243,16 @@ class Storing:
         await self._end_denials(about)
         return made
 
-    async def _end_denials(self, about: About) -> None:
+    async def _end_denials(self, about: RecordMetadata) -> None:
         """Forget that a label was denied, once the source itself states it."""
         if about.amends:
             denied = self._parts.misfiled.denied
             stated = {*about.categories, *about.sensitivities}
             await in_thread(denied.keep, about.amends, {*await in_thread(denied.find, about.amends)} - stated)
 
-    async def _tighten(self, plan: Plan, ids: Ids) -> dict[str, tuple[DepositedRecord, bytes]]:
+    async def _tighten(self, plan: IngestPlan, ids: Ids) -> dict[str, tuple[UploadedRecord, bytes]]:
         """Register stored contents again that lack a label or a category. Return the new versions by their records."""
-        stricter = dict[str, tuple[DepositedRecord, bytes]]()
+        stricter = dict[str, tuple[UploadedRecord, bytes]]()
         written = {step.record for step in plan.steps if step.decision.answer in ADDING | CORRECTING}
         others = plan.topics.keys() - written
         for record, (about, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
@@ -262,7 +265,7 @@ class Storing:
                 log.error("the ledger has refused the labels that %s lacks; see: caretrace record review", record)
         return stricter
 
-    def _missing(self, plan: Plan, records: Collection[str]) -> dict[str, tuple[About, VersionFacts]]:
+    def _missing(self, plan: IngestPlan, records: Collection[str]) -> dict[str, tuple[RecordMetadata, VersionFacts]]:
         """Return the new classification and the facts of each of these stored records that is not strict enough."""
         copies = {step.record: step.about.categories for step in plan.steps if step.decision.answer == "same"}
         found = {}
@@ -276,12 +279,15 @@ class Storing:
             lifted = plan.file.lifted(record) - {*map(plan.file.digest, before.lifted - topics.lifted)}
             known = changed(versions[ids[-1]], lifted=lifted | {*map(plan.file.digest, topics.lifted)})
             if topics.all - before.all or {*categories} - {UNRECOGNISED}:
-                found[record] = with_topics(About(patient=plan.file.patient, categories=categories), topics.all), known
+                found[record] = (
+                    with_labels(RecordMetadata(patient=plan.file.patient, categories=categories), topics.all),
+                    known,
+                )
             elif known != versions[ids[-1]]:
                 self._known.keep(ids[-1], known)
         return found
 
-    def _note_repeats(self, plan: Plan, ids: Ids) -> None:
+    def _note_repeats(self, plan: IngestPlan, ids: Ids) -> None:
         """Store the new names under which known versions came."""
         for step in plan.steps:
             if step.decision.answer not in REPEATING or step.delivery.unless_named:
@@ -289,22 +295,22 @@ class Storing:
             versions = [*plan.file.versions(ids.get(step.record, step.record)).items()]
             if versions and step.decision.version < len(versions):
                 version, known = versions[step.decision.version]
-                facts = facts_with_names(known, keyed(step.delivery.facts, plan.file.digest))
+                facts = facts_with_names(known, blind_identity_keys(step.delivery.facts, plan.file.digest))
                 # Its source confirms the correction. But the review must still find resources that were merged.
                 document = plan.file.document(ids.get(step.record, step.record)) if len(versions) > 1 else None
-                if facts and step.decision.answer == "same" and document and not merges_in(document):
+                if facts and step.decision.answer == "same" and document and not find_merged_versions(document):
                     facts = changed(facts, arrival="delivery")
                 if facts != known.facts:
                     self._known.keep(version, changed(known, facts=facts))
 
-    async def _withdraw_moved(self, plan: Plan, step: Step, added: DepositedRecord | None) -> None:
+    async def _withdraw_moved(self, plan: IngestPlan, step: IngestStep, added: UploadedRecord | None) -> None:
         """Withdraw a record in the chart that it was moved from, also if an earlier request was interrupted."""
         record = step.delivery.how.record
         if not record or not added or step.decision.answer not in ("moved", "corrected", "same", "older"):
             return
         entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(record))
         if entry and entry.patient != plan.file.patient:
-            file = await in_thread(PatientFile, self._known, entry.patient)
+            file = await in_thread(ChartView, self._known, entry.patient)
             first = self._known.first_of(IdKind.RECORD.parse(record))
             # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
             await self._require_registered(added)
@@ -312,33 +318,33 @@ class Storing:
                 await self._require_registered(done)
 
     async def withdraw_misfiled(
-        self, file: PatientFile, record: str, right_patient: bytes | None
-    ) -> DepositedRecord | None:
+        self, file: ChartView, record: str, right_patient: bytes | None
+    ) -> UploadedRecord | None:
         """Block all versions of another patient's record, and withdraw it. Return the withdrawal, if it is new."""
         document = await in_thread(file.document, record)
         if document is None:
             return None
         versions, is_current = file.ids(record), not document.newest.withdrawn
-        await self._parts.closures.misfile(versions, len(versions) + is_current, right_patient)
-        about = About(patient=file.patient, categories=(), withdraws=True)
+        await self._parts.closures.mark_misfiled(versions, len(versions) + is_current, right_patient)
+        about = RecordMetadata(patient=file.patient, categories=(), withdraws=True)
         done = await self.register_again(file, record, about) if is_current else None
         return done[0] if done else None
 
-    async def _require_registered(self, made: DepositedRecord) -> None:
+    async def _require_registered(self, made: UploadedRecord) -> None:
         """Wait until the ledger has a version.
 
         Raises:
-            FilingError: the ledger has refused it, or has not decided in time.
+            IngestError: the ledger has refused it, or has not decided in time.
         """
         ledger, commits = self._parts.ledger, self._parts.commits
-        refused = await why_refused(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
+        refused = await wait_for_refusal(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
         if RECORDS.get(ledger.state, made.record) is None:
             code, detail = refused or ("tx.not_committed", "the record is not registered yet")
             if code == "tx.not_committed":
-                raise FilingError(Obstacle.TIMED_OUT, code, detail)
-            raise FilingError(Obstacle.CONFLICT, code, detail, hint=refusal_of(code).hint)
+                raise IngestError(IngestErrorKind.TIMED_OUT, code, detail)
+            raise IngestError(IngestErrorKind.CONFLICT, code, detail, hint=refusal_of(code).hint)
 
-    async def newest(self, file: PatientFile, record: str) -> bytes:
+    async def newest(self, file: ChartView, record: str) -> bytes:
         """Return the newest version of a record, once the ledger has decided about all pending ones."""
         state, first = self._parts.ledger.state, IdKind.RECORD.parse(record)
         for version in file.ids(record):
@@ -349,17 +355,17 @@ class Storing:
             if RECORDS.get(state := self._parts.ledger.state, first):
                 return load_versions(state, first)[-1]
         detail = "the record that this one corrects is not registered yet"
-        raise FilingError(Obstacle.TIMED_OUT, "tx.not_committed", detail)
+        raise IngestError(IngestErrorKind.TIMED_OUT, "tx.not_committed", detail)
 
     def _filed(
         self,
-        plan: Plan,
-        step: Step,
+        plan: IngestPlan,
+        step: IngestStep,
         ids: Ids,
-        made: DepositedRecord | None,
-        stricter: Mapping[str, tuple[DepositedRecord, bytes]],
+        made: UploadedRecord | None,
+        stricter: Mapping[str, tuple[UploadedRecord, bytes]],
         size_bytes: int,
-    ) -> FilingResult:
+    ) -> IngestResult:
         decision, first, amends = step.decision, ids.get(step.record, step.record), step.about.amends
         size_bytes = size_bytes or len(step.delivery.content)
         if made is None and first in stricter and decision.answer in REPEATING:
@@ -367,9 +373,9 @@ class Storing:
         elif made is None and decision.answer != "ask" and first and not first.startswith(PLANNED):
             versions = plan.file.ids(first) if decision.version < 0 else [*plan.file.versions(first)]
             version = versions[decision.version] if versions else IdKind.RECORD.parse(first)
-            made = DepositedRecord(version, self._deposits.transaction_of(version), size_bytes)
-        number = self.number_of(first, made.record) if made else 0
-        filed = FilingResult(
+            made = UploadedRecord(version, self._deposits.transaction_of(version), size_bytes)
+        number = self.version_number(first, made.record) if made else 0
+        filed = IngestResult(
             deposited=made,
             answer=decision.answer,
             first=first if made else "",
@@ -384,7 +390,7 @@ class Storing:
         )
 
 
-def facts_with_names(known: VersionFacts, copy: Facts) -> Facts | None:
+def facts_with_names(known: VersionFacts, copy: IdentityKeys) -> IdentityKeys | None:
     """Add the names of a copy to the facts of a version. Ids that are only positions in a file are left out."""
     facts = known.facts
     if facts is None or len(facts.names) > NAMES_MAX or copy.has_position:

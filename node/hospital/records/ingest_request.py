@@ -8,29 +8,29 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from node.hospital.member.batching import Gathering
+from node.hospital.member.batching import SubmissionBarrier
 from node.hospital.member.custodian import CommitFeed
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.records.chart_holds import Closures
-from node.hospital.records.classification import MisfiledRecords
-from node.hospital.records.fact_store import KnownRecords
-from node.hospital.records.filing_plan import Delivery, FilingError, Obstacle
-from node.hospital.records.held_records import HeldRecords, RecordLinks
-from node.hospital.records.uploads import DepositedRecord, Deposits
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.records.chart_holds import ChartHolds
+from node.hospital.records.classification import ClassificationReviewer
+from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.held_records import HeldRecords, PartLinkService
+from node.hospital.records.ingest_planner import DeliveredContent, IngestError, IngestErrorKind
+from node.hospital.records.uploads import UploadedRecord, UploadService
 from storage.ledger import Ledger
 
 TURN_WAIT_S = 30.0
 
 
-class Entry(NamedTuple):
+class IngestEntry(NamedTuple):
     """An unparsed content with its sender's metadata. ``system`` and ``url`` say where it is from."""
 
-    delivery: Delivery
+    delivery: DeliveredContent
     system: str
     url: str = ""
 
 
-class Wishes(NamedTuple):
+class IngestOptions(NamedTuple):
     """Options that apply to a whole ingest request.
 
     Attributes:
@@ -48,10 +48,10 @@ class Wishes(NamedTuple):
     named_by: Sequence[str] = ()
 
 
-NO_WISHES = Wishes()
+NO_WISHES = IngestOptions()
 
 
-class PatientTurns:
+class PatientLocks:
     """Lets one request at a time add records of a patient.
 
     The node compares new records with those that it has. It would add a record twice if both were compared at once.
@@ -60,7 +60,7 @@ class PatientTurns:
     def __init__(self) -> None:
         """Start with no lock held."""
         self._locks: dict[bytes, trio.Lock] = {}
-        self._gathering = Gathering()
+        self._gathering = SubmissionBarrier()
 
     async def gather(self) -> None:
         """Wait briefly until the requests for other patients are ready too. A block costs more than a record."""
@@ -71,14 +71,14 @@ class PatientTurns:
         """Hold the patient's lock for the duration of the context.
 
         Raises:
-            FilingError: earlier requests have taken too long.
+            IngestError: earlier requests have taken too long.
         """
         lock = self._locks.setdefault(patient, trio.Lock())
         with trio.move_on_after(TURN_WAIT_S) as waiting:
             await lock.acquire()
         if waiting.cancelled_caught:
             detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
-            raise FilingError(Obstacle.BUSY, "http.busy", detail)
+            raise IngestError(IngestErrorKind.BUSY, "http.busy", detail)
         try:
             with self._gathering.preparing():
                 yield
@@ -89,28 +89,28 @@ class PatientTurns:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FilingParts:
+class IngestComponents:
     """The components of a node that ingestion uses."""
 
     ledger: Ledger
     commits: CommitFeed
-    deposits: Deposits
-    known: KnownRecords
+    deposits: UploadService
+    known: RecordFactStore
     held: HeldRecords
-    misfiled: MisfiledRecords
-    closures: Closures
-    wholes: RecordLinks
-    patient_numbers: PatientNumbers
-    turns: PatientTurns
+    misfiled: ClassificationReviewer
+    closures: ChartHolds
+    wholes: PartLinkService
+    patient_numbers: MrnIndex
+    turns: PatientLocks
     wall_ms: Callable[[], int]
 
 
-class FilingResult(msgspec.Struct, frozen=True, kw_only=True):
+class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one delivery.
 
     Attributes:
         deposited: the version that has this content; None if nothing was stored or found.
-        answer: how the delivery relates to its record (``node.hospital.records.record_identity.Answer``).
+        answer: how the delivery relates to its record (``node.hospital.records.record_identity.IdentityVerdict``).
         first: the lasting id of the record: that of its first version.
         version: the position of ``deposited`` among the versions, from 1.
         amends: the version that was replaced.
@@ -120,7 +120,7 @@ class FilingResult(msgspec.Struct, frozen=True, kw_only=True):
         inherited: the labels that it got from other records.
     """
 
-    deposited: DepositedRecord | None
+    deposited: UploadedRecord | None
     answer: str
     first: str
     version: int

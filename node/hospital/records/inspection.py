@@ -6,18 +6,18 @@ from functools import partial
 from pathlib import Path
 
 from caretrace.keys.encryption import BlobError, SealError
-from node.hospital.records.erasure import destroy
-from node.hospital.records.held_records import Damage, Findings, HeldRecords
+from node.hospital.records.erasure import destroy_record
+from node.hospital.records.held_records import DamagedRecord, HeldRecords, IntegrityReport
 from node.hospital.records.lost_exclusions import content_digest
 from node.hospital.vault.errors import (
     StoreMismatchError,
     VaultError,
     VaultFullError,
-    VaultKeepsError,
     VaultUnreachableError,
+    VersionRetainedError,
 )
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.inventory import LOST_RECORDS, read_records
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.inventory import LOST_RECORDS, read_record_ids
 from node.hospital.vault.marked_bucket import MarkedBucket
 from node.hospital.vault.rows import DATABASE, SCHEMA, SEGMENTS, unpack_rows
 from node.hospital.vault.store_files import STORE
@@ -29,7 +29,7 @@ from storage.ledger import Ledger
 
 def find_damage(
     held: HeldRecords, record: bytes, entry: RecordEntry, tell: Callable[[], None] = lambda: None
-) -> Damage | None:
+) -> DamagedRecord | None:
     """Read a whole record, and return what is wrong with it. ``tell`` is called for each chunk.
 
     Raises:
@@ -42,11 +42,11 @@ def find_damage(
     except (VaultFullError, VaultUnreachableError):
         raise
     except (BlobError, SealError, VaultError) as error:
-        return Damage(record, error.code, str(error))
+        return DamagedRecord(record, error.code, str(error))
     return None
 
 
-class Inspection:
+class VaultVerifier:
     """Decrypts records as their readers would, and compares them with the ledger.
 
     Attributes:
@@ -59,9 +59,11 @@ class Inspection:
         self._ledger = ledger
         self._vault = vault
         self._lost_file = home / LOST_RECORDS
-        self.on_findings: Callable[[Findings], None] = lambda _findings: None
+        self.on_findings: Callable[[IntegrityReport], None] = lambda _findings: None
 
-    def run(self, progress: Callable[[int, int], None], backup: Path | None = None, discards: bool = False) -> Findings:
+    def run(
+        self, progress: Callable[[int, int], None], backup: Path | None = None, discards: bool = False
+    ) -> IntegrityReport:
         """Check every record, in a thread of its own. ``progress`` gets the number of checked and of all records.
 
         With ``backup``, the vault of a backup or an earlier vault folder, restore damaged and missing ones from there.
@@ -82,17 +84,17 @@ class Inspection:
             damaged, suspects = [], records
         if backup:
             self._mend(backup, partial(progress, 0, len(records)))
-            damaged = self._damaged(suspects, progress, Vault(BlobFolder(Folder.of_others(backup))))
+            damaged = self._damaged(suspects, progress, Vault(BlobFolder(PrivateFolder.open_read_only(backup))))
         restored = tuple(sorted({*suspects} - {each.record for each in damaged}))
         discarded = self._discard([each.record for each in damaged]) if discards else ()
         losses = tuple(each for each in damaged if not self._held.has_returned(each.record))
-        findings = Findings(len(records), losses, restored, discarded)
+        findings = IntegrityReport(len(records), losses, restored, discarded)
         self.on_findings(findings)
         return findings
 
     def _discard(self, damaged: list[bytes]) -> tuple[bytes, ...]:
         """Destroy leftover keys and ciphertexts that nobody needs, which each backup would report as lost."""
-        data_keys, given_up, unreadable = self._held.data_keys, read_records(self._lost_file), {*damaged}
+        data_keys, given_up, unreadable = self._held.data_keys, read_record_ids(self._lost_file), {*damaged}
 
         def is_replaced(record: bytes) -> bool:
             if not content_digest(data_keys, record):  # An equal length is too weak a reason to destroy a key.
@@ -103,12 +105,12 @@ class Inspection:
 
         settled = tuple(each for each in damaged if data_keys.has(each) and (each in given_up or is_replaced(each)))
         for record in settled:
-            destroy(self._vault, data_keys, record)
+            destroy_record(self._vault, data_keys, record)
         return settled
 
     def _damaged(
         self, records: list[bytes], progress: Callable[[int, int], None], source: Vault | None = None
-    ) -> list[Damage]:
+    ) -> list[DamagedRecord]:
         damaged = []
         for count, record in enumerate(records):
             entry = RECORDS.get(self._ledger.state, record)
@@ -125,8 +127,10 @@ class Inspection:
 
     def _mend(self, backup: Path, tell: Callable[[], None]) -> None:
         """Put back the rows that a backup has, and accept the bucket that the settings name."""
-        if self._vault.store and self._vault.store.mend(_rows_in(backup, self._vault.store.place.database, tell)):
-            self._held.note_return()
+        if self._vault.store and self._vault.store.restore_rows(
+            _rows_in(backup, self._vault.store.place.database, tell)
+        ):
+            self._held.mark_recovered()
         if isinstance(self._vault.files, MarkedBucket):
             self._vault.files.mark()
 
@@ -135,13 +139,13 @@ class Inspection:
         try:
             blob, size_bytes = self._held.place(record, entry)
             # First read all of it, so that an incomplete record never replaces a damaged one.
-            for _ in source.pieces(blob, size_bytes):
+            for _ in source.chunks(blob, size_bytes):
                 pass
         except (SealError, VaultError):
             return False
-        with suppress(VaultKeepsError):  # The damaged version is hidden, and removed when the record is erased.
+        with suppress(VersionRetainedError):  # The damaged version is hidden, and removed when the record is erased.
             self._vault.remove(blob)
-        self._held.note_return()
+        self._held.mark_recovered()
         self._vault.copy_from(source, blob, size_bytes)
         return True
 

@@ -17,17 +17,17 @@ from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.label_rules import rules_cover_key
-from node.hospital.records.label_tags import LABEL_KEY_BYTES, is_hospital_key, mark_of, tags_in_use
+from node.hospital.records.label_tags import LABEL_KEY_BYTES, is_hospital_key, key_mark, tags_in_use
 from node.hospital.records.label_usage import (
-    Standing,
+    LabelUsage,
+    find_label_rules,
     find_label_usage,
-    find_rules,
     is_labelled_since,
     members_with_key,
 )
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.entries import CONSENTS, RECORDS
 
@@ -45,7 +45,7 @@ class _Use(NamedTuple):
     until_s: int
 
 
-class LabelKeys(Follower[bytes]):
+class LabelKeyStore(Worker[bytes]):
     """The label keys of this member's own patients, and of other patients whose records it labels.
 
     It destroys a patient's key when nothing needs it any more.
@@ -60,7 +60,7 @@ class LabelKeys(Follower[bytes]):
     needs_current_ledger = True  # An older ledger lacks the labels that need a key.
     ends_node = True
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Store the keys with the data keys, encrypted in the same way."""
         super().__init__(context)
         self._data_keys = data_keys
@@ -77,18 +77,18 @@ class LabelKeys(Follower[bytes]):
         async with self._using:
             self._uses[patient] = self._use()
             key = await in_thread(self._data_keys.find_label_key, patient)
-        standing = await self.standing(patient, key)
+        standing = await self.usage(patient, key)
         if standing == "known":
             return key
-        if self.makes(patient) and (standing == "nothing" or (key is not None and standing == "records")):
-            return await self.make(patient)
+        if self.is_key_creator(patient) and (standing == "nothing" or (key is not None and standing == "records")):
+            return await self.get_or_create(patient)
         return None
 
-    def look(self, patient: bytes) -> bytes | None:
+    def peek(self, patient: bytes) -> bytes | None:
         """Return the stored key, if any, without checking it. This blocks on the disk."""
         return self._data_keys.find_label_key(patient)
 
-    async def make(self, patient: bytes) -> bytes:
+    async def get_or_create(self, patient: bytes) -> bytes:
         """Return the stored key, or else create one."""
         return await in_thread(self._data_keys.label_key, patient, random(LABEL_KEY_BYTES))
 
@@ -102,16 +102,16 @@ class LabelKeys(Follower[bytes]):
         own = await in_thread(self._data_keys.find_label_key, patient)
 
         async def is_patients(each: bytes) -> bool:
-            return not is_hospital_key(each) and await self.standing(patient, each) == "known"
+            return not is_hospital_key(each) and await self.usage(patient, each) == "known"
 
         if own is None or (await is_patients(key) and not await is_patients(own)):
             await self.keep(patient, key)
 
-    def makes(self, patient: bytes) -> bool:
+    def is_key_creator(self, patient: bytes) -> bool:
         """Tell whether this member creates the key of a patient's labels."""
         return members_with_key(self._context.state, patient)[:1] == (self._context.member,)
 
-    async def standing(self, patient: bytes, key: bytes | None) -> Standing:
+    async def usage(self, patient: bytes, key: bytes | None) -> LabelUsage:
         """Tell whether a patient has labelled records or rules, and whether one of the labels was made with ``key``."""
         # Only the patient's hospital gives a hospital its own key, and a rule may leave that key out on purpose.
         is_trusted = key is not None and is_hospital_key(key)
@@ -120,7 +120,7 @@ class LabelKeys(Follower[bytes]):
         )
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients of erasures and of ended rules: one may have had a patient's last label."""
         for transaction in calls_of(block.transactions, RequestErasure, Revoke, EndExclusion):
             yield from self._patient_of(transaction.arguments)
@@ -134,7 +134,7 @@ class LabelKeys(Follower[bytes]):
         return set() if rule is None else {rule.patient}
 
     @override
-    async def keys_due(self) -> list[bytes]:
+    async def pending_jobs(self) -> list[bytes]:
         """Return all patients with a key here, because rules also expire, and a backup may have restored keys."""
         self._uses = {patient: use for patient, use in self._uses.items() if self._context.now_s() <= use.until_s}
         return await in_thread(self._data_keys.labelled_patients)
@@ -158,7 +158,7 @@ class LabelKeys(Follower[bytes]):
             use, state = self._uses.get(patient, self._start), self._context.state
             has_landed = is_labelled_since(state, patient, use.height, tags_in_use(key))
             # Check this last, so that it finds labels that were committed since the first check.
-            if await self.standing(patient, key) == "known":
+            if await self.usage(patient, key) == "known":
                 return True
             if not has_landed and self._context.now_s() <= use.until_s:
                 return False
@@ -168,9 +168,9 @@ class LabelKeys(Follower[bytes]):
 
     async def _note_rules(self, patient: bytes, key: bytes | None) -> None:
         state = self._context.state
-        if key is not None and is_hospital_key(key) and self.makes(patient):
-            rules = [rule async for rule in find_rules(state, patient, self._context.now_s())]
-            if not rules_cover_key(state, rules, mark_of(key)):
+        if key is not None and is_hospital_key(key) and self.is_key_creator(patient):
+            rules = [rule async for rule in find_label_rules(state, patient, self._context.now_s())]
+            if not rules_cover_key(state, rules, key_mark(key)):
                 self.outdated_rules.add(patient)
                 return
         self.outdated_rules.discard(patient)

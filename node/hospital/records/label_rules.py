@@ -27,13 +27,13 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.members import Admit, Remove, Succeed
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.records.label_tags import (
-    exact_name,
-    family_of,
-    hospital_key,
+    derive_hospital_key,
+    exact_label_code,
     is_hospital_key,
-    mark_of,
-    tag_of,
-    tags_of,
+    key_family,
+    key_mark,
+    label_tag,
+    label_tags,
 )
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX, members_with_key
 from node.ledger.contracts.consent import CARE_TEAMS
@@ -44,11 +44,11 @@ from node.ledger.contracts.entries import (
     PROPOSAL_LIST,
     PROPOSALS,
     STUDIES,
-    present_name,
+    current_member_name,
 )
 from node.ledger.contracts.policy import names_nobody
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 PADDED_TAGS = 12
 """A denial of one label has this many tags under the patient's key, because no label includes more."""
@@ -56,12 +56,12 @@ TAGS_PER_RULE_MAX = 512
 """Together with the rest of a rule, so many tags fit into one transaction."""
 
 
-def key_numbers(state: StateReader) -> dict[str, int]:
+def member_key_indexes(state: StateReader) -> dict[str, int]:
     """Return the index of each present and former member's key: founders by name, then the others as they joined.
 
     Beyond 16 members, the indexes repeat.
     """
-    proposals = chain(PROPOSAL_LIST.get(state).newest, partial(PROPOSALS.get, state), CHAIN_LENGTH_MAX)
+    proposals = walk_linked_list(PROPOSAL_LIST.get(state).newest, partial(PROPOSALS.get, state), CHAIN_LENGTH_MAX)
     accepted = sorted((each for _, each in proposals if each.ending == "accepted"), key=lambda each: each.ended_ms or 0)
     joined = [each.change.name for each in accepted if isinstance(each.change, Admit)]
     removed = [each.change.name for each in accepted if isinstance(each.change, Remove | Succeed)]
@@ -84,7 +84,7 @@ def excluded_hospitals(state: StateReader, rules: Iterable[Provision]) -> set[st
     """Return the hospitals from which these rules hide a topic by name. A rule against everybody names none."""
     found = (each for rule in rules for each in labelled_provisions(state, rule))
     named = {member for provision, members in found if provision.effect == "deny" for member in members}
-    return named | {present_name(member, state) for member in named}
+    return named | {current_member_name(member, state) for member in named}
 
 
 def rules_cover_key(state: StateReader, rules: Iterable[Provision], mark: bytes) -> bool:
@@ -109,10 +109,10 @@ class LabelRuleWriter:
         """Use the patient's label key. ``rules`` are their consents and exclusions with labels that have not ended."""
         self._state = state
         self._key = key
-        self._tags = tags_of(key)
+        self._tags = label_tags(key)
         self._labels = {tag: label for label, tag in self._tags.items()} | PLACEHOLDERS
         self._maker = members_with_key(state, patient)[0]
-        self._numbers = key_numbers(state)
+        self._numbers = member_key_indexes(state)
         found = (each for rule in rules for each in labelled_provisions(state, rule))
         self._denials = [(provision, members) for provision, members in found if provision.effect == "deny"]
         # If not all keys fit, prefer hospitals that have records, then present members, then those that join next.
@@ -159,18 +159,20 @@ class LabelRuleWriter:
         room -= len(spares)
         # Attack: an excluded hospital counts the tags, and only behavioural health has eleven.
         padded = min(room - 1, -(-len(labels) // PADDED_TAGS) * PADDED_TAGS)
-        fillers = tuple(tag_of(self._key, f"{'+'.join(labels)}/rule/{place}") for place in range(len(labels), padded))
+        fillers = tuple(
+            label_tag(self._key, f"{'+'.join(labels)}/rule/{place}") for place in range(len(labels), padded)
+        )
         # A holder of a copy may be unable to read a general label, and so to suspect the topic behind it.
         suspects = (each for each in GENERAL_LABELS if {*labels} & {*labels_within(each)})
         general = [each for each in suspects if may_widen and each not in labels]
-        fillers = (*(tag_of(self._key, exact_name(each)) for each in general), *fillers)[: len(fillers)]
+        fillers = (*(label_tag(self._key, exact_label_code(each)) for each in general), *fillers)[: len(fillers)]
         # From version 1 on, a record also states the labels that include its own. So the widest labels are enough.
         widest: list[str] = []
         for label in labels:
             if not any(label in labels_meant(other, "deny") for other in widest):
                 widest.append(label)
         # Each key gets one more tag, so that their number does not tell whether a general label includes the topic.
-        more = exact_name(general[0]) if general else f"{'+'.join(labels)}/rule"
+        more = exact_label_code(general[0]) if general else f"{'+'.join(labels)}/rule"
         numbers = [number for number in self._order if number not in blind]
         return (*fillers, *spares, *self._under(numbers, (*widest, more), room - padded))
 
@@ -178,10 +180,10 @@ class LabelRuleWriter:
         """Return the provision's mark, and the tags of labels under as many of the numbered keys as fit."""
         if is_hospital_key(self._key):
             # The patient's hospital has left with the patient's key. The rule has the tags under this hospital's key.
-            return (rule_mark(*read_mark(mark_of(self._key))),)
+            return (rule_mark(*read_mark(key_mark(self._key))),)
         fitting = tuple(dict.fromkeys(numbers))[: (room - 1) // len(labels)]
-        keys = (hospital_key(self._key, number) for number in fitting)
-        return rule_mark(family_of(self._key), fitting), *(tag_of(key, label) for key in keys for label in labels)
+        keys = (derive_hospital_key(self._key, number) for number in fitting)
+        return rule_mark(key_family(self._key), fitting), *(label_tag(key, label) for key in keys for label in labels)
 
     def _numbers_of(self, members: Iterable[str]) -> Iterator[int]:
         return (self._numbers[member] for member in members if member != self._maker and member in self._numbers)

@@ -26,27 +26,27 @@ TAGS_PER_LABEL = 6
 Group = tuple[bytes, ...]
 
 
-class Label(NamedTuple):
+class DecodedLabel(NamedTuple):
     """A label of a record, and the key with which its tag was made."""
 
     code: str
     key: bytes
 
 
-def tags_of(key: bytes) -> dict[str, bytes]:
+def label_tags(key: bytes) -> dict[str, bytes]:
     """Return the tags of all labels for a key, by label code."""
-    return {code: tag_of(key, code) for code in SENSITIVITIES}
+    return {code: label_tag(key, code) for code in SENSITIVITIES}
 
 
-def tag_of(key: bytes, sensitivity: str) -> bytes:
+def label_tag(key: bytes, sensitivity: str) -> bytes:
     """Return the tag of a label for a key."""
     return hmac.digest(key, b"CARETRACE/label/1" + sensitivity.encode(), "sha256")[:TAG_BYTES]
 
 
-def hospital_key(key: bytes, number: int) -> bytes:
+def derive_hospital_key(key: bytes, number: int) -> bytes:
     """Derive a hospital's own key from the patient's key. It ends with its mark."""
     secret = hmac.digest(key, b"CARETRACE/hospital-label-key/1" + bytes([number]), "sha256")
-    return secret + record_mark(family_of(key), number)
+    return secret + record_mark(key_family(key), number)
 
 
 def is_hospital_key(key: bytes) -> bool:
@@ -54,30 +54,30 @@ def is_hospital_key(key: bytes) -> bool:
     return len(key) == LABEL_KEY_BYTES + TAG_BYTES
 
 
-def mark_of(key: bytes) -> bytes:
+def key_mark(key: bytes) -> bytes:
     """Return the mark of a hospital's own key."""
     return key[LABEL_KEY_BYTES:]
 
 
-def family_of(key: bytes) -> bytes:
+def key_family(key: bytes) -> bytes:
     """Return the public name of a patient's key, which the keys that are derived from it share."""
     if is_hospital_key(key):
-        return read_mark(mark_of(key))[0]
+        return read_mark(key_mark(key))[0]
     return hmac.digest(key, b"CARETRACE/label-family/1", "sha256")[:FAMILY_BYTES]
 
 
-def read_labels(tags: Collection[bytes], key: bytes | None) -> dict[bytes, Label]:
+def read_labels(tags: Collection[bytes], key: bytes | None) -> dict[bytes, DecodedLabel]:
     """Return the labels of those tags of a record that were made with ``key``, or with a key derived from it."""
     if key is None:
         return {}
     keys = [key]
     if not is_hospital_key(key):
-        marks = [numbers for family, numbers in map(read_mark, marks_in(tags)) if family == family_of(key)]
-        keys += [hospital_key(key, number) for numbers in marks for number in numbers]
-    return {tag: Label(code, each) for each in keys for code, tag in tags_of(each).items() if tag in tags}
+        marks = [numbers for family, numbers in map(read_mark, marks_in(tags)) if family == key_family(key)]
+        keys += [derive_hospital_key(key, number) for numbers in marks for number in numbers]
+    return {tag: DecodedLabel(code, each) for each in keys for code, tag in label_tags(each).items() if tag in tags}
 
 
-def unread_tags(tags: Collection[bytes], key: bytes | None) -> set[bytes]:
+def unreadable_tags(tags: Collection[bytes], key: bytes | None) -> set[bytes]:
     """Return the tags of a record that stand for labels which ``key`` does not reveal."""
     return {*tags} - read_labels(tags, key).keys() - ({*marks_in(tags)} - {HIDDEN_MARK})
 
@@ -88,14 +88,14 @@ def marks_to_cover(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, .
     Many hospitals label every document ``N``. A denial of a topic must not exclude all of these.
     """
     marks = marks_in(tags)
-    if not marks or unread_tags(tags, key):
+    if not marks or unreadable_tags(tags, key):
         return marks
     return (ORDINARY_MARK,) if all(each.code in NOT_STRICT for each in read_labels(tags, key).values()) else marks
 
 
 def has_hidden_labels(tags: Collection[bytes], key: bytes | None) -> bool:
     """Tell whether a record has a label that this member cannot read, because hospitals have different keys."""
-    return _has_several_keys(tags, key) and bool(unread_tags(tags, key))
+    return _has_several_keys(tags, key) and bool(unreadable_tags(tags, key))
 
 
 def _has_several_keys(tags: Collection[bytes], key: bytes | None) -> bool:
@@ -115,7 +115,7 @@ def group_tags(tags: Collection[bytes], key: bytes | None, stated: Iterable[Grou
     psychiatric record, but not one that is also labelled HIV. A label under another hospital's key keeps the groups
     that this hospital has ``stated``. Tags under a key that was lost are in every group.
     """
-    known, unread = read_labels(tags, key).values(), unread_tags(tags, key)
+    known, unread = read_labels(tags, key).values(), unreadable_tags(tags, key)
     shared, foreign = unread, list[Group]()
     if _has_several_keys(tags, key):
         shared, foreign = set(), [group for group in stated if not unread.isdisjoint(group)]
@@ -130,10 +130,10 @@ def group_tags(tags: Collection[bytes], key: bytes | None, stated: Iterable[Grou
 def suspected_tags(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
     """Return the tags of the narrower labels that a record with these tags may deserve."""
     known = read_labels(tags, key).values()
-    return tuple({tag_of(label.key, code) for label in known for code in labels_within(label.code)})
+    return tuple({label_tag(label.key, code) for label in known for code in labels_within(label.code)})
 
 
-def exact_name(code: str) -> str:
+def exact_label_code(code: str) -> str:
     """Return the code of a general label's last filler. No permit names it, so it only lets a denial apply.
 
     Under the patient's key, only records with exactly this label state it. Under a hospital's key, records with a more
@@ -150,14 +150,14 @@ def _tags_naming(key: bytes, code: str) -> set[bytes]:
     """
     names = [*labels_including(code)]
     if is_hospital_key(key):
-        names += [exact_name(label) for label in labels_within(code) if label in GENERAL_LABELS]
+        names += [exact_label_code(label) for label in labels_within(code) if label in GENERAL_LABELS]
     fillers = (f"{code}/{number}" for number in range(len(names), TAGS_PER_LABEL))
-    return {tag_of(key, name) for name in (*names, *fillers)}
+    return {label_tag(key, name) for name in (*names, *fillers)}
 
 
 def tags_in_use(key: bytes | None) -> set[bytes]:
     """Return the tags that show that a key is in use. The patient's key is also in use while a derived one is."""
     if key is None:
         return set()
-    family, numbers = family_of(key), () if is_hospital_key(key) else range(KEYS_MAX)
-    return {*tags_of(key).values(), *(record_mark(family, number) for number in numbers)}
+    family, numbers = key_family(key), () if is_hospital_key(key) else range(KEYS_MAX)
+    return {*label_tags(key).values(), *(record_mark(family, number) for number in numbers)}

@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.access_decisions import standing_consents
+from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for
-from node.ledger.contracts.policy import Request, difference
+from node.ledger.contracts.policy import PolicyRequest, first_mismatch
 from node.ledger.contracts.record_state import load_holders
-from node.ledger.contracts.signers import DELEGATES, acting_names, may_act
-from node.ledger.views.rendering import chain
+from node.ledger.contracts.signers import DELEGATES, active_member_names, may_act_for_patient
+from node.ledger.views.rendering import walk_linked_list
 
-Standing = Literal["nothing", "records", "rules", "known"]
+LabelUsage = Literal["nothing", "records", "rules", "known"]
 """What has labels; ``known`` means that one of them was made with the key in question."""
 
 
@@ -27,18 +27,18 @@ CHAIN_LENGTH_MAX = 1 << 40
 _PER_TURN = 100
 
 
-class Bearer(NamedTuple):
+class TaggedItem(NamedTuple):
     """The tags of a record, with its custodian; or the tags of a consent or exclusion, with None."""
 
     custodian: str | None
     tags: frozenset[bytes]
 
 
-async def find_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Provision]:
+async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Provision]:
     """Yield a patient's consents and exclusions that name labels and have not ended."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    for number, (_, rule) in enumerate(chain(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)):
+    for number, (_, rule) in enumerate(walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)):
         end_s = rule.provision.period.end
         if rule.ended_ms is None and (end_s is None or time_s <= end_s) and any(_tags_in(rule.provision)):
             yield rule.provision
@@ -46,32 +46,32 @@ async def find_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGe
             await trio.lowlevel.checkpoint()
 
 
-async def find_bearers(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Bearer]:
+async def find_tagged_items(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[TaggedItem]:
     """Yield labelled rules that have not ended, then labelled records whose erasure was not requested."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
         return
-    async with aclosing(find_rules(state, patient, time_s)) as rules:
+    async with aclosing(find_label_rules(state, patient, time_s)) as rules:
         async for rule in rules:
-            yield Bearer(None, frozenset(_tags_in(rule)))
-    records = chain(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+            yield TaggedItem(None, frozenset(_tags_in(rule)))
+    records = walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
     for number, (record, entry) in enumerate(records):
         if entry.tags and load_holders(state, record, entry).requested_ms is None:
-            yield Bearer(entry.custodian, frozenset(entry.tags))
+            yield TaggedItem(entry.custodian, frozenset(entry.tags))
         if number % _PER_TURN == 0:
             await trio.lowlevel.checkpoint()
 
 
 async def find_label_usage(
     state: StateReader, patient: bytes, time_s: int, known: AbstractSet[bytes], *, is_trusted: bool = False
-) -> Standing:
+) -> LabelUsage:
     """Tell what has labels: anything with a ``known`` tag, or else a rule, or else a record.
 
     Attack: a custodian makes labels with a key of its own, and sends the key to others. So if the patient has a rule
     with labels, only the tags in rules count, unless the key ``is_trusted``.
     """
-    standing: Standing = "nothing"
-    async with aclosing(find_bearers(state, patient, time_s)) as bearers:
+    standing: LabelUsage = "nothing"
+    async with aclosing(find_tagged_items(state, patient, time_s)) as bearers:
         async for bearer in bearers:
             if bearer.custodian is not None and standing == "rules" and not is_trusted:
                 break
@@ -86,8 +86,8 @@ def is_labelled_since(state: StateReader, patient: bytes, height: int, known: Ab
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
         return False
-    records = chain(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
-    rules = chain(person.newest_consent, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
+    records = walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+    rules = walk_linked_list(person.newest_consent, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
     tags = (record.tags for _, record in takewhile(lambda each: each[1].height > height, records))
     more_tags = (_tags_in(rule.provision) for _, rule in takewhile(lambda each: each[1].height > height, rules))
     return any(tag in known for each in (*tags, *more_tags) for tag in each)
@@ -106,7 +106,7 @@ def members_with_key(state: StateReader, patient: bytes) -> tuple[str, ...]:
     """
     person = PEOPLE.get(state, patient)
     assert isinstance(person, Patient), "only patients have labels"
-    return acting_names((person.member, *CUSTODIANS.get(state, patient)), state)
+    return active_member_names((person.member, *CUSTODIANS.get(state, patient)), state)
 
 
 def may_have_key(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
@@ -132,18 +132,18 @@ def has_delegate_at(state: StateReader, patient: bytes, member: str, time_s: int
 def _grants_from(state: StateReader, patient: bytes, delegate: bytes, member: str, time_s: int) -> bool:
     person = PEOPLE.get(state, delegate)
     is_there = person is not None and acts_for(member, person.member, state)
-    return is_there and may_act(state, patient, delegate, "consent", time_s)
+    return is_there and may_act_for_patient(state, patient, delegate, "consent", time_s)
 
 
 def _may_write(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
     """Tell whether a consent permits a member to add records of any kind to a patient's chart."""
-    asked = Request.of_member(member, action="correct", purpose="TREAT", time_s=time_s)
-    consents = standing_consents(state, patient, asked)
+    asked = PolicyRequest.of_member(member, action="correct", purpose="TREAT", time_s=time_s)
+    consents = applicable_consents(state, patient, asked)
     return any(not entry.is_exclusion and _lets_write(entry.provision, asked) for _, entry in consents)
 
 
-def _lets_write(provision: Provision, asked: Request) -> bool:
+def _lets_write(provision: Provision, asked: PolicyRequest) -> bool:
     category = next(iter(provision.categories), "")
-    if difference(provision, replace(asked, records=provision.records, category=category, tags=provision.tags)):
+    if first_mismatch(provision, replace(asked, records=provision.records, category=category, tags=provision.tags)):
         return False
     return provision.effect == "permit" or any(_lets_write(inner, asked) for inner in provision.provisions)

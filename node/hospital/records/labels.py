@@ -45,32 +45,38 @@ from node.hospital.member.custodian import (
     PeerUnreachableError,
     WithheldError,
 )
-from node.hospital.member.peer_service import Codec, PeerService
+from node.hospital.member.peer_service import MessageCodec, PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.records.label_keys import LabelKeys
+from node.hospital.records.label_keys import LabelKeyStore
 from node.hospital.records.label_rules import (
     LabelRuleWriter,
     excluded_hospitals,
-    key_numbers,
     labelled_provisions,
+    member_key_indexes,
     rules_cover_key,
 )
 from node.hospital.records.label_tags import (
     LABEL_KEY_BYTES,
-    hospital_key,
+    derive_hospital_key,
     is_hospital_key,
-    mark_of,
+    key_mark,
+    label_tag,
+    label_tags,
     marks_to_cover,
-    tag_of,
-    tags_of,
-    unread_tags,
+    unreadable_tags,
 )
-from node.hospital.records.label_usage import find_bearers, find_rules, has_delegate_at, may_have_key, members_with_key
+from node.hospital.records.label_usage import (
+    find_label_rules,
+    find_tagged_items,
+    has_delegate_at,
+    may_have_key,
+    members_with_key,
+)
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.access_decisions import exclusions_naming
 from node.ledger.contracts.entries import MEMBERS, PEOPLE, MemberEntry, Patient, former_hospitals
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import acting_names, load_speaker, may_act
+from node.ledger.contracts.signers import active_member_names, load_key_owner, may_act_for_patient
 
 log = logging.getLogger("caretrace.custody")
 
@@ -81,7 +87,7 @@ SEALED_RULE_BYTES_MAX = 17 * 1024
 _SealedRule = Annotated[bytes, msgspec.Meta(max_length=SEALED_RULE_BYTES_MAX)]
 
 
-class LabelRequest(Value, frozen=True):
+class LabelKeyRequest(Value, frozen=True):
     """Asks for the key of a patient's labels. The receiver checks that the sender may have it."""
 
     patient: Bytes32
@@ -103,25 +109,25 @@ class RuleRequest(Value, frozen=True, tag="rule"):
     sealed: _SealedRule
 
 
-class LabelKey(Value, frozen=True, tag="label"):
+class LabelKeyResponse(Value, frozen=True, tag="label"):
     """A key of a patient's labels, wrapped for the requesting member."""
 
     sealed_key: Annotated[bytes, msgspec.Meta(min_length=80, max_length=96)]
 
 
-class WrittenRule(Value, frozen=True, tag="rule"):
+class RuleResponse(Value, frozen=True, tag="rule"):
     """The response to a ``RuleRequest``. Only the person who asked can decrypt it."""
 
     sealed: _SealedRule
 
 
 SEALED_RULE: Form[bytes] = Form(_SealedRule, SEALED_RULE_BYTES_MAX + 8)
-LABEL_REQUEST: Form[LabelRequest] = Form(LabelRequest, 64)
+LABEL_REQUEST: Form[LabelKeyRequest] = Form(LabelKeyRequest, 64)
 NEWER_LABEL_REQUEST: Form[HospitalKeyRequest | RuleRequest] = Form(
     HospitalKeyRequest | RuleRequest, SEALED_RULE_BYTES_MAX + 64
 )
-LABEL_ANSWER: Form[LabelKey | WrittenRule | PeerRefusal] = Form(
-    LabelKey | WrittenRule | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
+LABEL_ANSWER: Form[LabelKeyResponse | RuleResponse | PeerRefusal] = Form(
+    LabelKeyResponse | RuleResponse | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
 )
 
 
@@ -132,7 +138,7 @@ ONE_RELEASE_S = 600
 """A hospital asks again until its first record is committed. Repeats within this time are one trail entry."""
 
 
-def _decode_request(payload: bytes) -> LabelRequest | HospitalKeyRequest | RuleRequest:
+def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalKeyRequest | RuleRequest:
     try:
         return LABEL_REQUEST.decode(payload)
     except DecodeError:
@@ -143,7 +149,7 @@ def _withheld(error: "LabelKeyError | DecodeError") -> PeerRefusal:
     return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
 
-LABEL_SERVICE = PeerService("custody.label", Codec(_decode_request, encode), LABEL_ANSWER, 5.0, _withheld)
+LABEL_SERVICE = PeerService("custody.label", MessageCodec(_decode_request, encode), LABEL_ANSWER, 5.0, _withheld)
 
 
 class LabelError(Exception):
@@ -172,17 +178,17 @@ class LabelTag(NamedTuple):
     strange: tuple[str, ...]
 
 
-class Releases(Protocol):
+class KeyReleaseRecorder(Protocol):
     """Records on the ledger that a key was released (``key_release.KeyReleaseService``)."""
 
-    async def note_label_key(self, patient: bytes, member: str) -> None:
+    async def record_label_key_release(self, patient: bytes, member: str) -> None:
         """Record that a member gets a key of a patient's labels. Raises ``WithheldError`` if that fails."""
 
 
-class Labels:
+class LabelService:
     """Creates tags. It gets the keys from this member or from other hospitals."""
 
-    def __init__(self, context: MemberContext, gatekeeper: Releases, label_keys: LabelKeys) -> None:
+    def __init__(self, context: MemberContext, gatekeeper: KeyReleaseRecorder, label_keys: LabelKeyStore) -> None:
         """Use the keys in ``label_keys``, and ask other members for missing ones."""
         self._context = context
         self._gatekeeper = gatekeeper
@@ -204,9 +210,9 @@ class Labels:
         tags = {HIDDEN_MARK} if HIDDEN_LABEL in sensitivities else set()
         if labels:
             key = await self._key(patient, is_for_record=True)
-            tags |= {tag_of(key, label) for label in labels}
+            tags |= {label_tag(key, label) for label in labels}
             if is_hospital_key(key):
-                tags.add(mark_of(key))
+                tags.add(key_mark(key))
         return tuple(sorted(tags))
 
     async def for_rule(self, patient: bytes, sensitivity: str) -> LabelTag:
@@ -216,13 +222,16 @@ class Labels:
             LabelError, LabelKeyError: as for ``for_record``.
         """
         _require_sensitivities((sensitivity,))
-        self.keeper(patient)
-        if not self._label_keys.makes(patient) and await self._is_excluded(patient):
+        self.key_owner(patient)
+        if not self._label_keys.is_key_creator(patient) and await self._is_excluded(patient):
             raise LabelKeyError("labels.not_permitted", "the patient hides a topic from this hospital")
         key = await self._key(patient, is_for_record=False)
-        known, bearers = set(tags_of(key).values()), find_bearers(self._context.state, patient, self._context.now_s())
+        known, bearers = (
+            set(label_tags(key).values()),
+            find_tagged_items(self._context.state, patient, self._context.now_s()),
+        )
         strange = {bearer.custodian async for bearer in bearers if bearer.custodian and not bearer.tags <= known}
-        return LabelTag(tag_of(key, sensitivity), tuple(sorted(strange)))
+        return LabelTag(label_tag(key, sensitivity), tuple(sorted(strange)))
 
     async def denials(self, patient: bytes) -> tuple[dict[str, Provision], tuple[str, ...]]:
         """Return the exclusion of everybody from each label, and the custodians whose labels such a rule misses.
@@ -233,7 +242,9 @@ class Labels:
             LabelKeyError: the patient's key is not available.
         """
         state = self._context.state
-        if not [bearer async for bearer in find_bearers(state, patient, self._context.now_s()) if bearer.custodian]:
+        if not [
+            bearer async for bearer in find_tagged_items(state, patient, self._context.now_s()) if bearer.custodian
+        ]:
             return {}, ()
         key = await self._key(patient, is_for_record=False)
         writer, written = LabelRuleWriter(state, patient, key, await self._rules(patient)), dict[str, Provision]()
@@ -243,7 +254,7 @@ class Labels:
         # Which custodians a denial misses does not depend on its label.
         return written, (await self._answer_with(patient, key, written[GENERAL_LABELS[0]])).not_covered
 
-    def keeper(self, patient: bytes) -> MemberEntry:
+    def key_owner(self, patient: bytes) -> MemberEntry:
         """Return the member that keeps the patient's key, and writes the tags of their rules.
 
         Raises:
@@ -263,14 +274,14 @@ class Labels:
         Raises:
             LabelKeyError: that hospital refuses, does not answer, or runs an older release.
         """
-        keeper = self.keeper(patient).name
+        keeper = self.key_owner(patient).name
         if keeper == self._context.member:
             return await self._answer_question(patient, sealed, needs_signature=False)
         try:
             answer = await self._request(keeper, RuleRequest(patient, self._context.ledger.head.header.height, sealed))
         except PeerUnreachableError:
             raise LabelKeyError("labels.unreachable", f"no answer from {keeper}") from None
-        if isinstance(answer, WrittenRule):
+        if isinstance(answer, RuleResponse):
             return answer.sealed
         if isinstance(answer, PeerRefusal) and answer.code.startswith("bytes."):
             raise LabelKeyError("labels.old_release", f"{keeper} runs a release without encrypted rule requests")
@@ -287,7 +298,7 @@ class Labels:
             raise LabelKeyError("labels.not_permitted", f"the request cannot be decrypted: {error}") from None
         if needs_signature and not self._is_signed_for_patient(question):
             raise LabelKeyError("labels.not_permitted", "only the patient, or a delegate who is not excluded, may ask")
-        if not self._label_keys.makes(patient):
+        if not self._label_keys.is_key_creator(patient):
             raise LabelKeyError("labels.lost", "this member does not keep the patient's key")
         key, rules = await self._key(patient, is_for_record=False), await self._rules(patient)
         written = LabelRuleWriter(self._context.state, patient, key, rules).write(
@@ -300,7 +311,7 @@ class Labels:
         if question.signed is None:
             return False
         (signing_key, signature), state = question.signed, self._context.state
-        did, person = load_speaker(state, signing_key) or (b"", None)
+        did, person = load_key_owner(state, signing_key) or (b"", None)
         if person is None or person.signing_key != signing_key:
             return False
         try:
@@ -308,7 +319,7 @@ class Labels:
         except SignatureError:
             return False
         patient, now_s = question.patient, self._context.now_s()
-        is_delegate = may_act(state, patient, did, "consent", now_s)
+        is_delegate = may_act_for_patient(state, patient, did, "consent", now_s)
         return did == patient or (is_delegate and not exclusions_naming(state, patient, did, now_s))
 
     async def _answer_with(self, patient: bytes, key: bytes, rule: Provision) -> RuleAnswer:
@@ -319,13 +330,15 @@ class Labels:
         def misses(effect: str, marks: Sequence[bytes]) -> bool:
             return not all(covers(each.tags, mark) for each in provisions if each.effect == effect for mark in marks)
 
-        async for bearer in find_bearers(state, patient, self._context.now_s()):
+        async for bearer in find_tagged_items(state, patient, self._context.now_s()):
             if bearer.custodian is None:
                 continue
             marks = marks_in(bearer.tags)
             if bearer.custodian not in all_shut and misses("deny", marks_to_cover(bearer.tags, key)):
                 all_shut.add(bearer.custodian)
-            if bearer.custodian not in missed and (misses("permit", marks) if marks else unread_tags(bearer.tags, key)):
+            if bearer.custodian not in missed and (
+                misses("permit", marks) if marks else unreadable_tags(bearer.tags, key)
+            ):
                 missed.add(bearer.custodian)
         return RuleAnswer(rule, tuple(sorted(missed)), tuple(sorted(all_shut)))
 
@@ -334,8 +347,8 @@ class Labels:
 
         They may have the patient's key too, but must not show the topic of an exclusion against them.
         """
-        key = self._label_keys.look(patient)
-        return tags_of(key) if key is not None and self._label_keys.makes(patient) else {}
+        key = self._label_keys.peek(patient)
+        return label_tags(key) if key is not None and self._label_keys.is_key_creator(patient) else {}
 
     async def _is_excluded(self, patient: bytes) -> bool:
         """Tell whether a rule hides a topic from this member, and no delegate of the patient writes rules here."""
@@ -345,17 +358,17 @@ class Labels:
 
     @LABEL_SERVICE.handler
     async def on_request(
-        self, peer: str, request: LabelRequest | HospitalKeyRequest | RuleRequest
-    ) -> LabelKey | WrittenRule | PeerRefusal:
+        self, peer: str, request: LabelKeyRequest | HospitalKeyRequest | RuleRequest
+    ) -> LabelKeyResponse | RuleResponse | PeerRefusal:
         """Handle a peer's request for a patient's label key, or an encrypted rule request that it forwards."""
         try:
             await self._context.catch_up(request.height)
             if isinstance(request, RuleRequest):
-                self.keeper(request.patient)
-                return WrittenRule(await self._answer_question(request.patient, request.sealed, needs_signature=True))
+                self.key_owner(request.patient)
+                return RuleResponse(await self._answer_question(request.patient, request.sealed, needs_signature=True))
             key = await self._key_for(peer, request)
             await self._note_release(peer, request.patient, key)
-            return LabelKey(self._sealed(peer, request.patient, key))
+            return LabelKeyResponse(self._sealed(peer, request.patient, key))
         except LabelKeyError as error:
             log.warning("refused to send a label key to %s: %s", peer, error.code)
             return _withheld(error)
@@ -363,7 +376,7 @@ class Labels:
             log.error("cannot send a label key to %s: %s", peer, error)
             return PeerRefusal("labels.lost", "this member cannot decrypt the label key")
 
-    async def _key_for(self, peer: str, request: LabelRequest | HospitalKeyRequest) -> bytes:
+    async def _key_for(self, peer: str, request: LabelKeyRequest | HospitalKeyRequest) -> bytes:
         """Return the key for another member. Only the patient's hospital forwards, so requests cannot go in circles."""
         patient, state, now_s = request.patient, self._context.state, self._context.now_s()
         if not may_have_key(state, patient, peer, now_s):
@@ -371,17 +384,20 @@ class Labels:
                 "labels.not_permitted", "the patient has not permitted anybody there to add records or grant consents"
             )
         await self.take_over(patient)
-        key, is_maker = await self._label_keys.find(patient), self._label_keys.makes(patient)
+        key, is_maker = await self._label_keys.find(patient), self._label_keys.is_key_creator(patient)
         takes_own = isinstance(request, HospitalKeyRequest)
         if key is None or (is_hospital_key(key) and not (is_maker and takes_own)):
             raise LabelKeyError("labels.lost", "this member does not have the key")
         # Before version 3, a holder may run a release that ignores marks. It would serve what a denial should block.
-        if is_hospital_key(key) or peer == self.keeper(patient).name or version_in_force(state) < 3:
+        if is_hospital_key(key) or peer == self.key_owner(patient).name or version_in_force(state) < 3:
             return key
         rules = await self._rules(patient)
-        own, is_hidden = hospital_key(key, key_numbers(state)[peer]), peer in excluded_hospitals(state, rules)
+        own, is_hidden = (
+            derive_hospital_key(key, member_key_indexes(state)[peer]),
+            peer in excluded_hospitals(state, rules),
+        )
         # The patient's key is for hospitals whose records an earlier rule could not tell apart otherwise.
-        if not is_hidden and not rules_cover_key(state, rules, mark_of(own)):
+        if not is_hidden and not rules_cover_key(state, rules, key_mark(own)):
             return key
         if takes_own:
             if not is_maker:
@@ -395,7 +411,7 @@ class Labels:
         return key
 
     async def _rules(self, patient: bytes) -> list[Provision]:
-        return [rule async for rule in find_rules(self._context.state, patient, self._context.now_s())]
+        return [rule async for rule in find_label_rules(self._context.state, patient, self._context.now_s())]
 
     async def _note_release(self, peer: str, patient: bytes, key: bytes) -> None:
         """Wait until the patient's trail shows that a member gets a key. Versions before 3 have no such entry."""
@@ -408,7 +424,7 @@ class Labels:
             if release in self._noted_until_s:
                 return
             try:
-                await self._gatekeeper.note_label_key(patient, peer)
+                await self._gatekeeper.record_label_key_release(patient, peer)
             except WithheldError as error:
                 raise LabelKeyError(
                     "labels.unreachable", f"the ledger has not recorded the key release: {error.code}"
@@ -422,8 +438,8 @@ class Labels:
 
     async def _key(self, patient: bytes, *, is_for_record: bool) -> bytes:
         """Return a key of a patient's labels: from here, or from another member."""
-        self.keeper(patient)
-        key, is_maker = await self._label_keys.find(patient), self._label_keys.makes(patient)
+        self.key_owner(patient)
+        key, is_maker = await self._label_keys.find(patient), self._label_keys.is_key_creator(patient)
         # A record can have labels under this hospital's own key. A rule needs the patient's key.
         if key is None or (is_hospital_key(key) and not is_for_record):
             key = await self.take_over(patient) or key
@@ -434,14 +450,14 @@ class Labels:
             key = await self._from_others(patient, takes_own=takes_own)
         except LabelKeyError as error:
             # Existing rules would not match labels made with a new key. So create one only if no rule has labels.
-            is_harmless = is_maker and await self._label_keys.standing(patient, None) != "rules"
+            is_harmless = is_maker and await self._label_keys.usage(patient, None) != "rules"
             can_mark = is_maker and is_for_record and version_in_force(self._context.state) >= 3
             if error.code != "labels.lost" or not (is_harmless or can_mark):
                 raise
             if not is_harmless:
                 return await self._marked_key(patient)
             log.warning("a patient's label key is lost; created a new one: %s", patient.hex())
-            return await self._label_keys.make(patient)
+            return await self._label_keys.get_or_create(patient)
         if is_for_record or is_maker:
             await self._label_keys.keep(patient, key)
         return key
@@ -457,10 +473,10 @@ class Labels:
             LabelKeyError: a member that may have the key does not answer.
         """
         state, keys = self._context.state, self._label_keys
-        if not (former := former_hospitals(state, patient)) or not keys.makes(patient):
+        if not (former := former_hospitals(state, patient)) or not keys.is_key_creator(patient):
             return None
         own = await self._taken_over(patient)
-        if own is not None and not (is_hospital_key(own) and acting_names(former, state)):
+        if own is not None and not (is_hospital_key(own) and active_member_names(former, state)):
             return own
         try:
             await keys.keep(patient, await self._from_others(patient, takes_own=False))
@@ -476,16 +492,18 @@ class Labels:
         """Return the key that takes the place of a lost one. An old denial does not cover its mark, so it applies."""
         async with self._renewing:
             if (key := await self._taken_over(patient)) is None:
-                key = hospital_key(random(LABEL_KEY_BYTES), key_numbers(self._context.state)[self._context.member])
+                key = derive_hospital_key(
+                    random(LABEL_KEY_BYTES), member_key_indexes(self._context.state)[self._context.member]
+                )
                 await self._label_keys.keep(patient, key)
-                self._label_keys.want(patient)
+                self._label_keys.enqueue(patient)
             return key
 
     async def _taken_over(self, patient: bytes) -> bytes | None:
         """Return a valid key, or else a stored one with a mark, which may not be in use yet."""
         if (key := await self._label_keys.find(patient)) is not None:
             return key
-        stored = await in_thread(self._label_keys.look, patient)
+        stored = await in_thread(self._label_keys.peek, patient)
         return stored if stored is not None and is_hospital_key(stored) else None
 
     async def _from_others(self, patient: bytes, *, takes_own: bool) -> bytes:
@@ -493,7 +511,7 @@ class Labels:
         state, silent = self._context.state, list[str]()
         members = members_with_key(state, patient)
         if members[:1] == (self._context.member,):
-            members = acting_names((members[0], *former_hospitals(state, patient), *members), state)
+            members = active_member_names((members[0], *former_hospitals(state, patient), *members), state)
         for number, member in enumerate(members):
             if member == self._context.member:
                 continue
@@ -507,7 +525,7 @@ class Labels:
             ):
                 continue
             # Attack: a custodian sends a false key, so that rules do not match the records that this member adds.
-            if number == 0 or await self._label_keys.standing(patient, key) == "known":
+            if number == 0 or await self._label_keys.usage(patient, key) == "known":
                 return key
         if silent:
             raise LabelKeyError("labels.unreachable", f"no answer from {', '.join(silent)}")
@@ -516,13 +534,13 @@ class Labels:
     async def _ask(self, member: str, patient: bytes, *, takes_own: bool) -> bytes | None:
         """Ask a member for a key; None if it does not have it."""
         about = (patient, self._context.ledger.head.header.height)
-        answer = await self._request(member, HospitalKeyRequest(*about) if takes_own else LabelRequest(*about))
+        answer = await self._request(member, HospitalKeyRequest(*about) if takes_own else LabelKeyRequest(*about))
         if isinstance(answer, PeerRefusal):
             if answer.code == "labels.not_permitted":
                 raise LabelKeyError(answer.code, f"{member}: {answer.detail}")
             if answer.code == "labels.unreachable":
                 raise PeerUnreachableError(answer.detail)
-        if not isinstance(answer, LabelKey):
+        if not isinstance(answer, LabelKeyResponse):
             return None
         try:
             meant = LabelKeyFor(self._context.custodian.chain_id, patient, self._context.member)
@@ -532,8 +550,8 @@ class Labels:
             return None
 
     async def _request(
-        self, member: str, request: LabelRequest | HospitalKeyRequest | RuleRequest
-    ) -> LabelKey | WrittenRule | PeerRefusal | None:
+        self, member: str, request: LabelKeyRequest | HospitalKeyRequest | RuleRequest
+    ) -> LabelKeyResponse | RuleResponse | PeerRefusal | None:
         """Return a member's response; None if it is malformed."""
         waits_for_line = version_in_force(self._context.state) >= 3 and not isinstance(request, RuleRequest)
         timeout_s = LABEL_SERVICE.timeout_s + (SERVED_TIMEOUT_S if waits_for_line else 0)

@@ -13,7 +13,7 @@ import msgspec
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.records.identity_index import FACTS, VersionFacts
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.record_state import load_versions
 
@@ -23,7 +23,7 @@ _PART_TYPES = frozenset({"", "Binary", "DiagnosticReport", "DocumentReference", 
 """The types that reports and letters have as parts. The empty one is a file that is no FHIR resource."""
 
 
-class Outline(NamedTuple):
+class RecordOutline(NamedTuple):
     """What the ledger tells a custodian about a version, also after its loss."""
 
     categories: frozenset[str]
@@ -34,16 +34,16 @@ class Outline(NamedTuple):
     blob: bytes
 
 
-Outliner = Callable[[bytes], Outline | None]
+OutlineLookup = Callable[[bytes], RecordOutline | None]
 """Returns the outline of a version; None unless this member has ingested it."""
 
 
-def is_lost(data_keys: DataKeys, version: bytes) -> bool:
+def is_lost(data_keys: DataKeyStore, version: bytes) -> bool:
     """Tell whether a version that this member has ingested is gone with its facts. An erasure leaves the facts."""
     return not data_keys.has(version) and not _facts_of(data_keys, version)
 
 
-def has_returned(state: StateReader, data_keys: DataKeys, version: bytes, outline_of: Outliner) -> bool:
+def is_recovered(state: StateReader, data_keys: DataKeyStore, version: bytes, outline_of: OutlineLookup) -> bool:
     """Tell whether a later version that is here has the content of a lost one; without facts, its length."""
     versions = load_versions(state, version)
     later = [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
@@ -53,11 +53,11 @@ def has_returned(state: StateReader, data_keys: DataKeys, version: bytes, outlin
     return lost is not None and any(each and each.size_bytes == lost.size_bytes for each in map(outline_of, later))
 
 
-class _Doubt(NamedTuple):
+class _DeniedVersion(NamedTuple):
     """A denied version. ``has_links`` says that its wholes and parts are known again."""
 
     version: bytes
-    outline: Outline
+    outline: RecordOutline
     has_links: bool
 
 
@@ -65,24 +65,30 @@ class LostExclusions:
     """The denied records of one patient that this member has lost."""
 
     def __init__(
-        self, state: StateReader, data_keys: DataKeys, denied: Iterable[bytes], outline_of: Outliner, *, has_links: bool
+        self,
+        state: StateReader,
+        data_keys: DataKeyStore,
+        denied: Iterable[bytes],
+        outline_of: OutlineLookup,
+        *,
+        has_links: bool,
     ) -> None:
         """Check the ``denied`` records. Without ``has_links``, the links of all of them are lost."""
         self._state = state
         self._data_keys = data_keys
         self._outline_of = outline_of
-        self._doubts = list[_Doubt]()
+        self._doubts = list[_DeniedVersion]()
         for version in {each for record in denied for each in load_versions(state, record)}:
             if (not has_links or is_lost(data_keys, version)) and (outline := outline_of(version)):
-                is_back = has_links and has_returned(state, data_keys, version, outline_of)
-                self._doubts.append(_Doubt(version, outline, is_back))
+                is_back = has_links and is_recovered(state, data_keys, version, outline_of)
+                self._doubts.append(_DeniedVersion(version, outline, is_back))
 
     def __bool__(self) -> bool:
         """Tell whether any record may be blocked as a precaution."""
         return bool(self._doubts)
 
     @property
-    def closes_others(self) -> bool:
+    def blocks_others(self) -> bool:
         """Whether records are blocked as a precaution until a lost one returns."""
         return not all(each.has_links for each in self._doubts)
 
@@ -101,7 +107,7 @@ class LostExclusions:
         }
 
 
-def _may_repeat(own: Outline, doubt: _Doubt) -> bool:
+def _may_repeat(own: RecordOutline, doubt: _DeniedVersion) -> bool:
     """Tell whether a record may be the lost one, sent again. The one that has filled it may have been a lookalike."""
     lost = doubt.outline
     overlaps = own.days[0] <= lost.days[1] and lost.days[0] <= own.days[1]
@@ -109,7 +115,7 @@ def _may_repeat(own: Outline, doubt: _Doubt) -> bool:
     return is_alike and (not doubt.has_links or own.size_bytes == lost.size_bytes)
 
 
-def _may_be_linked(own: Outline, known: VersionFacts | None, doubt: _Doubt) -> bool:
+def _may_be_linked(own: RecordOutline, known: VersionFacts | None, doubt: _DeniedVersion) -> bool:
     lost = doubt.outline
     if doubt.has_links:
         return False
@@ -127,15 +133,15 @@ def _may_be_linked(own: Outline, known: VersionFacts | None, doubt: _Doubt) -> b
     return not lost.categories.isdisjoint(_LETTERS) and not own.categories.isdisjoint(lost.categories)
 
 
-def content_digest(data_keys: DataKeys, version: bytes) -> str:
+def content_digest(data_keys: DataKeyStore, version: bytes) -> str:
     """Return the digest of a version's content; empty if it is unknown."""
     known = _facts_of(data_keys, version)
     return known.facts.content if known and known.facts else ""
 
 
-def _facts_of(data_keys: DataKeys, version: bytes) -> VersionFacts | None:
+def _facts_of(data_keys: DataKeyStore, version: bytes) -> VersionFacts | None:
     try:
-        stored = data_keys.find_known(FACTS + version)
+        stored = data_keys.get_value(FACTS + version)
         return msgspec.msgpack.decode(stored, type=VersionFacts) if stored else None
     except (DataKeyDamagedError, msgspec.DecodeError):
         return None

@@ -11,19 +11,19 @@ from functools import partial
 from threading import Lock
 from weakref import WeakKeyDictionary
 
-from node.formats.analysis.identity_keys import Facts
+from node.formats.analysis.identity_keys import IdentityKeys
 from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.id_checks import is_of_other_resource
-from node.hospital.records.identity_index import StoredIndex
+from node.hospital.records.identity_index import StoredFactIndex
 from node.hospital.records.inspection import find_damage
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.lost_exclusions import Outline, is_lost
+from node.hospital.records.lost_exclusions import RecordOutline, is_lost
 from node.hospital.records.record_identity import lasting_id
-from node.hospital.records.uploads import About
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
 _CLOCKS_APART_MS = 300_000
@@ -33,16 +33,16 @@ _DAY_MS = 86_400_000
 class LostRecords:
     """The records that this member has ingested, and has lost."""
 
-    def __init__(self, ledger: Ledger, data_keys: DataKeys, held: HeldRecords) -> None:
+    def __init__(self, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords) -> None:
         """Read nothing yet."""
         self._ledger = ledger
         self._data_keys = data_keys
         self._held = held
         # While a patient's index is in memory: the newest record that was looked at, and the lost ones up to it.
-        self._found = WeakKeyDictionary[StoredIndex, tuple[bytes | None, dict[bytes, Outline]]]()
+        self._found = WeakKeyDictionary[StoredFactIndex, tuple[bytes | None, dict[bytes, RecordOutline]]]()
         self._looking = Lock()
 
-    def of(self, patient: bytes, index: StoredIndex) -> dict[bytes, Outline]:
+    def for_patient(self, patient: bytes, index: StoredFactIndex) -> dict[bytes, RecordOutline]:
         """Return a patient's versions that are lost with their facts and were not replaced, the oldest first."""
         if not index.has_old_records:  # All records have their facts.
             return {}
@@ -66,25 +66,27 @@ class LostRecords:
             return not self._data_keys.has(version)
         return find_damage(self._held, version, entry) is not None
 
-    def among(self, versions: Iterable[bytes]) -> dict[bytes, Outline]:
+    def filter_unreadable(self, versions: Iterable[bytes]) -> dict[bytes, RecordOutline]:
         """Return those of some versions that are unreadable, although the node may have their facts."""
         unreadable = filter(self.is_unreadable, versions)
         return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
 
-    def had_other_id(self, lost: Outline, new: Facts) -> bool:
+    def had_other_id(self, lost: RecordOutline, new: IdentityKeys) -> bool:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
         return is_of_other_resource(self._data_keys.digest, lost.blob, lasting_id(new))
 
-    def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, Outline]]:
+    def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, RecordOutline]]:
         state, knowledge = self._ledger.state, self._held.knowledge()
-        for version, _ in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+        for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             if version == seen:
                 return
             if is_lost(self._data_keys, version) and (outline := knowledge.outline(version)):
                 yield version, outline
 
 
-def filled_by(lost: dict[bytes, Outline], about: About, sizes_bytes: Container[int], moment: str) -> list[bytes]:
+def matching_lost_versions(
+    lost: dict[bytes, RecordOutline], about: RecordMetadata, sizes_bytes: Container[int], moment: str
+) -> list[bytes]:
     """Return the lost versions that a content may be. ``moment`` is its clinical time, if it has one."""
     moment_ms = datetime.fromisoformat(moment).timestamp() * 1000 if moment else 0
     return [
@@ -98,7 +100,7 @@ def filled_by(lost: dict[bytes, Outline], about: About, sizes_bytes: Container[i
     ]
 
 
-def resembling(lost: dict[bytes, Outline], about: About) -> list[bytes]:
+def similar_lost_versions(lost: dict[bytes, RecordOutline], about: RecordMetadata) -> list[bytes]:
     """Return the lost versions that share a category and a day with a content, whatever their length is."""
     first, last = about.days
     return [

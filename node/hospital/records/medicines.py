@@ -5,27 +5,29 @@ release 0.5.0. All functions block on the disk.
 """
 
 from caretrace.keys.encryption import BlobError, SealError
-from node.formats.analysis.bundles import BundleEntry, insert_parts, inserted_medicine
-from node.formats.analysis.identity_keys import RECORD_URN, Facts, may_be_position
+from node.formats.analysis.bundles import BundleEntry, find_inlined_medication, inline_binaries_and_medications
+from node.formats.analysis.identity_keys import RECORD_URN, IdentityKeys, may_be_positional_id
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json
-from node.hospital.records.chart_view import PatientFile
+from node.hospital.records.chart_view import ChartView
 from node.hospital.records.held_records import HeldRecords
-from node.hospital.records.record_identity import Document
+from node.hospital.records.record_identity import VersionedRecord
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
 from node.ledger.contracts.entries import RECORDS
 from storage.ledger import Ledger
 
 
-def with_medicine(ledger: Ledger, held: HeldRecords, file: PatientFile, content: bytes, facts: Facts) -> bytes | None:
+def with_inlined_medication(
+    ledger: Ledger, held: HeldRecords, file: ChartView, content: bytes, facts: IdentityKeys
+) -> bytes | None:
     """Return a content with the stored Medication that it refers to; None if the patient has no such record."""
     stored = _stored_medicine(ledger, held, file, facts) if facts.medicine and may_be_json(content[:64]) else None
     if stored is None:
         return None
     entries = BundleEntry(facts.type, content, None, ""), BundleEntry("Medication", stored, facts.medicine, "")
-    return insert_parts(entries).contents.get(0)
+    return inline_binaries_and_medications(entries).contents.get(0)
 
 
-def lacking_medicine(file: PatientFile, record: str) -> str:
+def find_referenced_medication(file: ChartView, record: str) -> str:
     """Return the Medication record that a current record only refers to; empty if there is none."""
     document = file.document(record)
     if document is None or document.is_erased or document.newest.withdrawn or document.newest.inserted:
@@ -33,7 +35,7 @@ def lacking_medicine(file: PatientFile, record: str) -> str:
     return next((each for each in file.follows(record) if file.type(each) == "Medication"), "")
 
 
-def stored_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes | None:
+def read_record_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes | None:
     """Return the content of a version; None if it is not registered yet, lost, or not a resource in JSON."""
     entry = RECORDS.get(ledger.state, version)
     try:
@@ -45,23 +47,23 @@ def stored_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes | No
     return content if may_be_json(content[:64]) else None
 
 
-def _stored_medicine(ledger: Ledger, held: HeldRecords, file: PatientFile, facts: Facts) -> bytes | None:
+def _stored_medicine(ledger: Ledger, held: HeldRecords, file: ChartView, facts: IdentityKeys) -> bytes | None:
     """Return the Medication that a reference names: a record of its own, or the copy within another prescription."""
 
-    def content_of(document: Document) -> bytes | None:
-        return stored_json(ledger, held, [*file.versions(document.record)][-1])
+    def content_of(document: VersionedRecord) -> bytes | None:
+        return read_record_json(ledger, held, [*file.versions(document.record)][-1])
 
     if record := file.named(facts.medicine, facts.address.system):
         medicine = file.document(record)
         return content_of(medicine) if medicine and _is_meant(medicine, facts) else None
-    if may_be_position(facts.medicine):
+    if may_be_positional_id(facts.medicine):
         return None
     own = [each for each in file.containing(facts.medicine) if each.newest.address.system == facts.address.system]
     content = content_of(own[-1]) if own else None
-    return content and inserted_medicine(content, facts.medicine)
+    return content and find_inlined_medication(content, facts.medicine)
 
 
-def _is_meant(medicine: Document, facts: Facts) -> bool:
+def _is_meant(medicine: VersionedRecord, facts: IdentityKeys) -> bool:
     """Tell whether a reference surely names this record. ``Medication/1`` of another file may be another medicine."""
     stored = medicine.newest
     if stored.type != "Medication" or medicine.is_erased or stored.withdrawn:

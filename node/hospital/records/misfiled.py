@@ -19,38 +19,38 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import DIGIT, IdKind
-from node.formats.analysis.identity_keys import RECORD_URN, Facts, facts_in
+from node.formats.analysis.identity_keys import RECORD_URN, IdentityKeys, identity_keys_of_content
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, resource_in
-from node.formats.fhir.patient_matching import numbers_named
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, read_file_as_resource
+from node.formats.fhir.patient_matching import patient_identifiers_in
 from node.hospital.member.threads import in_thread
-from node.hospital.people.linked_charts import OtherFiles, has_exclusion
-from node.hospital.people.patient_index import Cause, RecordMove
-from node.hospital.records.chart_view import PatientFile
-from node.hospital.records.classification import Topics, spread
-from node.hospital.records.fact_store import KnownRecords
-from node.hospital.records.filing import Filing, show_person
-from node.hospital.records.filing_plan import FilingError, Obstacle, Plan, plan_links, with_topics
-from node.hospital.records.held_records import Link, RecordLinks, denied_records
-from node.hospital.records.ingest_executor import Storing, facts_with_names
-from node.hospital.records.ingest_request import FilingParts
-from node.hospital.records.medicines import lacking_medicine, stored_json
+from node.hospital.people.linked_charts import ChartRelationStore, has_exclusion
+from node.hospital.people.mrn_index import ChangeCause, RecordMove
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.classification import RecordLabels, propagate_labels
+from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.held_records import Link, PartLinkService, denied_records
+from node.hospital.records.ingest import IngestService, format_operator_name
+from node.hospital.records.ingest_executor import IngestExecutor, facts_with_names
+from node.hospital.records.ingest_planner import IngestError, IngestErrorKind, IngestPlan, plan_part_links, with_labels
+from node.hospital.records.ingest_request import IngestComponents
+from node.hospital.records.medicines import find_referenced_medication, read_record_json
 from node.hospital.records.record_identity import (
-    Decision,
-    Document,
-    How,
-    decide,
+    DeliveryOptions,
+    IdentityDecision,
+    VersionedRecord,
+    decide_record_identity,
+    find_merged_versions,
     has_lasting_id,
     may_be_outdated,
-    merges_in,
-    paired,
+    pair_resources,
 )
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 log = logging.getLogger("caretrace.custody")
 
@@ -64,7 +64,7 @@ _ROUNDS = (("merged", "replaced"), ("double", "erased", "moved"), ("labels",), (
 _SAME_RECORD = frozenset({"same", "older", "corrected", "withdrawn"})
 
 
-class Mixup(msgspec.Struct, frozen=True, kw_only=True):
+class RecordMixup(msgspec.Struct, frozen=True, kw_only=True):
     """Something that is wrong with a record.
 
     Attributes:
@@ -87,38 +87,38 @@ class Mixup(msgspec.Struct, frozen=True, kw_only=True):
     labels: tuple[str, ...] = ()
 
 
-def _find_mixups(file: PatientFile) -> list[Mixup]:
+def _find_mixups(file: ChartView) -> list[RecordMixup]:
     """Return what is wrong with a patient's records, in the order in which it must be corrected."""
     replaced = [found for each in file.documents() if (found := _wrongly_replaced(file, each))]
-    doubles = [each for each in _find_doubles(file) if {each.record, each.other}.isdisjoint(_records(replaced))]
+    doubles = [each for each in _find_duplicates(file) if {each.record, each.other}.isdisjoint(_records(replaced))]
     lacking = ((record, topics.all - file.topics(record).all) for record, topics in _right_topics(file).items())
     why = "an earlier version, a part or a whole has more labels"
     labels = [
-        Mixup(kind="labels", record=record, other="", why=why, is_sure=True, labels=(*sorted(more),))
+        RecordMixup(kind="labels", record=record, other="", why=why, is_sure=True, labels=(*sorted(more),))
         for record, more in lacking
         if more
     ]
     return [*replaced, *doubles, *labels]
 
 
-def _find_doubles(file: PatientFile) -> Iterator[Mixup]:
+def _find_duplicates(file: ChartView) -> Iterator[RecordMixup]:
     """Yield the records that an import of today would not have added beside an earlier one."""
     earlier = set[str]()
     for document in file.documents():
         new = document.newest
         known = [each for each in file.near(new) if each.record in earlier]
         earlier.add(document.record)
-        decision = _decided(known, new) if known and not document.is_erased else Decision("different")
+        decision = _decided(known, new) if known and not document.is_erased else IdentityDecision("different")
         other = next((each for each in known if each.record == decision.record), None)
         if other is None or (new.withdrawn and other.newest.withdrawn):
             continue
         # Equal entries may have lain side by side in a file, such as two doses on one day.
-        is_named = new.address.name == other.newest.address.name or bool(new.numbers & other.numbers)
+        is_named = new.address.name == other.newest.address.name or bool(new.numbers & other.identifiers)
         if new.address.system and "" != new.address.name != other.newest.address.name != "":
             continue  # The sender's ids win.
         is_sure, is_old = decision.answer in _SAME_RECORD and is_named, not new.address.system
         if decision.answer == "erased" and is_old:
-            yield Mixup(
+            yield RecordMixup(
                 kind="erased",
                 record=document.record,
                 other=other.record,
@@ -127,7 +127,7 @@ def _find_doubles(file: PatientFile) -> Iterator[Mixup]:
             )
         elif (is_sure and (is_old or decision.answer == "same")) or (is_old and decision.answer != "erased"):
             why = decision.why or ("it is the same record" if is_named else "it says the same under another name")
-            yield Mixup(
+            yield RecordMixup(
                 kind="double",
                 record=document.record,
                 other=other.record,
@@ -137,44 +137,44 @@ def _find_doubles(file: PatientFile) -> Iterator[Mixup]:
             )
 
 
-def _find_merged(parts: FilingParts, file: PatientFile) -> Iterator[Mixup]:
+def _find_merged(parts: IngestComponents, file: ChartView) -> Iterator[RecordMixup]:
     """Yield the records in which one resource has replaced another, because the two share an identifier."""
     for document in file.documents():
-        if not document.is_erased and (merges := merges_in(document)):
+        if not document.is_erased and (merges := find_merged_versions(document)):
             ids = [*file.versions(document.record)]
             is_sure = all(_are_two(parts, *((ids[each], document.versions[each]) for each in pair)) for pair in merges)
             why = "resources with different ids have replaced each other"
-            yield Mixup(kind="merged", record=document.record, other="", why=why, is_sure=is_sure)
+            yield RecordMixup(kind="merged", record=document.record, other="", why=why, is_sure=is_sure)
 
 
-def _are_two(parts: FilingParts, *versions: tuple[bytes, Facts]) -> bool:
+def _are_two(parts: IngestComponents, *versions: tuple[bytes, IdentityKeys]) -> bool:
     """Tell whether two versions cannot be messages about one thing. Their stored facts do not say enough."""
     read = []
     for version, facts in versions:
-        if (content := stored_json(parts.ledger, parts.held, version)) is None:
+        if (content := read_record_json(parts.ledger, parts.held, version)) is None:
             return False
-        now = facts_in(content, resource_in(content))
+        now = identity_keys_of_content(content, read_file_as_resource(content))
         read.append(changed(facts, details=now.details, is_served=now.is_served))
     before, after = read
     is_other = before.details != after.details or before.stage == after.stage
     return has_lasting_id(before) and has_lasting_id(after) and is_other and not after.corrects
 
 
-def _find_doubtful(known: KnownRecords, file: PatientFile) -> Iterator[Mixup]:
+def _find_doubtful(known: RecordFactStore, file: ChartView) -> Iterator[RecordMixup]:
     """Yield the records that only their source can settle: another patient has them too, or they may be outdated."""
     for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
         # Release 0.5.0 did not store the day of writing. Equal contents have the same one.
         new = changed(document.newest, recorded=document.newest.recorded or "unknown")
-        elsewhere = [other for each in known.elsewhere(new) if (other := file.of_another_patient(each))]
-        if elsewhere and (moved := decide([], new, How(), elsewhere)).record:
+        elsewhere = [other for each in known.find_in_all_charts(new) if (other := file.of_another_patient(each))]
+        if elsewhere and (moved := decide_record_identity([], new, DeliveryOptions(), elsewhere)).record:
             why = "it came later for another patient"
-            yield Mixup(kind="moved", record=document.record, other=moved.record, why=why, is_sure=False)
-        elif may_be_outdated(document) and not merges_in(document):
+            yield RecordMixup(kind="moved", record=document.record, other=moved.record, why=why, is_sure=False)
+        elif may_be_outdated(document) and not find_merged_versions(document):
             why = "release 0.5.0 dropped a later delivery if it equalled an earlier version"
-            yield Mixup(kind="outdated", record=document.record, other="", why=why, is_sure=False)
+            yield RecordMixup(kind="outdated", record=document.record, other="", why=why, is_sure=False)
 
 
-def _right_topics(file: PatientFile) -> dict[str, Topics]:
+def _right_topics(file: ChartView) -> dict[str, RecordLabels]:
     """Return the labels that each record must have. Earlier releases dropped ``genetics`` in corrections."""
     own = {}
     for document in file.documents():
@@ -182,10 +182,10 @@ def _right_topics(file: PatientFile) -> dict[str, Topics]:
             topics = file.topics(document.record)
             is_lost = file.was_genetic(document.record) and GENETICS not in file.denied(document.record)
             own[document.record] = topics._replace(all=topics.all | {GENETICS}) if is_lost else topics
-    return spread(own, file)
+    return propagate_labels(own, file)
 
 
-def _wrongly_replaced(file: PatientFile, document: Document) -> Mixup | None:
+def _wrongly_replaced(file: ChartView, document: VersionedRecord) -> RecordMixup | None:
     """Tell whether the newest version belongs to another result of the same order."""
     new = document.newest
     if new.address.system or document.is_erased:
@@ -201,7 +201,7 @@ def _wrongly_replaced(file: PatientFile, document: Document) -> Mixup | None:
             "its newest version belongs to another record" if is_sure else "its newest version is about something else"
         )
         is_newer = decision.answer in ("corrected", "withdrawn")
-        return Mixup(
+        return RecordMixup(
             kind="replaced",
             record=document.record,
             other=decision.record if is_sure else "",
@@ -213,59 +213,65 @@ def _wrongly_replaced(file: PatientFile, document: Document) -> Mixup | None:
     return None
 
 
-def _decided(known: list[Document], new: Facts) -> Decision:
-    (pairing,) = paired([new], [known])
-    return decide(known, new, How(pairing=pairing))
+def _decided(known: list[VersionedRecord], new: IdentityKeys) -> IdentityDecision:
+    (pairing,) = pair_resources([new], [known])
+    return decide_record_identity(known, new, DeliveryOptions(pairing=pairing))
 
 
-def _records(mixups: list[Mixup]) -> set[str]:
+def _records(mixups: list[RecordMixup]) -> set[str]:
     return {record for each in mixups for record in (each.record, each.other)}
 
 
-class MixupReview:
+class MixupReviewer:
     """Finds and corrects the mixups among a patient's records."""
 
-    def __init__(self, parts: FilingParts) -> None:
+    def __init__(self, parts: IngestComponents) -> None:
         """Review the records of a node's member."""
         self._parts = parts
-        self._storing = Storing(parts)
-        self._filing = Filing(parts)
+        self._storing = IngestExecutor(parts)
+        self._filing = IngestService(parts)
 
-    async def find(self, patient: bytes) -> list[Mixup]:
+    async def find(self, patient: bytes) -> list[RecordMixup]:
         """Return a patient's mixups."""
         return await in_thread(self._find, await self._file(patient))
 
-    def _find(self, file: PatientFile) -> list[Mixup]:
+    def _find(self, file: ChartView) -> list[RecordMixup]:
         why = "it only refers to its medicine"
         bare = [
-            Mixup(kind="medicine", record=each.record, other=lacking_medicine(file, each.record), why=why, is_sure=True)
+            RecordMixup(
+                kind="medicine",
+                record=each.record,
+                other=find_referenced_medication(file, each.record),
+                why=why,
+                is_sure=True,
+            )
             for each in file.documents()
             if self._filing.content_with_medicine(file, each.record)
         ]
         doubtful = _find_doubtful(self._parts.known, file)
         return [*_find_merged(self._parts, file), *_find_mixups(file), *bare, *doubtful, *self._by_void_number(file)]
 
-    def _by_void_number(self, file: PatientFile) -> Iterator[Mixup]:
+    def _by_void_number(self, file: ChartView) -> Iterator[RecordMixup]:
         """Yield the records that named their patient only by MRNs which others may have too."""
         numbers, why = self._parts.patient_numbers, "it came with an MRN that does not identify a patient"
-        if not (void := numbers.digests(numbers.void_numbers(file.patient))):
+        if not (void := numbers.digests(numbers.void_mrns(file.patient))):
             return
         deliveries = numbers.deliveries([version for each in file.stored.all_records() for version in file.ids(each)])
         for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
             came_by = deliveries.get(IdKind.RECORD.parse(document.record))
             if came_by and came_by <= void:
-                yield Mixup(kind="number", record=document.record, other="", why=why, is_sure=False)
+                yield RecordMixup(kind="number", record=document.record, other="", why=why, is_sure=False)
 
     async def correct(
         self, patient: bytes, joined: Iterable[bytes], split: Iterable[bytes], by: str
-    ) -> list[tuple[Mixup, bool]]:
+    ) -> list[tuple[RecordMixup, bool]]:
         """Correct the sure mixups, and those that the person ``by`` wants ``joined`` or ``split``.
 
         Wait for the commits. Return each mixup, and whether it was corrected. Raises the same errors as
         ``IngestExecutor.execute``.
         """
         doubles, merged = ({*map(self._parts.known.first_of, each)} for each in (joined, split))
-        confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[Mixup, bool]]()
+        confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[RecordMixup, bool]]()
         async with self._parts.turns.wait(patient):
             # Each kind of correction may reveal mixups of the next kind.
             found = await self.find(patient)
@@ -275,16 +281,16 @@ class MixupReview:
                     is_wanted = mixup.is_sure or mixup.record in confirmed.get(mixup.kind, ())
                     is_corrected = is_wanted and await self._correct(await self._file(patient), mixup)
                     if is_corrected:
-                        log.warning("%s corrects %s: %s", show_person(by), mixup.record, mixup.why)
+                        log.warning("%s corrects %s: %s", format_operator_name(by), mixup.record, mixup.why)
                     results.append((mixup, is_corrected))
                 if sum(is_corrected for _, is_corrected in results) > count:
                     found = await self.find(patient)
         return results
 
-    async def _file(self, patient: bytes) -> PatientFile:
-        return await in_thread(PatientFile, self._parts.known, patient)
+    async def _file(self, patient: bytes) -> ChartView:
+        return await in_thread(ChartView, self._parts.known, patient)
 
-    async def _correct(self, file: PatientFile, mixup: Mixup) -> bool:
+    async def _correct(self, file: ChartView, mixup: RecordMixup) -> bool:
         """Return whether the ledger has registered the correction. The last step is the one that ends the mixup."""
         count = len(file.ids(mixup.record))
         if mixup.kind == "merged":
@@ -293,27 +299,30 @@ class MixupReview:
             await (
                 self._withdraw(file, mixup)
                 if mixup.kind == "moved"
-                else self._filing.name_medicine(file.patient, mixup.record)
+                else self._filing.inline_medication(file.patient, mixup.record)
             )
             await self._storing.newest(file, mixup.record)
             return len(file.ids(mixup.record)) > count
         if mixup.kind == "labels":
             topics = (await in_thread(_right_topics, file))[mixup.record]
-            await self._storing.carry_out(Plan(file, topics={mixup.record: topics}))
+            await self._storing.execute(IngestPlan(file, topics={mixup.record: topics}))
             return len(file.ids(mixup.record)) > count
         *_, (version, known) = versions = [*file.versions(mixup.record).items()]
         if not await self._pass_on(file, mixup, version):
             return False
         if mixup.kind == "replaced":
-            about, right = About(patient=file.patient, categories=()), versions[mixup.version][0]
+            about, right = RecordMetadata(patient=file.patient, categories=()), versions[mixup.version][0]
             await self._storing.register_again(file, mixup.record, about, content_of=right)
         else:
-            about, joined = About(patient=file.patient, categories=(), withdraws=True), changed(known, is_joined=True)
+            about, joined = (
+                RecordMetadata(patient=file.patient, categories=(), withdraws=True),
+                changed(known, is_joined=True),
+            )
             await self._storing.register_again(file, mixup.record, about, known=joined)
         await self._storing.newest(file, mixup.record)
         return len(file.ids(mixup.record)) > count
 
-    async def _split(self, file: PatientFile, record: str) -> bool:
+    async def _split(self, file: ChartView, record: str) -> bool:
         """Give each resource of a record its own record. The first one keeps the old record.
 
         The record loses the facts of the others last, so it is found again after an interruption.
@@ -322,7 +331,11 @@ class MixupReview:
         assert document is not None, "the mixup was found under the patient's lock"
         versions, topics = file.versions(record), await in_thread(file.topics, record)
         # A version that does not begin another resource belongs to the one before it.
-        beginnings, resources, name = {after for _, after in merges_in(document)}, dict[str, list[bytes]](), ""
+        beginnings, resources, name = (
+            {after for _, after in find_merged_versions(document)},
+            dict[str, list[bytes]](),
+            "",
+        )
         for place, (version, facts) in enumerate(zip(versions, document.versions, strict=True)):
             name = facts.address.name if place in beginnings or not place or facts.address.name in resources else name
             resources.setdefault(name, []).append(version)
@@ -330,13 +343,15 @@ class MixupReview:
         own = resources.pop(next((name for name in resources if not apart[name]), next(iter(resources))))
         for name, (*_, last) in resources.items():
             if not apart[name] and not document.versions[[*versions].index(last)].withdrawn:
-                about = self._parts.deposits.completed(About(patient=file.patient, categories=(), amends=last))
-                about = with_topics(replace(about, amends=None), topics.all)
-                await self._storing.register_apart(last, versions[last], about, document.is_shut)
+                about = self._parts.deposits.complete_metadata(
+                    RecordMetadata(patient=file.patient, categories=(), amends=last)
+                )
+                about = with_labels(replace(about, amends=None), topics.all)
+                await self._storing.register_as_new(last, versions[last], about, document.is_shut)
         if own[-1] != [*versions][-1]:
             count = len(file.ids(record))
             await self._storing.register_again(
-                file, record, About(patient=file.patient, categories=()), content_of=own[-1]
+                file, record, RecordMetadata(patient=file.patient, categories=()), content_of=own[-1]
             )
             await self._storing.newest(file, record)
             if len(file.ids(record)) == count:
@@ -345,16 +360,16 @@ class MixupReview:
             await in_thread(known.keep, version, changed(versions[version], facts=None))
         return True
 
-    async def _withdraw(self, file: PatientFile, moved: Mixup) -> None:
+    async def _withdraw(self, file: ChartView, moved: RecordMixup) -> None:
         """Withdraw a record that belongs to another patient, whose copy gets its labels."""
         entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(moved.other))
         assert entry is not None, "the mixup names a registered record"
         right = await self._file(entry.patient)
         own, other = await in_thread(file.topics, moved.record), await in_thread(right.topics, moved.other)
-        await self._storing.carry_out(Plan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
+        await self._storing.execute(IngestPlan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
         await self._storing.withdraw_misfiled(file, moved.record, entry.patient)
 
-    async def _pass_on(self, file: PatientFile, mixup: Mixup, version: bytes) -> bool:
+    async def _pass_on(self, file: ChartView, mixup: RecordMixup, version: bytes) -> bool:
         """Give the other record what it lacks of a version: its content if newer, its metadata, and its names."""
         count, known = len(file.ids(mixup.other)), self._parts.known
         own, other = [await in_thread(file.topics, each) for each in (mixup.record, mixup.other)]
@@ -362,11 +377,13 @@ class MixupReview:
             await self._link(file, mixup)
         if is_changed := mixup.is_newer or not own.all <= other.all:
             filed = replace(
-                self._parts.deposits.completed(About(patient=file.patient, categories=(), amends=version)),
+                self._parts.deposits.complete_metadata(
+                    RecordMetadata(patient=file.patient, categories=(), amends=version)
+                ),
                 amends=None,
             )
             content_of = version if mixup.is_newer else None
-            await self._storing.register_again(file, mixup.other, with_topics(filed, own.all), content_of=content_of)
+            await self._storing.register_again(file, mixup.other, with_labels(filed, own.all), content_of=content_of)
         await self._storing.newest(file, mixup.other)
         if is_changed and len(file.ids(mixup.other)) == count:
             return False
@@ -376,23 +393,23 @@ class MixupReview:
             await in_thread(known.keep, newest, changed(kept, facts=facts_with_names(kept, copy)))
         return True
 
-    async def _link(self, file: PatientFile, double: Mixup) -> None:
+    async def _link(self, file: ChartView, double: RecordMixup) -> None:
         first, second = (IdKind.RECORD.parse(each) for each in (double.other, double.record))
         await self._parts.wholes.link(file.patient, {first: [second]})
 
 
-async def link_old_records(parts: FilingParts) -> None:
+async def backfill_facts_and_links(parts: IngestComponents) -> None:
     """Compute the facts of earlier releases' records, and link their parts and duplicates. This runs once."""
-    await parts.known.read_old_records(partial(link_by_facts, parts.known, parts.wholes))
+    await parts.known.read_old_records(partial(link_related_records, parts.known, parts.wholes))
 
 
-async def link_by_facts(known: KnownRecords, wholes: RecordLinks, patient: bytes) -> None:
+async def link_related_records(known: RecordFactStore, wholes: PartLinkService, patient: bytes) -> None:
     """Store the links between a patient's wholes and parts, and between duplicates, as their facts show them."""
 
     def find_links() -> set[Link]:
-        file = PatientFile(known, patient)
-        links = plan_links(file, [each.record for each in file.documents()])
-        links |= {(each.other, each.record) for each in _find_doubles(file) if each.is_sure}
+        file = ChartView(known, patient)
+        links = plan_part_links(file, [each.record for each in file.documents()])
+        links |= {(each.other, each.record) for each in _find_duplicates(file) if each.is_sure}
         return {(IdKind.RECORD.parse(whole), IdKind.RECORD.parse(part)) for whole, part in links}
 
     await wholes.add(patient, await in_thread(find_links, reads_only=True))
@@ -413,7 +430,7 @@ _UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirEr
 _ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large", "record.not_held")
 
 
-class MoveWish(msgspec.Struct, frozen=True, kw_only=True):
+class MrnMoveRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The MRNs (``numbers``) to move to another patient.
 
     Attributes:
@@ -440,17 +457,17 @@ class _MovePlan(NamedTuple):
     kept_numbers: list[str]
 
 
-class NumberMover:
+class MrnMover:
     """Moves MRNs and their records to other patients. Only one move may run at a time."""
 
-    def __init__(self, parts: FilingParts) -> None:
+    def __init__(self, parts: IngestComponents) -> None:
         """Move the MRNs and records of a node's member."""
         self._parts = parts
         self._numbers = parts.patient_numbers
-        self._other_files = OtherFiles(parts.known.data_keys)
-        self._filing = Filing(parts)
+        self._other_files = ChartRelationStore(parts.known.data_keys)
+        self._filing = IngestService(parts)
 
-    async def move(self, wish: MoveWish, target: bytes, cause: Cause) -> MoveProgress:
+    async def move(self, wish: MrnMoveRequest, target: bytes, cause: ChangeCause) -> MoveProgress:
         """Give MRNs to the patient ``target``, and move records for a while. Return what was done and what is left.
 
         Raises the same errors as ``IngestService.ingest``.
@@ -472,8 +489,8 @@ class NumberMover:
                 try:
                     new = await self._move_record(record, target, wish.numbers)
                     moved.append(MovedRecord(from_=IdKind.RECORD.id(record), to=IdKind.RECORD.id(new)))
-                except (FilingError, *_UNREADABLE) as error:
-                    if error.code not in _ONLY_THIS_RECORD and isinstance(error, FilingError):
+                except (IngestError, *_UNREADABLE) as error:
+                    if error.code not in _ONLY_THIS_RECORD and isinstance(error, IngestError):
                         raise
                     await self._close(record, target)
                     refused.append(UnreadableRecord(record=IdKind.RECORD.id(record), code=error.code, why=str(error)))
@@ -491,15 +508,15 @@ class NumberMover:
         """Return the patient who has an MRN.
 
         Raises:
-            FilingError: nobody has it.
+            IngestError: nobody has it.
         """
         owner = await in_thread(self._numbers.owner, number)
         if owner is None:
             detail, hint = f"this member knows no patient by {number}", "write the MRN as SYSTEM|VALUE"
-            raise FilingError(Obstacle.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
+            raise IngestError(IngestErrorKind.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
 
-    def _moving_numbers(self, wish: MoveWish, wrong: Sequence[str], target: bytes) -> list[str]:
+    def _moving_numbers(self, wish: MrnMoveRequest, wrong: Sequence[str], target: bytes) -> list[str]:
         """Return the ``wrong`` MRNs last. As long as they are wrong, a repeated request finds the others."""
         sources = self._sources(wish.numbers, target) if wish.all and not wish.only else ()
         numbers = [*(each for source in sources for each in self._numbers.renumberings(wish.numbers, source)), *wrong]
@@ -518,8 +535,8 @@ class NumberMover:
         """
         state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
         for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
-            self._other_files.pass_on(state, source, target)
-            kept = {*self._numbers.numbers_of(source)} - {*numbers, *self._numbers.renumberings(numbers, source)}
+            self._other_files.copy_possible_matches(state, source, target)
+            kept = {*self._numbers.mrns_of(source)} - {*numbers, *self._numbers.renumberings(numbers, source)}
             if any(each.rpartition("|")[0] in systems for each in kept):
                 continue
             linked, _ = self._other_files.linked(state, source)
@@ -532,7 +549,7 @@ class NumberMover:
         moved, versions = files.relations(self._entry(old).patient).moved, load_versions(state, old)
         for former in (old, *(earlier for later, earlier in moved if later in versions)):
             patient = self._entry(former).patient
-            if patient in files.relations(target).possible_files and denied_records(state, patient):
+            if patient in files.relations(target).possible_charts and denied_records(state, patient):
                 files.add_source(target, patient, ((new, former),))
 
     def _entry(self, version: bytes) -> RecordEntry:
@@ -540,12 +557,12 @@ class NumberMover:
         assert entry is not None, "the record is in its patient's list"
         return entry
 
-    def _plan(self, wish: MoveWish, target: bytes, numbers: Sequence[str]) -> _MovePlan:
+    def _plan(self, wish: MrnMoveRequest, target: bytes, numbers: Sequence[str]) -> _MovePlan:
         """Sort the records of everybody who had these MRNs wrongly. ``numbers`` are about to move."""
         known, plan = self._numbers, _MovePlan([], [], [])
         for source in self._sources(wish.numbers, target):
-            gone = [each for each in known.numbers_of(target) if source in {m.source for m in known.moves(each)}]
-            kept = [each for each in known.numbers_of(source) if each not in numbers]
+            gone = [each for each in known.mrns_of(target) if source in {m.source for m in known.moves(each)}]
+            kept = [each for each in known.mrns_of(source) if each not in numbers]
             plan.kept_numbers.extend(kept)
             wrong, own = known.digests({*gone, *numbers}), known.digests(kept)
             # The renumbering itself may have been the mistake, so a person decides.
@@ -568,7 +585,7 @@ class NumberMover:
         known.index_of(patient)
         found = PEOPLE.get(state, patient)
         newest = found.newest_record if isinstance(found, Patient) else None
-        listed = [record for record, _ in chain(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
+        listed = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
         deliveries, records = self._numbers.deliveries(listed), {}
         for record in reversed(listed):
             versions = load_versions(state, record)
@@ -591,15 +608,15 @@ class NumberMover:
     async def _close(self, record: bytes, target: bytes) -> None:
         """Block a record that stays in the wrong chart. A backup or another holder may still have a lost one."""
         versions = load_versions(self._parts.ledger.state, record)
-        await self._parts.closures.misfile(versions, len(versions), target)
+        await self._parts.closures.mark_misfiled(versions, len(versions), target)
 
     def _numbers_in(self, version: bytes) -> list[str]:
         """Return the MRNs in a record. Earlier releases did not store under which MRN a record arrived."""
-        with suppress(FilingError, *_UNREADABLE):
+        with suppress(IngestError, *_UNREADABLE):
             content = self._content(version)
-            if resource := resource_in(content):
+            if resource := read_file_as_resource(content):
                 return [
-                    *numbers_named(resource),
+                    *patient_identifiers_in(resource),
                     *(f"|{each.decode(errors='replace')}" for each in _UUID.findall(content)),
                 ]
         return []
@@ -611,7 +628,7 @@ class NumberMover:
     def _take_next(self, left: dict[bytes, None]) -> bytes:
         """Remove the next record and return it. A record waits for those that it refers to, to get their new ids."""
         record, seen = next(iter(left)), set[bytes]()
-        with suppress(FilingError, *_UNREADABLE):
+        with suppress(IngestError, *_UNREADABLE):
             while record not in seen:
                 seen.add(record)
                 linked = map(self._first_version, _LINK.findall(self._content(self._moving_version(record))))
@@ -627,7 +644,7 @@ class NumberMover:
         made = (await self._filing.move(version, target, content)).deposited
         assert made is not None, "ingestion refuses a record that it does not add"
         await in_thread(self._keep_former_ids, target, record, made.record)
-        await self._numbers.note_delivery([made.record], numbers)
+        await self._numbers.record_delivery([made.record], numbers)
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version, made.record))
         return made.record
 
@@ -658,10 +675,10 @@ class NumberMover:
         entry, held, stored = self._entry(version), self._parts.held, self._parts.known.find(version)
         if stored is None or stored.facts is None:
             detail = "its newest version is lost, or is another hospital's; add it to the right patient again"
-            raise FilingError(Obstacle.UNKNOWN, "record.not_held", detail)
+            raise IngestError(IngestErrorKind.UNKNOWN, "record.not_held", detail)
         if held.place(version, entry)[1] > RESOURCE_BYTES_MAX:
             detail = "it is too large to be moved; add its file to the right patient, and withdraw it"
-            raise FilingError(Obstacle.TOO_LARGE, "record.too_large", detail)
+            raise IngestError(IngestErrorKind.TOO_LARGE, "record.too_large", detail)
         return b"".join(held.content(version, entry))
 
 
@@ -669,4 +686,4 @@ def _named_record(text: str) -> bytes:
     try:
         return IdKind.RECORD.parse(text)
     except DecodeError as error:
-        raise FilingError(Obstacle.INVALID, error.code, str(error), field="records") from None
+        raise IngestError(IngestErrorKind.INVALID, error.code, str(error), field="records") from None

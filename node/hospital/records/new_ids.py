@@ -6,21 +6,21 @@ from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
-from node.hospital.records.fact_store import KnownRecords
-from node.hospital.records.held_records import RecordLinks, load_links
+from node.hospital.records.fact_store import RecordFactStore
+from node.hospital.records.held_records import PartLinkService, load_part_links
 from node.hospital.records.uploads import copy_withdrawal
 
 
-async def copy_to_new_ids(
-    known: KnownRecords, links: RecordLinks, patient: bytes, new_ids: Mapping[bytes, bytes]
+async def copy_metadata_to_new_ids(
+    known: RecordFactStore, links: PartLinkService, patient: bytes, new_ids: Mapping[bytes, bytes]
 ) -> None:
     """Copy facts, withdrawals and links. Without the links, an exclusion of a record would not cover its parts."""
     await in_thread(_copy_facts, known, new_ids)
-    stored = await in_thread(load_links, known.data_keys, patient)
+    stored = await in_thread(load_part_links, known.data_keys, patient)
     await links.add(patient, {(new_ids.get(whole, whole), new_ids.get(part, part)) for whole, part in stored.all})
 
 
-def _copy_facts(known: KnownRecords, new_ids: Mapping[bytes, bytes]) -> None:
+def _copy_facts(known: RecordFactStore, new_ids: Mapping[bytes, bytes]) -> None:
     for old, new in new_ids.items():
         copy_withdrawal(known.data_keys, old, new)
         if facts := known.find(old):

@@ -3,25 +3,32 @@
 from collections.abc import Iterable
 from typing import Any
 
-from node.formats.analysis.contents import contents_of
-from node.formats.fhir.patient_matching import Name, Traits, numbers_named, numbers_of, patients_in, traits_of
+from node.formats.analysis.contents import extract_contents
+from node.formats.fhir.patient_matching import (
+    IdentityTraits,
+    NameTokens,
+    identifier_pairs_of,
+    patient_identifiers_in,
+    patients_in,
+    traits_of,
+)
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
 
 # Only a known name or birth date can differ from one that nobody has.
-_NOBODYS_NAME, _NOBODYS_BIRTH = Name(frozenset({"?"}), frozenset({"?"})), ("unknown",)
+_NOBODYS_NAME, _NOBODYS_BIRTH = NameTokens(frozenset({"?"}), frozenset({"?"})), ("unknown",)
 
 
-async def is_about_another(numbers: PatientNumbers, patient: bytes, resource: dict[str, Any]) -> bool:
+async def is_about_other_patient(numbers: MrnIndex, patient: bytes, resource: dict[str, Any]) -> bool:
     """Tell whether a stored resource, or a document in it, is about somebody other than its patient."""
-    documents = (await in_thread(contents_of, resource, reads_only=True)).documents
-    for named in {numbers_named(each) for each in (resource, *documents)}:
+    documents = (await in_thread(extract_contents, resource, reads_only=True)).documents
+    for named in {patient_identifiers_in(each) for each in (resource, *documents)}:
         if await numbers.compare(patient, named) == "another":
             return True
-    return bool(await stranger_in(numbers, patient, documents))
+    return bool(await find_patient_mismatch(numbers, patient, documents))
 
 
-async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterable[dict[str, Any]]) -> str:
+async def find_patient_mismatch(numbers: MrnIndex, patient: bytes, documents: Iterable[dict[str, Any]]) -> str:
     """Return why documents with unfamiliar MRNs are about another patient; empty if nothing shows that.
 
     HL7 version 2 and DICOM seldom name an MRN's system as FHIR does. So names and birth dates are compared with all
@@ -30,7 +37,7 @@ async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterab
     people = {repr(each): each for document in documents for each in _subjects(document)}
     if not people:
         return ""
-    own, seen = await in_thread(numbers.numbers_of, patient, reads_only=True), Traits()
+    own, seen = await in_thread(numbers.mrns_of, patient, reads_only=True), IdentityTraits()
     systems = {"", DESK_SYSTEM, *numbers.named_systems, *(each.rpartition("|")[0] for each in own)}
     for person in people.values():
         traits = traits_of([person])
@@ -40,7 +47,7 @@ async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterab
             return "the file has documents about different people"
         seen = seen.joined(traits)
         # A URI has a colon. Any other name of a system is a local one.
-        values = [value for system, value in numbers_of(person) if ":" not in system]
+        values = [value for system, value in identifier_pairs_of(person) if ":" not in system]
         tried = [f"{system}|{value}" for system in systems for value in values]
         is_anothers = bool(tried) and {*tried}.isdisjoint(own) and await numbers.compare(patient, tried) == "another"
         if is_anothers and not await _is_confirmed(numbers, patient, own, traits):
@@ -48,20 +55,22 @@ async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterab
     return ""
 
 
-async def _is_confirmed(numbers: PatientNumbers, patient: bytes, own: list[str], traits: Traits) -> bool:
+async def _is_confirmed(numbers: MrnIndex, patient: bytes, own: list[str], traits: IdentityTraits) -> bool:
     """Tell whether a birth date that fits was really compared. Then an MRN may be another hospital's."""
-    return bool(traits.births) and bool(await numbers.differences(patient, own, Traits(births=(_NOBODYS_BIRTH,))))
+    return bool(traits.births) and bool(
+        await numbers.differences(patient, own, IdentityTraits(births=(_NOBODYS_BIRTH,)))
+    )
 
 
-async def has_uncompared(numbers: PatientNumbers, patient: bytes, documents: Iterable[dict[str, Any]]) -> bool:
+async def has_unverifiable_patient(numbers: MrnIndex, patient: bytes, documents: Iterable[dict[str, Any]]) -> bool:
     """Tell whether documents name a person, but by no MRN, name or birth date that the hospital can compare."""
     people = {repr(each): each for document in documents for each in _subjects(document)}
-    own = await in_thread(numbers.numbers_of, patient, reads_only=True) if people else []
+    own = await in_thread(numbers.mrns_of, patient, reads_only=True) if people else []
     for person in people.values():
-        traits, values = traits_of([person]), {value for _, value in numbers_of(person)}
+        traits, values = traits_of([person]), {value for _, value in identifier_pairs_of(person)}
         if not (values or traits.names or traits.births) or any(each.rpartition("|")[2] in values for each in own):
             continue
-        probe = Traits((_NOBODYS_NAME,) if traits.names else (), (_NOBODYS_BIRTH,) if traits.births else ())
+        probe = IdentityTraits((_NOBODYS_NAME,) if traits.names else (), (_NOBODYS_BIRTH,) if traits.births else ())
         if not await numbers.differences(patient, own, probe):
             return True
     return False

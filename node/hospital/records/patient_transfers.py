@@ -10,31 +10,33 @@ from typing_extensions import override
 
 from caretrace.protocol.people import PatientMoved
 from node.hospital.member.context import MemberContext
-from node.hospital.member.patient_worker import PatientFollower
+from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.workers import CommittedBlock
-from node.hospital.people.key_backups import RETRY_S, KeyBoxes
-from node.hospital.records.labels import LabelKeyError, Labels
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.people.key_backups import RETRY_S, KeyBackupService
+from node.hospital.records.labels import LabelKeyError, LabelService
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 
 log = logging.getLogger("caretrace.custody")
 
 
-class Newcomers(PatientFollower):
+class PatientTransferWorker(PatientWorker):
     """Fetches the label key and the key backups of each patient who has transferred to this hospital."""
 
     name = "new_patients"
     stored_as = b"new patients with missing keys"
     retry_s = RETRY_S
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys, labels: Labels, key_boxes: KeyBoxes) -> None:
+    def __init__(
+        self, context: MemberContext, data_keys: DataKeyStore, labels: LabelService, key_boxes: KeyBackupService
+    ) -> None:
         """Use a node's components. Nothing is fetched before ``run``."""
         super().__init__(context, data_keys)
         self._labels = labels
         self._key_boxes = key_boxes
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients who have chosen this hospital in a block."""
         for call, event in block.events("identity.choose_member"):
             if isinstance(event, PatientMoved) and call.body.payer == self._context.member:

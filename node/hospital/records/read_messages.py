@@ -8,13 +8,13 @@ from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.hospital.member.custodian import (
     CHUNK_BYTES_MAX,
-    Chunk,
     Ciphertext,
+    CiphertextChunk,
     Detail,
     ErrorCode,
     PeerRefusal,
     SealedKey,
-    withheld_for,
+    to_peer_refusal,
 )
 from node.hospital.member.peer_service import RAW, PeerService
 
@@ -94,11 +94,11 @@ KEYS_ANSWER: Form[ReleasedKeys | PeerRefusal] = Form(
     ReleasedKeys | PeerRefusal, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512
 )
 CONTENT_REQUEST: Form[ContentRequest] = Form(ContentRequest, 64)
-CONTENT_ANSWER: Form[Chunk | PeerRefusal] = Form(Chunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
+CONTENT_ANSWER: Form[CiphertextChunk | PeerRefusal] = Form(CiphertextChunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
 KEY_TIMEOUT_S = 30.0
-CONTENT_SERVICE = PeerService("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, withheld_for)
-KEY_SERVICE = PeerService("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, withheld_for)
-KEYS_SERVICE = PeerService("custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, withheld_for)
+CONTENT_SERVICE = PeerService("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, to_peer_refusal)
+KEY_SERVICE = PeerService("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
+KEYS_SERVICE = PeerService("custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, to_peer_refusal)
 
 # A member may have four requests open at another one, and a request for keys stays open until a block is committed.
 # So the requests of many readers travel in groups. Otherwise only four reads could share a block.

@@ -13,9 +13,9 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from node.formats.analysis.identity_keys import EVERYWHERE, FINAL, Address, Facts, Order, order_by_meta
+from node.formats.analysis.identity_keys import EVERYWHERE, FINAL, IdentityKeys, Order, ResourceOrigin, compare_versions
 
-Answer = Literal["same", "older", "corrected", "withdrawn", "moved", "different", "nothing", "erased", "ask"]
+IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "different", "nothing", "erased", "ask"]
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
 
 OPTIONS_MAX = 8
@@ -32,34 +32,34 @@ _FILES = _LETTERS | {"Binary"}
 
 
 @dataclass(frozen=True)
-class Document:
+class VersionedRecord:
     """A record with all its versions, the newest last. ``record`` is the id of the first one.
 
-    ``is_shut``: a consent or an exclusion of the patient denies this record by its id.
+    ``is_blocked_by_erasure``: a consent or an exclusion of the patient denies this record by its id.
     """
 
     record: str
-    versions: tuple[Facts, ...]
+    versions: tuple[IdentityKeys, ...]
     is_erased: bool = False
     is_shut: bool = False
 
     @property
-    def newest(self) -> Facts:
+    def newest(self) -> IdentityKeys:
         """The current version."""
         return self.versions[-1]
 
     @cached_property
-    def described(self) -> Facts:
+    def described(self) -> IdentityKeys:
         """The newest version that says what the record is about. A withdrawal or a scan does not."""
         return max(reversed(self.versions), key=lambda each: (bool(each.type), not each.withdrawn))
 
     @cached_property
-    def addresses(self) -> tuple[Address, ...]:
+    def addresses(self) -> tuple[ResourceOrigin, ...]:
         """Every address under which a version came."""
         return tuple(address for each in self.versions for address in (each.address, *each.aliases))
 
     @cached_property
-    def numbers(self) -> frozenset[str]:
+    def identifiers(self) -> frozenset[str]:
         """Every identifier that a version had."""
         return frozenset[str]().union(*(each.numbers for each in self.versions))
 
@@ -91,7 +91,7 @@ class Pairing(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     erased: str = ""
 
 
-class How(msgspec.Struct, frozen=True, kw_only=True):
+class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
     """How a resource was delivered.
 
     Attributes:
@@ -113,13 +113,13 @@ class How(msgspec.Struct, frozen=True, kw_only=True):
     may_be: frozenset[str] | None = None
 
 
-class Decision(NamedTuple):
+class IdentityDecision(NamedTuple):
     """The verdict, the record that it is about, and the reason or the question for the sender.
 
     ``options`` are the records to choose from. ``version`` is the position of the earlier version that came again.
     """
 
-    answer: Answer
+    answer: IdentityVerdict
     record: str = ""
     why: str = ""
     options: tuple[str, ...] = ()
@@ -131,10 +131,12 @@ _ERASED = "the patient has erased it"
 _LATER = "a later version is here"
 _ELSEWHERE = "it is in another patient's chart"
 _HIDDEN = "the patient has excluded or erased a record that says the same"
-_Found = Document | Decision | None
+_Found = VersionedRecord | IdentityDecision | None
 
 
-def decide(known: Sequence[Document], new: Facts, how: How, elsewhere: Sequence[Document] = ()) -> Decision:
+def decide_record_identity(
+    known: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions, elsewhere: Sequence[VersionedRecord] = ()
+) -> IdentityDecision:
     """Decide how a delivered resource relates to a patient's records.
 
     ``known`` must contain all records of the patient that have one of ``search_keys``, and those that ``how`` names.
@@ -147,35 +149,37 @@ def decide(known: Sequence[Document], new: Facts, how: How, elsewhere: Sequence[
         found = _put(known, elsewhere, new, how)
     else:
         found = _unaddressed(known, elsewhere, new, how)
-    decision = _compared(found, new, how) if isinstance(found, Document) else found or Decision("different")
+    decision = (
+        _compared(found, new, how) if isinstance(found, VersionedRecord) else found or IdentityDecision("different")
+    )
     if decision.answer in ("different", "corrected") and not (how.record or how.is_new or how.pairing.erased):
         decision = _revealing(of_any_type, new, decision) or decision
     if how.is_new and decision.answer in ("ask", "corrected"):
-        decision = Decision("different", why="the sender says that it is new")
+        decision = IdentityDecision("different", why="the sender says that it is new")
     if decision.answer == "different" and new.withdrawn:
-        return Decision("nothing", why="it was entered in error, and is not here")
+        return IdentityDecision("nothing", why="it was entered in error, and is not here")
     if decision.answer == "different" and how.pairing.erased and not how.is_again:
-        return Decision("erased", how.pairing.erased, "it is a part of a record that the patient has erased")
+        return IdentityDecision("erased", how.pairing.erased, "it is a part of a record that the patient has erased")
     return decision
 
 
-def alike(known: Iterable[Document], new: Facts) -> list[Document]:
+def find_similar_records(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
     """Return the records that say the same about the same time or hold the same, whatever their names are."""
     return [each for each in known if _is_alike(each, new) or _is_rewrapped(each, new)]
 
 
-def twins_of(known: Iterable[Document], new: Facts) -> list[Document]:
+def find_repeated_records(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
     """Return the records that a content repeats, although its sender adds it as a new record."""
 
-    def is_twin(each: Document) -> bool:
-        is_named = _has_id(each, new) or bool(each.numbers & new.numbers)
+    def is_twin(each: VersionedRecord) -> bool:
+        is_named = _has_id(each, new) or bool(each.identifiers & new.numbers)
         is_equal = any(version.content == new.content for version in each.versions) and not _says_nothing(new)
         return (is_equal and (is_named or _may_be(each, new))) or (is_named and _is_alike(each, new))
 
     return [each for each in known if is_twin(each) or _is_rewrapped(each, new)]
 
 
-def index_keys(facts: Facts) -> Iterator[tuple[str, ...]]:
+def index_keys(facts: IdentityKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys under which a version must be listed, so that ``search_keys`` finds it."""
     yield from (("name", name) for name in facts.names)
     yield from (("replaces", name) for name in facts.replaces)
@@ -186,7 +190,7 @@ def index_keys(facts: Facts) -> Iterator[tuple[str, ...]]:
         yield term, "on", facts.day
 
 
-def is_unchanged(known: Iterable[Document], new: Facts) -> bool:
+def is_unchanged(known: Iterable[VersionedRecord], new: IdentityKeys) -> bool:
     """Tell whether a current record has this id and content. Then records that only look alike do not matter."""
     return any(
         _is_current(each) and _has_id(each, new) and _version_with(each, new) == len(each.versions) - 1
@@ -194,19 +198,19 @@ def is_unchanged(known: Iterable[Document], new: Facts) -> bool:
     )
 
 
-def is_lookalike(document: Document, new: Facts) -> bool:
+def is_lookalike(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether a record with another id equals a resource only because neither has a code or a date."""
     return document.newest.content == new.content and _is_apart(document, new)
 
 
-def name_keys(new: Facts) -> Iterator[tuple[str, ...]]:
+def name_keys(new: IdentityKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys of the records that share a name, a file or a result with a resource."""
     yield from (("name", name) for name in (new.address.name, *new.numbers, *new.claims, *new.replaces))
     yield from (("replaces", name) for name in new.names)
     yield from (("content", each) for each in new.holds)
 
 
-def search_keys(new: Facts) -> Iterator[tuple[str, ...]]:
+def search_keys(new: IdentityKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys of all records that a resource may belong to."""
     yield from name_keys(new)
     yield "content", new.content
@@ -216,7 +220,7 @@ def search_keys(new: Facts) -> Iterator[tuple[str, ...]]:
         yield from ((term, "on", new.day),) if new.day and not new.moment else ()
 
 
-def _of_its_type(known: Iterable[Document], new: Facts) -> list[Document]:
+def _of_its_type(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
     """Return the records that a resource of this type may be a version of.
 
     Attack: a client that may only send results names a diagnosis as its record, and so withdraws it.
@@ -226,33 +230,37 @@ def _of_its_type(known: Iterable[Document], new: Facts) -> list[Document]:
     return [each for each in known if any(version.type in types | files for version in each.versions)]
 
 
-def _terms(facts: Facts) -> list[str]:
+def _terms(facts: IdentityKeys) -> list[str]:
     terms = [*facts.codes, *facts.words]
     # A diagnosis may get another code, and an encounter has none. So they are also found by their time alone.
     by_time = [""] if facts.day and (facts.type in _ONE_PER_NUMBER or not terms) else []
     return [f"{facts.type} {term}" for term in (*terms, *by_time)]
 
 
-def _chosen(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, how: How) -> _Found:
+def _chosen(
+    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions
+) -> _Found:
     """Follow a sender who has named the record."""
     document = next((each for each in known if each.record == how.record), None)
     if document is None:
         document = next(each for each in elsewhere if each.record == how.record)
         if document.is_erased:
-            return Decision("erased", document.record, _ERASED)
+            return IdentityDecision("erased", document.record, _ERASED)
         if new.withdrawn or (not how.is_checked and _differences(document, new)):
             return _ask(f"{_ELSEWHERE}, and is about something else", [])
         copy = _copied(known, new)
         if copy and not copy.is_erased and not copy.newest.withdrawn and _has_later_version(copy, new):
-            return Decision("older", copy.record, _LATER)
-        return copy or Decision("moved", document.record, f"{_ELSEWHERE}; it is withdrawn there")
+            return IdentityDecision("older", copy.record, _LATER)
+        return copy or IdentityDecision("moved", document.record, f"{_ELSEWHERE}; it is withdrawn there")
     if document.is_erased and how.is_again:
         live = [each for each in known if not each.is_erased]
-        return _copied(live, new) or Decision("different", document.record, "added again after its erasure")
+        return _copied(live, new) or IdentityDecision("different", document.record, "added again after its erasure")
     return document
 
 
-def _put(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, how: How) -> _Found:
+def _put(
+    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions
+) -> _Found:
     """Find the record that an update names. Without one, the update creates a record, as FHIR allows."""
     if how.put == "id":
         found = _best_first([each for each in known if _has_id(each, new)], new)[:1]
@@ -271,15 +279,17 @@ def _put(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, h
     return _unaddressed(known, elsewhere, new, how)
 
 
-def _unaddressed(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, how: How) -> Decision | None:
+def _unaddressed(
+    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions
+) -> IdentityDecision | None:
     """Decide about a resource whose sender has not named an existing record. The sender's ids win."""
-    pairing, free, apart = how.pairing, list[Document](), list[Document]()
+    pairing, free, apart = how.pairing, list[VersionedRecord](), list[VersionedRecord]()
     for each in known:
         (apart if _is_another(each, new, pairing, is_put=how.put == "id") else free).append(each)
     found = _named(free, new, pairing) or _moved(elsewhere, new) or _nameless(free, new, pairing)
-    if not isinstance(found, Document):
+    if not isinstance(found, VersionedRecord):
         return found or _doubt(apart, new, pairing)
-    decision = _compared(found, new, How(pairing=pairing))
+    decision = _compared(found, new, DeliveryOptions(pairing=pairing))
     is_new_content = _version_with(found, new, ignores_links=True) is None
     is_dropped = decision.answer == "older" and is_new_content and _is_same_system(found.newest, new)
     if (is_dropped or decision.answer in ("corrected", "withdrawn")) and not _is_version(found, new, pairing):
@@ -287,7 +297,7 @@ def _unaddressed(known: Sequence[Document], elsewhere: Sequence[Document], new: 
     return decision
 
 
-def _is_another(document: Document, new: Facts, pairing: Pairing, *, is_put: bool = False) -> bool:
+def _is_another(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, *, is_put: bool = False) -> bool:
     """Tell whether the sender keeps a resource apart from a record: by a lasting id, or side by side in its file."""
     is_lasting = is_put or (has_lasting_id(new) and not pairing.is_renumbered)
     if not (is_lasting or pairing.has_sibling) or _is_related(document, new):
@@ -301,10 +311,10 @@ def _is_another(document: Document, new: Facts, pairing: Pairing, *, is_put: boo
     return is_lasting and any(each.name and _is_one_source(each, new.address) for each in document.addresses)
 
 
-def merges_in(document: Document) -> list[tuple[int, int]]:
+def find_merged_versions(document: VersionedRecord) -> list[tuple[int, int]]:
     """Return the positions of neighbouring versions that may be two resources which release 0.5.0 has merged."""
 
-    def may_be_two(before: Facts, after: Facts) -> bool:
+    def may_be_two(before: IdentityKeys, after: IdentityKeys) -> bool:
         one, other = before.address, after.address
         if after.arrival or not (one.name and other.name) or one.name == other.name or not _is_one_source(one, other):
             return False
@@ -316,15 +326,15 @@ def merges_in(document: Document) -> list[tuple[int, int]]:
     return [(place, place + 1) for place, pair in enumerate(pairwise(document.versions)) if may_be_two(*pair)]
 
 
-def may_be_outdated(document: Document) -> bool:
+def may_be_outdated(document: VersionedRecord) -> bool:
     """Tell whether release 0.5.0 may have dropped the latest delivery, because it equalled an earlier version."""
     newest = document.newest
     if newest.arrival or not newest.address.system or newest.type in ("", *_RESULTS) or not _is_current(document):
         return False
-    return any(each.content != newest.content and not order_by_meta(each, newest) for each in document.versions)
+    return any(each.content != newest.content and not compare_versions(each, newest) for each in document.versions)
 
 
-def _doubt(apart: Sequence[Document], new: Facts, pairing: Pairing) -> Decision | None:
+def _doubt(apart: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> IdentityDecision | None:
     """Ask before a new id brings back what the patient has excluded or erased, or leaves a wrong record uncorrected."""
     may_correct = new.corrects and not pairing.has_sibling
     similar = [each for each in apart if may_correct or each.is_shut or each.is_erased]
@@ -333,19 +343,19 @@ def _doubt(apart: Sequence[Document], new: Facts, pairing: Pairing) -> Decision 
     similar = [
         each
         for each in similar
-        if (each.numbers & new.numbers and not _differences(each, new))
+        if (each.identifiers & new.numbers and not _differences(each, new))
         or _version_with(each, new, ignores_links=True) is not None
         or (_is_alike(each, new) and _may_open(each, new))
     ]
     if erased := [each for each in similar if each.is_erased and _version_with(each, new) is not None]:
-        return Decision("erased", erased[0].record, _ERASED)
+        return IdentityDecision("erased", erased[0].record, _ERASED)
     if hidden := [each for each in similar if each.is_shut or each.is_erased]:
         return _ask(_HIDDEN, hidden)
-    similar = [each for each in similar if each.record in pairing.others or each.numbers & new.numbers]
+    similar = [each for each in similar if each.record in pairing.others or each.identifiers & new.numbers]
     return _ask("it is a correction, but the record that it fits has another id", similar) if similar else None
 
 
-def _is_version(document: Document, new: Facts, pairing: Pairing) -> bool:
+def _is_version(document: VersionedRecord, new: IdentityKeys, pairing: Pairing) -> bool:
     """Tell whether a resource may replace the record that it fits, although its id may be another one."""
     if _is_related(document, new) or (new.address.name and any(e.name == new.address.name for e in document.addresses)):
         return True
@@ -362,37 +372,37 @@ def _is_version(document: Document, new: Facts, pairing: Pairing) -> bool:
     return new.corrects or (is_next_stage and document.newest.details == new.details)
 
 
-def _is_related(document: Document, new: Facts) -> bool:
+def _is_related(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether one of the two says that it copies or replaces the other."""
     is_replaced = any(new.names & each.replaces for each in document.versions)
     return is_replaced or not document.names.isdisjoint((*new.claims, *new.replaces))
 
 
-def has_lasting_id(facts: Facts) -> bool:
+def has_lasting_id(facts: IdentityKeys) -> bool:
     """Tell whether an id names one resource for good. A UUID may be made for one message, and a number may count."""
     address = facts.address
     return bool(address.name) and not facts.has_position and (address.server != EVERYWHERE or facts.is_served)
 
 
-def lasting_id(facts: Facts) -> str:
+def lasting_id(facts: IdentityKeys) -> str:
     """Return a resource's type and id; empty unless they name it for good."""
     return facts.address.name if has_lasting_id(facts) else ""
 
 
-def _is_one_source(one: Address, other: Address) -> bool:
+def _is_one_source(one: ResourceOrigin, other: ResourceOrigin) -> bool:
     if {one.server, other.server}.isdisjoint(("", EVERYWHERE)):
         return one.server == other.server
     return bool(one.system) and one.system == other.system
 
 
-def _named(known: Sequence[Document], new: Facts, pairing: Pairing) -> _Found:
+def _named(known: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> _Found:
     """Find the record by what the resource calls itself, or says that it replaces."""
     if claimed := [each for each in known if new.claims & each.names]:
         return claimed[0]
     if (repeated := _repeated(known, new)) and not pairing.record:
         return repeated
     by_id = [] if pairing.is_renumbered else _best_first([each for each in known if _has_id(each, new)], new)
-    by_number = [each for each in known if each.numbers & new.numbers]
+    by_number = [each for each in known if each.identifiers & new.numbers]
     if by_id:
         others = [each for each in by_number if not _differences(each, new)]
         if others and by_id[0] not in by_number and _differences(by_id[0], new):
@@ -405,27 +415,29 @@ def _named(known: Sequence[Document], new: Facts, pairing: Pairing) -> _Found:
         found = _by_foreign_id(known, new)
     later = [each for each in known if any(new.names & version.replaces for version in each.versions)]
     if found is None and later:
-        return Decision("erased" if later[0].is_erased else "older", later[0].record, "a later document replaces it")
+        return IdentityDecision(
+            "erased" if later[0].is_erased else "older", later[0].record, "a later document replaces it"
+        )
     return found
 
 
-def _repeated(known: Sequence[Document], new: Facts) -> Document | None:
+def _repeated(known: Sequence[VersionedRecord], new: IdentityKeys) -> VersionedRecord | None:
     """Return the record that came with the same id and the same content before."""
     found = [each for each in known if _has_id(each, new) and _version_with(each, new) is not None]
     return next(iter(_best_first(found, new)), None)
 
 
-def _has_later_version(document: Document, new: Facts) -> bool:
+def _has_later_version(document: VersionedRecord, new: IdentityKeys) -> bool:
     return _version_with(document, new) not in (None, len(document.versions) - 1)
 
 
-def _copied(known: Sequence[Document], new: Facts) -> Document | None:
+def _copied(known: Sequence[VersionedRecord], new: IdentityKeys) -> VersionedRecord | None:
     """Return the record that an earlier attempt has made of a resource, which may have no id."""
-    equal = (each for each in known if _version_with(each, new) is not None and each.numbers == new.numbers)
+    equal = (each for each in known if _version_with(each, new) is not None and each.identifiers == new.numbers)
     return _repeated(known, new) or next((each for each in equal if not _has_other_id(each, new)), None)
 
 
-def _by_number(found: Sequence[Document], new: Facts, pairing: Pairing) -> _Found:
+def _by_number(found: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> _Found:
     """Choose among records with the same identifier, which may be that of their order."""
     if len(found) == 1 and new.type in _ONE_PER_NUMBER and not pairing.shares_number:
         is_sure = not _differences(found[0], new) or bool(new.corrects or _order(found[0], new))
@@ -436,8 +448,8 @@ def _by_number(found: Sequence[Document], new: Facts, pairing: Pairing) -> _Foun
     if equal := [each for each in named_alike if _version_with(each, new) is not None]:
         return _best_first(equal, new)[0]
     fits = [each for each in found if not _differences(each, new)]
-    most = max((len(each.numbers & new.numbers) for each in fits), default=0)
-    best = _live_or_all([each for each in fits if len(each.numbers & new.numbers) == most])
+    most = max((len(each.identifiers & new.numbers) for each in fits), default=0)
+    best = _live_or_all([each for each in fits if len(each.identifiers & new.numbers) == most])
     if not new.corrects:
         best = [each for each in best if each in named_alike or (len(best) == 1 and _advances(each, new))]
     if len(best) > 1:
@@ -449,12 +461,12 @@ def _by_number(found: Sequence[Document], new: Facts, pairing: Pairing) -> _Foun
     return best[0] if best else None
 
 
-def _is_alone(found: Sequence[Document], pairing: Pairing) -> bool:
+def _is_alone(found: Sequence[VersionedRecord], pairing: Pairing) -> bool:
     """Tell whether an identifier has only named one thing so far."""
     return len(found) == 1 and not pairing.shares_number
 
 
-def _by_foreign_id(known: Sequence[Document], new: Facts) -> _Found:
+def _by_foreign_id(known: Sequence[VersionedRecord], new: IdentityKeys) -> _Found:
     """Find a record that came with the same id from another client, or before the node knew its senders."""
     for document in _best_first(known, new):
         for address in document.addresses:
@@ -469,10 +481,10 @@ def _by_foreign_id(known: Sequence[Document], new: Facts) -> _Found:
     return None
 
 
-def _is_sure(document: Document, new: Facts) -> bool:
+def _is_sure(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether a resource belongs to the record with its name, although it may be about something else now."""
     count = _differences(document, new)
-    if not count or (document.numbers & new.numbers and _has_id(document, new)):
+    if not count or (document.identifiers & new.numbers and _has_id(document, new)):
         return True
     before = document.newest
     if new.address.server and _has_id(document, new) and new.corrects:
@@ -484,18 +496,18 @@ def _is_sure(document: Document, new: Facts) -> bool:
     return count == 1 and (new.corrects or bool(_order(document, new)) or is_recoded)
 
 
-def _moved(elsewhere: Sequence[Document], new: Facts) -> Decision | None:
+def _moved(elsewhere: Sequence[VersionedRecord], new: IdentityKeys) -> IdentityDecision | None:
     found = [
         each
-        for each in alike(elsewhere, new)
-        if _is_current(each) and (each.numbers & new.numbers or (_has_id(each, new) and not new.has_position))
+        for each in find_similar_records(elsewhere, new)
+        if _is_current(each) and (each.identifiers & new.numbers or (_has_id(each, new) and not new.has_position))
     ]
     # Systems that number each patient's entries give equal ids to common things. Then the time has to be equal too.
     found = [each for each in found if _is_same_event(each, new) and each.described.value == new.value]
     return _ask(f"{_ELSEWHERE}: was it moved?", found) if found and not new.withdrawn else None
 
 
-def _is_same_event(document: Document, new: Facts) -> bool:
+def _is_same_event(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Compare the times of two resources with one name. Without a clinical time, the day of writing counts."""
     before = document.described
     if (is_same := _same_time(before, new)) is not None:
@@ -505,7 +517,7 @@ def _is_same_event(document: Document, new: Facts) -> bool:
     return is_written_alike or is_next_version or bool(new.address.server and _has_id(document, new))
 
 
-def _nameless(known: Sequence[Document], new: Facts, pairing: Pairing) -> _Found:
+def _nameless(known: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> _Found:
     """Decide about a resource whose names are not known here."""
     partner = next((each for each in known if each.record == pairing.record), None)
     if partner and (_version_with(partner, new) is not None or (pairing.is_renumbered and _fits(partner, new))):
@@ -515,7 +527,7 @@ def _nameless(known: Sequence[Document], new: Facts, pairing: Pairing) -> _Found
     if twins := [each for each in free if _may_be(each, new) and _version_with(each, new) is not None]:
         return _best_first(twins, new)[0]
     others = [each for each in known if each.record in pairing.others]
-    similar = alike(others, new)
+    similar = find_similar_records(others, new)
     if copies := [each for each in similar if _is_copy(each, new)]:
         return _live_or_all(copies)[0]
     doubts = [each for each in similar if _may_be(each, new)]
@@ -528,7 +540,9 @@ def _nameless(known: Sequence[Document], new: Facts, pairing: Pairing) -> _Found
     return _ask(_HIDDEN, shut) if shut else None
 
 
-def _revealing(known: Sequence[Document], new: Facts, decision: Decision) -> Decision | None:
+def _revealing(
+    known: Sequence[VersionedRecord], new: IdentityKeys, decision: IdentityDecision
+) -> IdentityDecision | None:
     """Ask before a file or a result comes back in another wrapping, such as a letter with a new id and date."""
     own = [each for each in known if each.record == decision.record]
     if new.withdrawn or any(each.is_shut for each in own):
@@ -538,11 +552,11 @@ def _revealing(known: Sequence[Document], new: Facts, decision: Decision) -> Dec
     for each in known:
         if (each.is_shut or each.is_erased) and _shared(each, new) - shown:
             why = f"it shares a file or a result with {each.record}, which the patient has excluded or erased"
-            return Decision("ask", each.record, why, _ids(own))
+            return IdentityDecision("ask", each.record, why, _ids(own))
     return None
 
 
-def _shared(document: Document, new: Facts) -> set[str]:
+def _shared(document: VersionedRecord, new: IdentityKeys) -> set[str]:
     """Return the files and results that one of the two holds, and that the other holds too or is."""
     return {
         shared
@@ -551,50 +565,52 @@ def _shared(document: Document, new: Facts) -> set[str]:
     }
 
 
-def _is_rewrapped(document: Document, new: Facts) -> bool:
+def _is_rewrapped(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether one of the two has all files and results of the other. A shared logo is not enough."""
     shared, both = _shared(document, new), (new, *document.versions)
     return any(each.content in shared or (each.holds and each.holds <= shared) for each in both)
 
 
-def _compared(document: Document, new: Facts, how: How) -> Decision:
+def _compared(document: VersionedRecord, new: IdentityKeys, how: DeliveryOptions) -> IdentityDecision:
     """Decide how a resource relates to its own record."""
     record, before, order = document.record, document.newest, _order(document, new)
     if document.is_erased:
-        return Decision("erased", record, _ERASED)
+        return IdentityDecision("erased", record, _ERASED)
     is_told = bool(how.put or how.record)
     version = _version_with(document, new, ignores_links=how.pairing.is_renumbered)
     if version == len(document.versions) - 1 or (new.withdrawn and before.withdrawn):
-        return Decision("same", record)
+        return IdentityDecision("same", record)
     if not how.record and (has_lasting_id(new) or how.pairing.has_sibling) and _was_replaced(document, new):
         return _ask("an earlier release let another resource replace it; see: caretrace record review", [document])
     if new.is_subset:
         if order == "newer" or is_told:
             return _ask("only some elements of a new version came; send the whole resource", [document])
-        return Decision("same", record, "only some of its elements came")
+        return IdentityDecision("same", record, "only some of its elements came")
     if before.replaces & new.names and not new.replaces and not how.record:
-        return Decision("older", record, "a later document replaces it", version=-1 if version is None else version)
+        return IdentityDecision(
+            "older", record, "a later document replaces it", version=-1 if version is None else version
+        )
     if order == "older" and is_told and not how.is_checked and how.put:
         return _ask("a later version is here; name that version (If-Match) to replace it", [document])
     if not is_told and order == "older":
-        return Decision("older", record, _LATER)
+        return IdentityDecision("older", record, _LATER)
     if not is_told and not order and version is not None:
         return _returned(document, new, how.pairing, version)
     if new.withdrawn:
-        return Decision("withdrawn", record)
+        return IdentityDecision("withdrawn", record)
     if not is_told and new.value and not _is_same_system(before, new):
         return _of_another_system(document, new)
     is_certain = is_told or order or new.corrects or new.replaces & document.names
-    return Decision("corrected", record) if is_certain else _changed(document, new, how.pairing)
+    return IdentityDecision("corrected", record) if is_certain else _changed(document, new, how.pairing)
 
 
-def _was_replaced(document: Document, new: Facts) -> bool:
+def _was_replaced(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether a resource is one of several that share a record, and not the one that the record shows."""
-    names = {document.versions[place].address.name for pair in merges_in(document) for place in pair}
+    names = {document.versions[place].address.name for pair in find_merged_versions(document) for place in pair}
     return new.address.name in names - {document.newest.address.name}
 
 
-def _returned(document: Document, new: Facts, pairing: Pairing, version: int) -> Decision:
+def _returned(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, version: int) -> IdentityDecision:
     """Decide about an earlier content that comes again without a version or a time, such as a resumed medicine."""
     before = document.newest
     # A result only moves from preliminary to final to corrected. So a message without an id shows its own age.
@@ -603,44 +619,46 @@ def _returned(document: Document, new: Facts, pairing: Pairing, version: int) ->
     # If each message has an id of its own, an earlier id is an earlier message.
     is_old_message |= "" != new.address.name == document.versions[version].address.name != before.address.name
     if is_old_message or pairing.comes_again or not _is_same_system(before, new):
-        return Decision("older", document.record, _LATER, version=version)
+        return IdentityDecision("older", document.record, _LATER, version=version)
     if before.arrival != "delivery":
         return _ask("it equals an earlier version, which a person may have corrected; is it right again?", [document])
     if new.corrects and not before.withdrawn:
-        return Decision("withdrawn" if new.withdrawn else "corrected", document.record)
+        return IdentityDecision("withdrawn" if new.withdrawn else "corrected", document.record)
     return _changed(document, new, pairing)
 
 
-def _of_another_system(document: Document, new: Facts) -> Decision:
+def _of_another_system(document: VersionedRecord, new: IdentityKeys) -> IdentityDecision:
     """Compare values, because the clocks and version numbers of two systems cannot be compared."""
     values = [each.value for each in document.versions]
     if _advances(document, new) and not document.newest.withdrawn:
-        return Decision("corrected", document.record)
+        return IdentityDecision("corrected", document.record)
     if new.value in values:
-        return Decision("same" if new.value == values[-1] else "older", document.record, "another system's copy")
+        return IdentityDecision(
+            "same" if new.value == values[-1] else "older", document.record, "another system's copy"
+        )
     if new.corrects or new.replaces & document.names:
-        return Decision("corrected", document.record)
+        return IdentityDecision("corrected", document.record)
     return _ask("two systems have different values", [document])
 
 
-def _changed(document: Document, new: Facts, pairing: Pairing) -> Decision:
+def _changed(document: VersionedRecord, new: IdentityKeys, pairing: Pairing) -> IdentityDecision:
     """Decide about a change that does not say that it is a correction."""
     before = document.newest
     is_new_value = bool(new.value) and all(each.value != new.value for each in document.versions)
     if before.withdrawn and not is_new_value:
         return _ask("it was entered in error; is it right after all?", [document])
     if before.withdrawn or _advances(document, new):
-        return Decision("corrected", document.record)
+        return IdentityDecision("corrected", document.record)
     is_uncorrected = before.corrects and before.value != new.value
     if is_uncorrected or (before.stage is not None and new.stage is not None and new.stage < before.stage):
         return _ask("its status went back", [document])
     is_by_id = _has_id(document, new) and not (pairing.is_renumbered or new.has_position)
     if before.stage == FINAL and new.type in _RESULTS and before.value != new.value and not is_by_id:
         return _ask("two final versions differ, and neither says that it corrects the other", [document])
-    return Decision("corrected", document.record, "taken as the newer version, because it came later")
+    return IdentityDecision("corrected", document.record, "taken as the newer version, because it came later")
 
 
-def paired(file: Sequence[Facts], near: Sequence[Sequence[Document]]) -> list[Pairing]:
+def pair_resources(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
     """Pair the resources of one file with a patient's records. ``near`` has the ``known`` records for each resource.
 
     Resources that lie side by side are different things. So each record gets at most one resource whose names are
@@ -655,17 +673,17 @@ def paired(file: Sequence[Facts], near: Sequence[Sequence[Document]]) -> list[Pa
     taken = {each.record for each in named if each is not None}
     partners = dict[int, str]()
 
-    def pair(fits: Callable[[int, Document], bool]) -> None:
+    def pair(fits: Callable[[int, VersionedRecord], bool]) -> None:
         for place in (place for place, each in enumerate(named) if each is None and place not in partners):
             free = (each for each in near[place] if each.record not in taken)
             if found := _best_first([each for each in free if fits(place, each)], file[place]):
                 partners[place] = found[0].record
                 taken.add(found[0].record)
 
-    def left(place: int) -> list[Document]:
+    def left(place: int) -> list[VersionedRecord]:
         return [each for each in near[place] if each.record not in taken]
 
-    def is_equal(place: int, document: Document) -> bool:
+    def is_equal(place: int, document: VersionedRecord) -> bool:
         # A converter that makes new ids may make new identifiers too.
         may_be = pairings[place].is_renumbered or _may_be(document, file[place])
         may_be = may_be or (pairings[place].has_sibling and _is_named_alike(document, file[place]))
@@ -696,7 +714,7 @@ def paired(file: Sequence[Facts], near: Sequence[Sequence[Document]]) -> list[Pa
     return _with_erased_wholes(file, near, pairings)
 
 
-def _unpaired(file: Sequence[Facts], near: Sequence[Sequence[Document]]) -> list[Pairing]:
+def _unpaired(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
     """Return what the ids and identifiers of a file tell about each resource, before any gets a record."""
     is_renumbered = _is_renumbered(file, near)
     numbers = Counter(
@@ -715,21 +733,21 @@ def _unpaired(file: Sequence[Facts], near: Sequence[Sequence[Document]]) -> list
     ]
 
 
-def _siblings(file: Sequence[Facts]) -> set[tuple[Address, str]]:
+def _siblings(file: Sequence[IdentityKeys]) -> set[tuple[ResourceOrigin, str]]:
     """Return address and content of the resources that only their ids or details tell from another of their file."""
-    by_term = defaultdict[tuple[str, str], list[Facts]](list)
+    by_term = defaultdict[tuple[str, str], list[IdentityKeys]](list)
     for new in file:
         for key in product(new.numbers, (*new.codes, *new.words) or ("",)):
             by_term[key].append(new)
 
-    def is_sibling(one: Facts, other: Facts) -> bool:
+    def is_sibling(one: IdentityKeys, other: IdentityKeys) -> bool:
         names = one.address.name, other.address.name
         is_apart = names[0] != names[1] if all(names) else one.details != other.details
         return is_apart and not (
             _differences_of(one, other) or one.replaces & other.names or other.replaces & one.names
         )
 
-    found = set[tuple[Address, str]]()
+    found = set[tuple[ResourceOrigin, str]]()
     for new in file:
         others = (each for key in product(new.numbers, (*new.codes, *new.words, "")) for each in by_term.get(key, ()))
         if other := next((each for each in others if is_sibling(new, each)), None):
@@ -738,18 +756,18 @@ def _siblings(file: Sequence[Facts]) -> set[tuple[Address, str]]:
 
 
 def _with_erased_wholes(
-    file: Sequence[Facts], near: Sequence[Sequence[Document]], pairings: Sequence[Pairing]
+    file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]], pairings: Sequence[Pairing]
 ) -> list[Pairing]:
     erased = dict[str, str]()
     for known, new, pairing in zip(near, file, pairings, strict=True):
         if new.parts and any(each.is_erased for each in known):
-            decision = decide(known, new, How(pairing=pairing))
+            decision = decide_record_identity(known, new, DeliveryOptions(pairing=pairing))
             erased |= dict.fromkeys(new.parts if decision.answer == "erased" else (), decision.record)
     wholes = (next((erased[name] for name in new.names if name in erased), "") for new in file)
     return [msgspec.structs.replace(each, erased=whole) for each, whole in zip(pairings, wholes, strict=True)]
 
 
-def _is_renumbered(file: Sequence[Facts], near: Sequence[Sequence[Document]]) -> bool:
+def _is_renumbered(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]]) -> bool:
     """Tell whether the ids of a file are new each time, as from converters, or only count its entries.
 
     Then no id is known although contents are, or known ids stand for other things.
@@ -771,13 +789,13 @@ def _is_renumbered(file: Sequence[Facts], near: Sequence[Sequence[Document]]) ->
     return count > 1 and 4 * equal >= count
 
 
-def _fits(document: Document, new: Facts) -> bool:
+def _fits(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether a resource of a file without lasting ids may be a later version of a record."""
     is_equal = any(each.content == new.content for each in document.versions) and not _differences(document, new)
     return is_equal or (_is_alike(document, new) and _is_same_system(document.newest, new))
 
 
-def _may_be_renumbered(document: Document, new: Facts) -> bool:
+def _may_be_renumbered(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether to ask about a record. An excluded diagnosis must not come back under another code."""
     is_recoded = new.type in _ONE_PER_NUMBER and document.described.type == new.type
     is_recoded = is_recoded and _same_time(document.described, new) is True
@@ -785,51 +803,51 @@ def _may_be_renumbered(document: Document, new: Facts) -> bool:
     return _may_be(document, new) and (_fits(document, new) or (is_recoded and is_named))
 
 
-def _may_be(document: Document, new: Facts) -> bool:
+def _may_be(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether nothing in their names says that they are two things."""
-    return not (document.numbers and new.numbers) and not _is_apart(document, new)
+    return not (document.identifiers and new.numbers) and not _is_apart(document, new)
 
 
-def _is_apart(document: Document, new: Facts) -> bool:
+def _is_apart(document: VersionedRecord, new: IdentityKeys) -> bool:
     return _says_nothing(new) and _has_other_id(document, new) and not (document.is_erased or document.is_shut)
 
 
-def _says_nothing(new: Facts) -> bool:
+def _says_nothing(new: IdentityKeys) -> bool:
     return new.type not in ("", "Binary") and not (new.codes or new.words or new.day)
 
 
-def _may_open(document: Document, new: Facts) -> bool:
+def _may_open(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether a similar resource may reveal an excluded record. A dated result reveals no undated one."""
     return new.type in _ONE_PER_NUMBER or bool(document.described.day) == bool(new.day)
 
 
-def _ask(why: str, options: Sequence[Document]) -> Decision:
-    return Decision("ask", options[0].record if len(options) == 1 else "", why, _ids(options))
+def _ask(why: str, options: Sequence[VersionedRecord]) -> IdentityDecision:
+    return IdentityDecision("ask", options[0].record if len(options) == 1 else "", why, _ids(options))
 
 
-def _ids(documents: Sequence[Document]) -> tuple[str, ...]:
+def _ids(documents: Sequence[VersionedRecord]) -> tuple[str, ...]:
     return tuple(each.record for each in documents[:OPTIONS_MAX])
 
 
-def _best_first(documents: Sequence[Document], new: Facts) -> list[Document]:
+def _best_first(documents: Sequence[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
     """Sort records that a resource may be. One that was added again comes before the erased one."""
 
-    def rank(each: Document) -> tuple[int, bool, bool, bool]:
+    def rank(each: VersionedRecord) -> tuple[int, bool, bool, bool]:
         is_other = _version_with(each, new) is None
         return _differences(each, new), each.is_erased, is_other, each.newest.withdrawn
 
     return sorted(documents, key=rank) if len(documents) > 1 else [*documents]
 
 
-def _live_or_all(documents: list[Document]) -> list[Document]:
+def _live_or_all(documents: list[VersionedRecord]) -> list[VersionedRecord]:
     return [each for each in documents if not each.is_erased] or documents
 
 
-def _is_current(document: Document) -> bool:
+def _is_current(document: VersionedRecord) -> bool:
     return not document.is_erased and not document.newest.withdrawn
 
 
-def _version_with(document: Document, new: Facts, *, ignores_links: bool = False) -> int | None:
+def _version_with(document: VersionedRecord, new: IdentityKeys, *, ignores_links: bool = False) -> int | None:
     """Return the position of the newest version with the same content; None if there is none."""
     for place, each in reversed([*enumerate(document.versions)]):
         is_linked_alike = each.links == new.links or each.links & new.links
@@ -838,7 +856,7 @@ def _version_with(document: Document, new: Facts, *, ignores_links: bool = False
     return None
 
 
-def _has_id(document: Document, new: Facts) -> bool:
+def _has_id(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether a version had the same id on the same server, or from the same system."""
     own = new.address
     return bool(own.name) and any(
@@ -848,36 +866,36 @@ def _has_id(document: Document, new: Facts) -> bool:
     )
 
 
-def _has_other_id(document: Document, new: Facts) -> bool:
+def _has_other_id(document: VersionedRecord, new: IdentityKeys) -> bool:
     return bool(new.address.name) and any(each.name for each in document.addresses)
 
 
-def _is_same_system(before: Facts, new: Facts) -> bool:
+def _is_same_system(before: IdentityKeys, new: IdentityKeys) -> bool:
     one, other = before.address, new.address
     return not one.system or one.system == other.system or (bool(one.name) and one.name == other.name)
 
 
-def _order(document: Document, new: Facts) -> Order:
+def _order(document: VersionedRecord, new: IdentityKeys) -> Order:
     """Compare by ``meta``. That says nothing between two systems, or between a document and its replacement."""
     before = document.newest
     is_replacement = new.replaces & document.names and new.replaces != before.replaces
     if not _is_same_system(before, new) or is_replacement:
         return ""
     # Two corrections may overtake each other.
-    return order_by_meta(before, new) or ("older" if new.issued and new.issued < before.issued else "")
+    return compare_versions(before, new) or ("older" if new.issued and new.issued < before.issued else "")
 
 
-def _differences(document: Document, new: Facts) -> int:
+def _differences(document: VersionedRecord, new: IdentityKeys) -> int:
     """Count in how many respects a resource is about something else than a record: what, when and where."""
     return _differences_of(document.described, new)
 
 
-def _differences_of(before: Facts, new: Facts) -> int:
+def _differences_of(before: IdentityKeys, new: IdentityKeys) -> int:
     is_same_place = all(one == other for one, other in zip(before.where, new.where, strict=True) if one and other)
     return [_same_matter(before, new), _same_time(before, new), is_same_place].count(False)
 
 
-def _same_matter(before: Facts, new: Facts) -> bool | None:
+def _same_matter(before: IdentityKeys, new: IdentityKeys) -> bool | None:
     """Compare what two versions are about. Codes of one system decide, then words. None if one does not say."""
     if not (before.codes or before.words) or not (new.codes or new.words):
         return None
@@ -886,14 +904,14 @@ def _same_matter(before: Facts, new: Facts) -> bool | None:
     return not before.systems & new.systems and bool(before.words & new.words)
 
 
-def _same_time(before: Facts, new: Facts) -> bool | None:
+def _same_time(before: IdentityKeys, new: IdentityKeys) -> bool | None:
     """Compare moments if both have one, else days. None if one has no time."""
     if not before.day or not new.day:
         return None
     return before.moment == new.moment if before.moment and new.moment else before.day == new.day
 
 
-def _is_alike(document: Document, new: Facts) -> bool:
+def _is_alike(document: VersionedRecord, new: IdentityKeys) -> bool:
     before = document.described
     if before.type != new.type or _differences(document, new):
         return False
@@ -901,18 +919,18 @@ def _is_alike(document: Document, new: Facts) -> bool:
     return _same_matter(before, new) or (bool(new.moment) and new.moment == before.moment and new.type == "Encounter")
 
 
-def _is_copy(document: Document, new: Facts) -> bool:
+def _is_copy(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether another system sends the same value of the same moment."""
     before = document.described
     is_same = bool(new.value and new.moment) and (before.value, before.moment) == (new.value, new.moment)
     return is_same and before.address.system != new.address.system and not new.corrects and new.type == "Observation"
 
 
-def _is_named_alike(document: Document, new: Facts) -> bool:
+def _is_named_alike(document: VersionedRecord, new: IdentityKeys) -> bool:
     """Tell whether one has all identifiers of the other. Tests of one order share its number, and each has its own."""
-    return document.numbers <= new.numbers or new.numbers <= document.numbers
+    return document.identifiers <= new.numbers or new.numbers <= document.identifiers
 
 
-def _advances(document: Document, new: Facts) -> bool:
+def _advances(document: VersionedRecord, new: IdentityKeys) -> bool:
     before = document.newest.stage
     return before is not None and new.stage is not None and new.stage > before

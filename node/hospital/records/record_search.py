@@ -24,7 +24,7 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.access import NoteListing
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.search_fields import SearchFacts
+from node.formats.analysis.search_fields import SearchFields
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.relevance import Relevance
 from node.formats.fhir.search import (
@@ -32,18 +32,18 @@ from node.formats.fhir.search import (
     DATES,
     DOCUMENT,
     LETTERS,
-    Timing,
-    may_be_filed_so,
+    DateFilterAndSort,
+    may_match_categories,
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import HeldRecords
-from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, Clearance
-from node.hospital.records.search_index import Line, SearchIndex
+from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, ReleasePolicy
+from node.hospital.records.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
-from node.hospital.vault.lru_cache import Recent
-from node.ledger.contracts.access import is_noted
+from node.hospital.vault.lru_cache import BoundedCache
+from node.ledger.contracts.access import is_listing_logged
 from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBERS,
@@ -53,15 +53,15 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     acts_for,
-    all_names,
-    present_name,
+    current_member_name,
+    member_and_predecessors,
 )
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
-from node.ledger.contracts.signers import validity
-from node.ledger.views.access import Treatment
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.contracts.signers import enrolment_refusal_code
+from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.rendering import format_time_ms
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
@@ -94,7 +94,7 @@ class SearchRequest(Value, frozen=True, kw_only=True):
     limit: Annotated[int, msgspec.Meta(ge=1, le=FOUND_MAX)]
 
 
-class Match(Value, frozen=True):
+class RecordMatch(Value, frozen=True):
     """A record's position in a search, and its FHIR type: empty if it is no resource, None if that is not known."""
 
     position: _Position
@@ -102,7 +102,7 @@ class Match(Value, frozen=True):
     kind: _Name | None
 
 
-SEARCH_ANSWER: Form[tuple[Match, ...] | None] = Form(tuple[Match, ...] | None, FOUND_MAX * 128)
+SEARCH_ANSWER: Form[tuple[RecordMatch, ...] | None] = Form(tuple[RecordMatch, ...] | None, FOUND_MAX * 128)
 
 
 class RelevanceRequest(Value, frozen=True):
@@ -121,7 +121,7 @@ _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
 
 
 REQUEST_TIMEOUT_S = 10.0
-SEARCH_SERVICE: PeerService[SearchRequest, tuple[Match, ...] | None] = PeerService(
+SEARCH_SERVICE: PeerService[SearchRequest, tuple[RecordMatch, ...] | None] = PeerService(
     "custody.search", Form(SearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
 )
 RELEVANCE_SERVICE: PeerService[RelevanceRequest, _Relevances] = PeerService(
@@ -139,46 +139,46 @@ CURSORS_MAX = 32
 _Knowledge = Callable[[bytes], RecordFacts | None]
 
 
-class Selection(NamedTuple):
+class SearchSelection(NamedTuple):
     """The first records of a search. ``unsorted`` are all whose position only their content can tell."""
 
-    found: list[Match]
-    unsorted: list[Match]
+    found: list[RecordMatch]
+    unsorted: list[RecordMatch]
 
 
-class _Waiting(NamedTuple):
+class _Candidate(NamedTuple):
     """A record that may match, and the lowest position that it can have. ``found`` is set once that is exact."""
 
     position: int
     name: str
-    line: Line
-    found: Match | None = None
+    line: SearchIndexEntry
+    found: RecordMatch | None = None
 
 
 class _Cursor(NamedTuple):
     """Those of ``lines`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
 
-    lines: Sequence[Line]
+    lines: Sequence[SearchIndexEntry]
     after: tuple[int, str] | None
-    waiting: list[_Waiting]
+    waiting: list[_Candidate]
 
 
-class Catalogue:
+class RecordSearchService:
     """Selects and sorts a patient's records for a practitioner, here and at the other custodians.
 
     Attributes:
         index: the types and dates of the records. A node runs it as a follower.
     """
 
-    def __init__(self, context: MemberContext, held: HeldRecords, clearance: Clearance) -> None:
+    def __init__(self, context: MemberContext, held: HeldRecords, clearance: ReleasePolicy) -> None:
         """Search the records in ``held``."""
         self._context = context
         self._held = held
         self._clearance = clearance
         self.index = SearchIndex(context, held)
-        self._cursors = Recent[SearchRequest, _Cursor](CURSORS_MAX)
+        self._cursors = BoundedCache[SearchRequest, _Cursor](CURSORS_MAX)
 
-    async def select(self, request: SearchRequest) -> Selection:
+    async def select(self, request: SearchRequest) -> SearchSelection:
         """Ask all custodians of a patient, and merge their responses.
 
         If one does not answer, or runs a release that cannot, this node selects its records by what the ledger knows.
@@ -186,7 +186,7 @@ class Catalogue:
         Raises:
             FhirError: a date of the request is not valid.
         """
-        timing, selection = Timing(request.kind, request.dates, request.order), Selection([], [])
+        timing, selection = DateFilterAndSort(request.kind, request.dates, request.order), SearchSelection([], [])
 
         async def ask(member: str) -> None:
             if member == self._context.member:
@@ -200,22 +200,22 @@ class Catalogue:
 
         state = self._context.state
         async with trio.open_nursery() as nursery:
-            for member in {present_name(name, state) for name in CUSTODIANS.get(state, request.patient)}:
+            for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, request.patient)}:
                 nursery.start_soon(ask, member)
-        return Selection(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
+        return SearchSelection(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
 
-    async def _of_own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
+    async def _of_own(self, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch] | None:
         found = await in_thread(self._own, request, timing, reads_only=True)
-        self.index.want(request.patient)
+        self.index.enqueue(request.patient)
         return found
 
-    async def _of_peer(self, member: str, request: SearchRequest) -> list[Match] | None:
-        answer = await SEARCH_SERVICE.ask(self._context.peers, member, request)
+    async def _of_peer(self, member: str, request: SearchRequest) -> list[RecordMatch] | None:
+        answer = await SEARCH_SERVICE.try_request(self._context.peers, member, request)
         if answer is None:
             return None
         # Attack: a custodian names records of another patient, which the reader would take for this patient's.
         entries = ((each, RECORDS.get(self._context.state, each.record)) for each in answer)
-        names = all_names(member, self._context.state)
+        names = member_and_predecessors(member, self._context.state)
         return [
             each
             for each, entry in entries
@@ -223,10 +223,10 @@ class Catalogue:
         ]
 
     @SEARCH_SERVICE.handler
-    async def on_request(self, peer: str, request: SearchRequest) -> tuple[Match, ...] | None:
+    async def on_request(self, peer: str, request: SearchRequest) -> tuple[RecordMatch, ...] | None:
         """Answer the member whose practitioner searches. Answer None if this node cannot tell."""
         try:
-            timing = Timing(request.kind, request.dates, request.order)
+            timing = DateFilterAndSort(request.kind, request.dates, request.order)
         except FhirError as error:
             log.warning("%s sent a malformed search: %s", peer, error)
             return None
@@ -241,14 +241,14 @@ class Catalogue:
         state, found = self._context.state, dict[bytes, Relevance]()
         by_member = defaultdict[str, list[bytes]](list)
         for record in request.records:
-            by_member[present_name(self._entry(record).custodian, state)].append(record)
+            by_member[current_member_name(self._entry(record).custodian, state)].append(record)
 
         async def ask(member: str) -> None:
             its = msgspec.structs.replace(request, records=tuple(by_member[member]))
             if member == self._context.member:
                 answer = await in_thread(self._own_relevances, its, reads_only=True)
             else:
-                answer = await RELEVANCE_SERVICE.ask(self._context.peers, member, its)
+                answer = await RELEVANCE_SERVICE.try_request(self._context.peers, member, its)
             # Attack: a custodian keeps the records of another hospital out of the chart.
             told = dict(answer or ())
             found.update({record: told[record] for record in its.records if record in told})
@@ -267,8 +267,8 @@ class Catalogue:
 
     def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
         """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
-        named, names = frozenset(request.records), all_names(self._context.member, self._context.state)
-        lines = self.index.lines_of(request.patient)
+        named, names = frozenset(request.records), member_and_predecessors(self._context.member, self._context.state)
+        lines = self.index.entries_of(request.patient)
         is_offered, known = self._offer(request), self._held.knowledge().known
         try:
             return tuple(
@@ -289,7 +289,7 @@ class Catalogue:
 
     async def _is_noted(self, request: SearchRequest | RelevanceRequest) -> bool:
         """Wait until the ledger says that the reader has listed the patient's records today."""
-        return await wait_until_noted(
+        return await wait_until_listing_logged(
             self._context.ledger,
             request.patient,
             request.reader,
@@ -298,7 +298,7 @@ class Catalogue:
             REQUEST_TIMEOUT_S / 2,
         )
 
-    def _own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
+    def _own(self, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch] | None:
         """Return this member's first records; None if it cannot read them now. This blocks on the vault."""
         try:
             found = self._in_order(request, timing)
@@ -308,7 +308,7 @@ class Catalogue:
             log.error("records cannot be sorted for a search: %s", error)
             return None
 
-    def _withheld(self, request: SearchRequest, timing: Timing, last: int | None) -> Iterator[Match]:
+    def _withheld(self, request: SearchRequest, timing: DateFilterAndSort, last: int | None) -> Iterator[RecordMatch]:
         """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
 
         It tells only their years, and that a letter may hold the wanted type.
@@ -316,11 +316,11 @@ class Catalogue:
         knowledge = self._held.knowledge()
         if not (self._clearance.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
             return
-        refusal, names = self._refusals(request), all_names(self._context.member, self._context.state)
+        refusal, names = self._refusals(request), member_and_predecessors(self._context.member, self._context.state)
         after = _after(request)
-        for line in self.index.lines_of(request.patient):
+        for line in self.index.entries_of(request.patient):
             is_wanted = line.custodian in names and (not request.records or line.record in request.records)
-            is_filed_so = may_be_filed_so(line.categories, request.kind, request.category)
+            is_filed_so = may_match_categories(line.categories, request.kind, request.category)
             if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(line.categories)):
                 continue
             position = timing.earliest_position(line.added_ms, line.years)
@@ -330,19 +330,19 @@ class Catalogue:
                 continue
             if is_filed_so or (facts := self._facts(line)) is None or request.kind in facts.unsearched:
                 # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
-                yield Match(position, line.record, request.kind)
+                yield RecordMatch(position, line.record, request.kind)
 
-    def _in_order(self, request: SearchRequest, timing: Timing) -> list[Match]:
+    def _in_order(self, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch]:
         """Return this member's first records in order. Look at each only when its years and days let it be next."""
         is_offered, known, after = self._offer(request), self._held.knowledge().known, _after(request)
         search = msgspec.structs.replace(request, height=0, after=None, limit=1)
-        lines, cursor = self.index.lines_of(request.patient), self._cursors.take(search)
+        lines, cursor = self.index.entries_of(request.patient), self._cursors.pop(search)
         if cursor and after and cursor.lines is lines and (cursor.after is None or cursor.after <= after):
             waiting = cursor.waiting
         else:
             waiting = list(self._unopened(self._context.member, lines, request, timing, with_letters=True))
             heapq.heapify(waiting)
-        found, kept = list[Match](), list[_Waiting]()
+        found, kept = list[RecordMatch](), list[_Candidate]()
         while waiting and len(found) < request.limit:
             each = heapq.heappop(waiting)
             if each.found is None:
@@ -361,43 +361,49 @@ class Catalogue:
             self._cursors.put(search, _Cursor(lines, after, waiting))
         return found
 
-    def _closer(self, line: Line, kind: str, timing: Timing) -> _Waiting | None:
+    def _closer(self, line: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> _Candidate | None:
         """Return a record with a more exact position; None if it does not match."""
         if _needs_days(line, timing):
             self.index.read_days(line)
             lowest = _lowest_position(line, kind, timing)
-            return None if lowest is None else _Waiting(lowest, line.name, line)
+            return None if lowest is None else _Candidate(lowest, line.name, line)
         facts = self._facts(line)
         if (position := _position(line, facts, kind, timing)) is None:
             return None
-        return _Waiting(position, line.name, line, Match(position, line.record, facts.kind if facts else None))
+        return _Candidate(position, line.name, line, RecordMatch(position, line.record, facts.kind if facts else None))
 
-    def _by_ledger(self, member: str, request: SearchRequest, timing: Timing) -> list[Match]:
+    def _by_ledger(self, member: str, request: SearchRequest, timing: DateFilterAndSort) -> list[RecordMatch]:
         """Return the records of a member that may match, by what the ledger knows."""
         refusal, known = self._refusals(request), self._held.knowledge().known
-        unopened = self._unopened(member, self.index.lines_of(request.patient), request, timing)
-        found = (Match(each.position, each.line.record, None) for each in sorted(unopened))
+        unopened = self._unopened(member, self.index.entries_of(request.patient), request, timing)
+        found = (RecordMatch(each.position, each.line.record, None) for each in sorted(unopened))
         if timing.sorted_by != ADDED:
             return [each for each in found if refusal(each.record, known) not in SILENT]
         later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
         return list(islice(later, request.limit))
 
     def _unopened(
-        self, member: str, lines: Sequence[Line], request: SearchRequest, timing: Timing, *, with_letters: bool = False
-    ) -> Iterator[_Waiting]:
+        self,
+        member: str,
+        lines: Sequence[SearchIndexEntry],
+        request: SearchRequest,
+        timing: DateFilterAndSort,
+        *,
+        with_letters: bool = False,
+    ) -> Iterator[_Candidate]:
         """Yield a member's records that may match, each with the lowest position that it can have.
 
         A letter may hold facts that its categories do not show. Only its custodian can look without a read.
         """
-        named, names = frozenset(request.records), all_names(member, self._context.state)
-        may_fit = cache(partial(may_be_filed_so, kind=request.kind, wanted_category=request.category))
+        named, names = frozenset(request.records), member_and_predecessors(member, self._context.state)
+        may_fit = cache(partial(may_match_categories, kind=request.kind, wanted_category=request.category))
         for line in lines:
             is_letter = with_letters and not LETTERS.isdisjoint(line.categories)
             if not (is_letter or may_fit(line.categories)) or (named and line.record not in named):
                 continue
-            earliest = timing.earliest_position(line.added_ms, line.filed) if line.custodian in names else None
+            earliest = timing.earliest_position(line.added_ms, line.time_range) if line.custodian in names else None
             if earliest is not None:
-                yield _Waiting(FIRST if is_letter and request.kind != DOCUMENT else earliest, line.name, line)
+                yield _Candidate(FIRST if is_letter and request.kind != DOCUMENT else earliest, line.name, line)
 
     def _offer(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
@@ -408,10 +414,10 @@ class Catalogue:
         """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
         state, now_ms = self._context.state, self._context.wall_ms()
         reader = PEOPLE.get(state, request.reader)
-        if not isinstance(reader, Practitioner) or validity(reader, now_ms // 1000, state):
+        if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
             return lambda _record, _known: DENIED
         treatment, clear = (
-            Treatment(state, request.reader, reader, request.patient, now_ms),
+            PractitionerAccess(state, request.reader, reader, request.patient, now_ms),
             self._clearance.for_request(),
         )
         has_all_versions = isinstance(request, SearchRequest) and request.kind == DOCUMENT
@@ -427,7 +433,7 @@ class Catalogue:
 
         return refusal
 
-    def _facts(self, line: Line) -> SearchFacts | None:
+    def _facts(self, line: SearchIndexEntry) -> SearchFields | None:
         """Return a record's type and dates, and what else it holds; None if the record is damaged."""
         try:
             return self.index.read_facts(line)
@@ -443,31 +449,31 @@ class Catalogue:
         return entry
 
 
-def _needs_days(line: Line, timing: Timing) -> bool:
+def _needs_days(line: SearchIndexEntry, timing: DateFilterAndSort) -> bool:
     return timing.uses_days and line.days is None
 
 
-def _position(line: Line, facts: SearchFacts | None, kind: str, timing: Timing) -> int | None:
+def _position(line: SearchIndexEntry, facts: SearchFields | None, kind: str, timing: DateFilterAndSort) -> int | None:
     """Return the exact position of a record; None if it does not match."""
-    earliest = timing.earliest_position(line.added_ms, line.filed)
+    earliest = timing.earliest_position(line.added_ms, line.time_range)
     if facts is None or earliest is None:
         # A damaged record may match. The reader who tries to open it learns that the result is incomplete.
         return earliest
     # Every record has a DocumentReference.
     if kind not in (facts.kind, DOCUMENT):
         return _lowest_position(line, kind, timing) if kind in facts.unsearched else None
-    dates = facts.dates_for(kind, show_time_ms(line.added_ms))
+    dates = facts.dates_for(kind, format_time_ms(line.added_ms))
     return max(timing.position(dates), earliest) if timing.matches(dates) else None
 
 
-def _lowest_position(line: Line, kind: str, timing: Timing) -> int | None:
+def _lowest_position(line: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> int | None:
     """Return the lowest position that a record can have at its custodian; None if its days do not match."""
-    earliest = timing.earliest_position(line.added_ms, line.filed)
+    earliest = timing.earliest_position(line.added_ms, line.time_range)
     is_letter = kind != DOCUMENT and not LETTERS.isdisjoint(line.categories)
     return FIRST if is_letter and earliest is not None else earliest
 
 
-def _rank(found: Match) -> tuple[int, str]:
+def _rank(found: RecordMatch) -> tuple[int, str]:
     return found.position, IdKind.RECORD.id(found.record)
 
 
@@ -475,7 +481,7 @@ def _after(request: SearchRequest) -> tuple[int, str] | None:
     return request.after and (request.after[0], IdKind.RECORD.id(request.after[1]))
 
 
-def _is_after(found: Match, request: SearchRequest) -> bool:
+def _is_after(found: RecordMatch, request: SearchRequest) -> bool:
     return (after := _after(request)) is None or _rank(found) > after
 
 
@@ -488,7 +494,7 @@ NOTED_WITHIN_MS = 600_000
 """A listing of the previous day still counts for this long, because members' clocks differ."""
 
 
-async def wait_until_noted(
+async def wait_until_listing_logged(
     ledger: Ledger,
     patient: bytes,
     reader: bytes,
@@ -504,14 +510,14 @@ async def wait_until_noted(
         while True:
             height, now_ms = ledger.head.header.height, wall_ms()
             times = (now_ms, now_ms - NOTED_WITHIN_MS, now_ms + NOTED_WITHIN_MS)
-            if any(is_noted(ledger.state, patient, reader, each) for each in times):
+            if any(is_listing_logged(ledger.state, patient, reader, each) for each in times):
                 return True
             if not await reach(height + 1):
                 break
     return False
 
 
-class Listings:
+class ListingLogger:
     """Logs on the ledger who has listed a patient's records, at most once a day per reader and patient."""
 
     def __init__(self, context: MemberContext) -> None:
@@ -519,7 +525,7 @@ class Listings:
         self._context = context
         self._pending_until_ms: dict[tuple[bytes, bytes], int] = {}
 
-    async def note(self, patient: bytes, practitioner: bytes | None) -> None:
+    async def log_listing(self, patient: bytes, practitioner: bytes | None) -> None:
         """Log that a practitioner, or the operator of this node, was shown the list of a patient's records."""
         state, now_ms = self._context.state, self._context.wall_ms()
         if version_in_force(state) < 1 or not isinstance(PEOPLE.get(state, patient), Patient):
@@ -529,7 +535,7 @@ class Listings:
             return
         reader = practitioner or member.organisation_key
         pending = {key: until_ms for key, until_ms in self._pending_until_ms.items() if until_ms > now_ms}
-        if is_noted(state, patient, reader, now_ms) or (patient, reader) in pending:
+        if is_listing_logged(state, patient, reader, now_ms) or (patient, reader) in pending:
             return
         self._pending_until_ms = pending | {(patient, reader): now_ms + NOTE_LIFETIME_S * 1000}
         answer = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)

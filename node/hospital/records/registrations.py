@@ -21,18 +21,18 @@ from caretrace.protocol.record import AmendRecord, AmendRecordOfKinds, RegisterR
 from caretrace.protocol.transaction import LASTING_S, decode_transaction, registered_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.records.erasure import destroy, is_destroyed_at
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.records.erasure import destroy_record, is_destroyed_at
 from node.hospital.records.identity_index import FACTS
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
-from node.hospital.vault.store import synced_later
+from node.hospital.vault.store import deferred_sync
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, acts_for
-from node.ledger.execution.includable import Rejection
-from node.ledger.views.rendering import chain
-from storage.database import HistoryError
+from node.ledger.execution.includable import TransactionRejection
+from node.ledger.views.rendering import walk_linked_list
+from storage.database import HistoryIncompleteError
 
 log = logging.getLogger("caretrace.custody")
 
@@ -41,13 +41,13 @@ LIFETIME_S = 600
 PROMPT_MS = 60_000
 """A sender waits this long for the ledger. It may not learn of a later refusal."""
 REFUSED_DAYS = 30
-OWED = "owed"
+PENDING_ROW_KIND = "owed"
 """The kind of the rows with registrations."""
 _NEW_ID = b"new id of "
 _DAY_MS = 86_400_000
 
 
-class Registration(msgspec.Struct, frozen=True, kw_only=True):
+class PendingRegistration(msgspec.Struct, frozen=True, kw_only=True):
     """Accepted records that the ledger has not registered. Nodes store this form: do not rename fields.
 
     Attributes:
@@ -64,31 +64,31 @@ class Registration(msgspec.Struct, frozen=True, kw_only=True):
     refused_ms: int = 0
 
 
-_decode = msgspec.msgpack.Decoder(Registration).decode
+_decode = msgspec.msgpack.Decoder(PendingRegistration).decode
 
 
-def without_call(record: bytes, not_after_s: int) -> Registration:
+def legacy_registration(record: bytes, not_after_s: int) -> PendingRegistration:
     """Return the registration of a record whose key release 0.5.0 has left pending."""
     accepted_ms = (not_after_s - LIFETIME_S) * 1000
-    return Registration(
+    return PendingRegistration(
         records=(record,), envelope=b"", transaction=b"", not_after_s=not_after_s, accepted_ms=accepted_ms
     )
 
 
-def owed_in(data_keys: DataKeys) -> dict[bytes, Registration]:
+def load_pending_registrations(data_keys: DataKeyStore) -> dict[bytes, PendingRegistration]:
     """Return the stored registrations, oldest first, each by the id that its first record had when it was accepted."""
-    stored = ((key, _decode(content)) for key, content in data_keys.rows(OWED).items())
+    stored = ((key, _decode(content)) for key, content in data_keys.rows(PENDING_ROW_KIND).items())
     return dict(sorted(stored, key=lambda each: each[1].accepted_ms))
 
 
-def current_id(data_keys: DataKeys, record: bytes) -> bytes:
+def current_record_id(data_keys: DataKeyStore, record: bytes) -> bytes:
     """Return a record's current id, which changes if it had to be registered again. This blocks."""
-    while newer := data_keys.find_known(_NEW_ID + record):
+    while newer := data_keys.get_value(_NEW_ID + record):
         record = newer
     return record
 
 
-class Registrations(Follower[bytes]):
+class RegistrationWorker(Worker[bytes]):
     """Resubmits this member's pending record registrations until the ledger has decided.
 
     Attributes:
@@ -100,24 +100,28 @@ class Registrations(Follower[bytes]):
     needs_current_ledger = True
 
     def __init__(
-        self, context: MemberContext, vault: Vault, data_keys: DataKeys, on_decided: Callable[[Iterable[bytes]], None]
+        self,
+        context: MemberContext,
+        vault: Vault,
+        data_keys: DataKeyStore,
+        on_decided: Callable[[Iterable[bytes]], None],
     ) -> None:
         """Load what was pending when the node stopped. ``on_decided`` gets the ids that are no longer pending."""
         super().__init__(context)
         self._vault = vault
         self._data_keys = data_keys
-        self._rows = data_keys.rows(OWED)
+        self._rows = data_keys.rows(PENDING_ROW_KIND)
         self.on_new_ids: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]] | None = None
         self._on_decided = on_decided
         self._changing = trio.Lock()
-        self._owed: dict[bytes, Registration] = {}
+        self._owed: dict[bytes, PendingRegistration] = {}
         self._by_transaction: dict[bytes, bytes] = {}
         self._transactions: dict[bytes, bytes] = {}
         # By job: the height at which its transaction was last known to be pending.
         self._pending_at: dict[bytes, int] = {}
         # If a disk is missing, ``pending_jobs`` finds them later.
         with suppress(VaultUnreachableError):
-            for key, owed in owed_in(data_keys).items():
+            for key, owed in load_pending_registrations(data_keys).items():
                 self._note(key, owed)
 
     def undecided(self) -> tuple[bytes, ...]:
@@ -128,11 +132,11 @@ class Registrations(Follower[bytes]):
         """Return the transaction that registers a record, if the ledger has not decided about it yet."""
         return None if RECORDS.get(self._context.state, record) else self._transactions.get(record) or None
 
-    def refused(self) -> list[Registration]:
+    def refused(self) -> list[PendingRegistration]:
         """Return what the ledger has refused after its sender had stopped waiting."""
         return [owed for owed in self._owed.values() if owed.refusal]
 
-    def patient_of(self, owed: Registration) -> bytes:
+    def patient_of(self, owed: PendingRegistration) -> bytes:
         """Return the patient of a registration; empty if its transaction is not known."""
         call = decode_transaction(owed.envelope).arguments if owed.envelope else None
         if isinstance(call, AmendRecord | AmendRecordOfKinds):
@@ -140,13 +144,13 @@ class Registrations(Follower[bytes]):
             return corrected.patient if corrected else b""
         return call.patient if call else b""
 
-    def sign(self, call: Value, accepted_ms: int | None = None) -> Registration:
+    def sign(self, call: Value, accepted_ms: int | None = None) -> PendingRegistration:
         """Sign a transaction that registers records. This stores nothing."""
         lifetime_s = LIFETIME_S if isinstance(call, RegisterRecords) else LASTING_S
         not_after_s = self._context.now_s() + lifetime_s
         _, envelope = self._context.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
         signed = decode_transaction(envelope)
-        return Registration(
+        return PendingRegistration(
             records=tuple(registered_records(signed)),
             envelope=envelope,
             transaction=signed.id,
@@ -154,11 +158,11 @@ class Registrations(Follower[bytes]):
             accepted_ms=accepted_ms or self._context.wall_ms(),
         )
 
-    def store(self, owed: Registration, key: bytes = b"") -> None:
+    def store(self, owed: PendingRegistration, key: bytes = b"") -> None:
         """Store a registration, in the transaction that stores its records. This blocks."""
         self._rows.put(key or owed.records[0], msgspec.msgpack.encode(owed))
 
-    async def submit(self, owed: Registration) -> Rejection | None:
+    async def submit(self, owed: PendingRegistration) -> TransactionRejection | None:
         """Submit a new, stored registration. If this node rejects it, remove its records and return the reason."""
         key = owed.records[0]
         self._note(key, owed)
@@ -172,7 +176,7 @@ class Registrations(Follower[bytes]):
             return None
         finally:
             if key in self._owed:
-                self.want(key)
+                self.enqueue(key)
 
     async def retry_refused(self) -> None:
         """Ask the ledger again about all refused records whose transaction is known."""
@@ -180,7 +184,7 @@ class Registrations(Follower[bytes]):
             for key, owed in tuple(self._owed.items()):
                 if owed.refusal and owed.envelope:
                     await self._sign_again(key, owed)
-                    self.want(key)
+                    self.enqueue(key)
 
     async def discard_refused(self) -> None:
         """Destroy all refused records now."""
@@ -190,7 +194,7 @@ class Registrations(Follower[bytes]):
                     await self._give_up(key)
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterable[bytes]:
         """Return the registrations that a block has decided."""
         known = self._by_transaction
         keys = [known[each.id] for each in block.transactions if each.id in known] if known else []
@@ -200,7 +204,7 @@ class Registrations(Follower[bytes]):
         return keys
 
     @override
-    async def keys_due(self) -> Iterable[bytes]:
+    async def pending_jobs(self) -> Iterable[bytes]:
         """Return all stored registrations, also those that came with an adoption."""
         for key, owed in (await in_thread(self._load)).items():
             # A new one may have been rejected and removed while the list was read.
@@ -240,7 +244,7 @@ class Registrations(Follower[bytes]):
         """Remove those of some registrations that the ledger has, in one transaction."""
         state = self._context.state
         if done := [key for key in keys if key in self._owed and RECORDS.get(state, self._owed[key].records[0])]:
-            with synced_later():  # If a row comes back, it is settled again.
+            with deferred_sync():  # If a row comes back, it is settled again.
                 await in_thread(self._rows.remove, *done)
         for key in done:
             self._forget(key)
@@ -255,12 +259,12 @@ class Registrations(Follower[bytes]):
         else:
             await self._discard(key)
 
-    def _refusal_of(self, owed: Registration) -> tuple[str, int] | None:
+    def _refusal_of(self, owed: PendingRegistration) -> tuple[str, int] | None:
         """Return the code and the block time of a refusal; None if there is none, or its block is not stored."""
         ledger = self._context.ledger
         if not owed.envelope:
             return ("tx.expired", ledger.head.header.time_ms) if self._has_expired(owed) else None
-        with suppress(HistoryError):
+        with suppress(HistoryIncompleteError):
             if (place := ledger.locate(owed.transaction)) and (code := ledger.outcome(*place).code) != "ok":
                 return code, ledger.header(place[0]).time_ms
         return None
@@ -276,7 +280,7 @@ class Registrations(Follower[bytes]):
         names = ", ".join(record.hex() for record in owed.records)
         log.error("the ledger has refused accepted records (%s); they stay for %d days: %s", code, REFUSED_DAYS, names)
 
-    def _has_expired(self, owed: Registration) -> bool:
+    def _has_expired(self, owed: PendingRegistration) -> bool:
         # Only a block proves it: this machine's clock may be wrong.
         return self._context.ledger.head.header.time_ms // 1000 > owed.not_after_s
 
@@ -297,7 +301,7 @@ class Registrations(Follower[bytes]):
         self._pending_at[key] = height
         return True
 
-    async def _sign_again(self, key: bytes, before: Registration) -> Registration:
+    async def _sign_again(self, key: bytes, before: PendingRegistration) -> PendingRegistration:
         owed = self.sign(decode_transaction(before.envelope).arguments, before.accepted_ms)
         if owed.records != before.records:
             found = await in_thread(self._registered, before, reads_only=True)
@@ -312,7 +316,7 @@ class Registrations(Follower[bytes]):
         )
         return owed
 
-    def _registered(self, owed: Registration) -> tuple[bytes, ...]:
+    def _registered(self, owed: PendingRegistration) -> tuple[bytes, ...]:
         """Return the ids under which the ledger has the contents of a transaction; empty if it does not.
 
         A backup may have a registration that the node signed again, with new ids, after the backup was made.
@@ -322,24 +326,24 @@ class Registrations(Follower[bytes]):
         newest = person.newest_record if isinstance(person, Patient) else None
         ids = {
             entry.commitment: record
-            for record, entry in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+            for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
             # Attack: another member copies the commitment from the pending transaction.
             if entry.commitment in commitments and acts_for(self._context.member, entry.custodian, state)
         }
         return tuple(ids[each] for each in commitments) if len(ids) == len(commitments) else ()
 
-    def _replace(self, key: bytes, owed: Registration, new_ids: Mapping[bytes, bytes]) -> None:
+    def _replace(self, key: bytes, owed: PendingRegistration, new_ids: Mapping[bytes, bytes]) -> None:
         data_keys = self._data_keys
-        with data_keys.store.together():
+        with data_keys.store.transaction():
             for old, new in new_ids.items():
                 if is_destroyed_at(self._context.state, self._context.member, new):
-                    destroy(self._vault, data_keys, old)
+                    destroy_record(self._vault, data_keys, old)
                 # A key that is lost stays lost under the new id, where the scrubber finds it.
                 with suppress(BlobNotFoundError, DataKeyDamagedError):
                     data_keys.keep(new, data_keys.get(old))
                     data_keys.destroy(old)
-                data_keys.keep_known(_NEW_ID + old, new)
-                data_keys.forget_known(FACTS + old)
+                data_keys.put_value(_NEW_ID + old, new)
+                data_keys.erase_value(FACTS + old)
             self.store(owed, key)
 
     async def _discard(self, key: bytes) -> None:
@@ -349,21 +353,21 @@ class Registrations(Follower[bytes]):
         for record in owed.records:
             log.info("record %s was not registered; its ciphertext and key are removed", record.hex())
 
-    def _remove(self, key: bytes, owed: Registration) -> None:
-        with self._data_keys.store.together():
+    def _remove(self, key: bytes, owed: PendingRegistration) -> None:
+        with self._data_keys.store.transaction():
             for record in owed.records:
-                destroy(self._vault, self._data_keys, record)
-                self._data_keys.forget_known(FACTS + record)
+                destroy_record(self._vault, self._data_keys, record)
+                self._data_keys.erase_value(FACTS + record)
             self._rows.remove(key)
 
-    def _load(self) -> dict[bytes, Registration]:
+    def _load(self) -> dict[bytes, PendingRegistration]:
         for record in self._data_keys.pending():
-            with suppress(BlobNotFoundError, DataKeyDamagedError), self._data_keys.store.together():
-                self.store(without_call(record, self._data_keys.get(record).not_after_s))
+            with suppress(BlobNotFoundError, DataKeyDamagedError), self._data_keys.store.transaction():
+                self.store(legacy_registration(record, self._data_keys.get(record).not_after_s))
                 self._data_keys.confirm(record)
-        return owed_in(self._data_keys)
+        return load_pending_registrations(self._data_keys)
 
-    def _note(self, key: bytes, owed: Registration) -> None:
+    def _note(self, key: bytes, owed: PendingRegistration) -> None:
         self._forget(key, but=() if owed.refusal else owed.records)
         self._owed[key] = owed
         if not owed.refusal:

@@ -23,31 +23,31 @@ from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.config import ProtectionPolicy
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.member.context import MemberContext
-from node.hospital.people.linked_charts import OtherFiles, PersonsFiles
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.people.protections import PROTECTED, Protections
-from node.hospital.people.unclaimed import OBJECTED, Objections
-from node.hospital.records.chart_holds import Closures
+from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.protections import PROTECTED, PatientProtections
+from node.hospital.people.unclaimed import OBJECTED, ObjectionStore
+from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.held_records import find_label_key
-from node.hospital.records.label_tags import read_labels, unread_tags
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.label_tags import read_labels, unreadable_tags
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.access_decisions import (
-    about_record,
+    applicable_consents,
+    build_read_request,
     decide_at_holder,
     decide_for_delegate,
     decide_for_study,
-    is_shut_by_holder,
-    read_request,
-    standing_consents,
+    is_denied_by_holder,
+    with_record_facts,
 )
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, AccessEntry, Practitioner, RecordEntry, acts_for
-from node.ledger.contracts.policy import RecordFacts, Request, decide
+from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
 from node.ledger.contracts.record import may_have_copy
-from node.ledger.contracts.record_state import load_known, load_versions
+from node.ledger.contracts.record_state import load_record_facts, load_versions
 from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
-from node.ledger.views.access import Treatment
+from node.ledger.views.access import PractitionerAccess
 
 log = logging.getLogger("caretrace.custody")
 
@@ -65,7 +65,7 @@ _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 """Tells whether an exclusion would apply to a record with these facts, in the chart that its entry names."""
 
 
-def words_for(code: str) -> str:
+def refusal_message(code: str) -> str:
     """Return the message for a refusal code of ``RecordReleasePolicy``."""
     if code == DAMAGED:
         return "the custodian has lost data that it needs to decide about this record; ask that hospital"
@@ -73,7 +73,7 @@ def words_for(code: str) -> str:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class RecordClearance:
+class RecordReleasePolicy:
     """Decides who may get one record. Its methods do no I/O, and return a refusal code or an empty string.
 
     Attributes:
@@ -89,7 +89,7 @@ class RecordClearance:
     closed: str
     objected_ms: int | None
     protection: ProtectionPolicy
-    other_files: PersonsFiles
+    other_files: RelatedCharts
     is_sensitive: bool
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
@@ -98,8 +98,8 @@ class RecordClearance:
             return self.closed
         if self.objected_ms is not None and self._is_permit_objected(state, permit, time_ms // 1000):
             return OBJECTED
-        if is_shut_by_holder(state, permit, self.entry, time_ms, self.known):
-            return self._denial(lambda known: not is_shut_by_holder(state, permit, self.entry, time_ms, known))
+        if is_denied_by_holder(state, permit, self.entry, time_ms, self.known):
+            return self._denial(lambda known: not is_denied_by_holder(state, permit, self.entry, time_ms, known))
         if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
             self.protection == "closed" and permit.case
         ):
@@ -111,7 +111,7 @@ class RecordClearance:
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
         return self._in_other_files(state, partial(self._excludes_reader, state, *about, permit.case is not None))
 
-    def for_search(self, state: StateReader, reader: bytes, treatment: Treatment, time_s: int) -> str:
+    def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerAccess, time_s: int) -> str:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
         if not treatment.covers(self.record, self.known):
             return self._denial(partial(treatment.covers, self.record))
@@ -140,17 +140,19 @@ class RecordClearance:
             return ""
         if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, known=self.known):
             return self.closed or DENIED
-        sharing = Request.of_member(member, action="share", purpose="TREAT", time_s=time_s)
-        if self._is_objected(state, about_record(state, sharing, self.record, self.entry)):
+        sharing = PolicyRequest.of_member(member, action="share", purpose="TREAT", time_s=time_s)
+        if self._is_objected(state, with_record_facts(state, sharing, self.record, self.entry)):
             return OBJECTED
 
         def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
-            wishes = (Request.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
-            return any(_is_excluded(state, entry, about_record(state, e, self.record, entry), known) for e in wishes)
+            wishes = (PolicyRequest.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
+            return any(
+                _is_excluded(state, entry, with_record_facts(state, e, self.record, entry), known) for e in wishes
+            )
 
         return self._in_other_files(state, is_excluded)
 
-    def for_study(self, state: StateReader, asked: Request) -> str:
+    def for_study(self, state: StateReader, asked: PolicyRequest) -> str:
         """Decide about a researcher's request in an export, which has no permit for each record."""
 
         def permits(known: RecordFacts) -> bool:
@@ -164,7 +166,7 @@ class RecordClearance:
         about = (asked.practitioner, asked.purpose, asked.time_s, asked.study)
         return self._in_other_files(state, partial(self._excludes_reader, state, *about, False))
 
-    def as_sensitive(self) -> "RecordClearance":
+    def as_sensitive(self) -> "RecordReleasePolicy":
         """Return the policy that the record would have with a sensitive label."""
         return dataclasses.replace(self, is_sensitive=True)
 
@@ -177,23 +179,23 @@ class RecordClearance:
         if grant and (self.objected_ms or 0) <= grant.time_ms:  # This permit may have used its last read.
             return False
         about = (self.record, self.entry, permit.purpose, time_s)
-        asked = read_request(state, permit.requester, reader, *about, study=permit.study)
+        asked = build_read_request(state, permit.requester, reader, *about, study=permit.study)
         return permit.case is not None or self._is_objected(state, asked)
 
-    def _is_objected(self, state: StateReader, asked: Request) -> bool:
+    def _is_objected(self, state: StateReader, asked: PolicyRequest) -> bool:
         """Tell whether the patient has objected, and none of her later choices permits a request."""
         if (since_ms := self.objected_ms) is None:
             return False
         rule = SEALED_RULES.get(state, self.entry.patient) or RESEARCH_RULES.get(state, self.entry.patient)
         if asked.study and rule and rule.ended_ms is None and since_ms <= rule.time_ms:
             return False
-        consents = standing_consents(state, self.entry.patient, asked)
+        consents = applicable_consents(state, self.entry.patient, asked)
         later = [(name, each) for name, each in consents if name != BY_TREATMENT and since_ms <= each.time_ms]
-        return not decide_at_holder(state, later, asked, self.known, decide(later, asked)).is_permitted
+        return not decide_at_holder(state, later, asked, self.known, evaluate_consents(later, asked)).is_permitted
 
     def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
         """Return a denial's code. It is not silent if the record merely might belong to a lost, excluded one."""
-        return DAMAGED if self.known.doubtful and permits(self.known.without_doubts()) else DENIED
+        return DAMAGED if self.known.doubtful and permits(self.known.without_uncertain_links()) else DENIED
 
     def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
         """Decide as if the record were in each other chart.
@@ -230,7 +232,7 @@ class RecordClearance:
     ) -> bool:
         person = PEOPLE.get(state, reader)
         assert isinstance(person, Practitioner), "only practitioners read for others"
-        asked = read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
+        asked = build_read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
         return _is_excluded(state, entry, asked, known, is_emergency=is_emergency)
 
     def _hides_from_delegate(
@@ -241,26 +243,26 @@ class RecordClearance:
 
 
 def _is_excluded(
-    state: StateReader, entry: RecordEntry, asked: Request, known: RecordFacts, *, is_emergency: bool = False
+    state: StateReader, entry: RecordEntry, asked: PolicyRequest, known: RecordFacts, *, is_emergency: bool = False
 ) -> bool:
-    rules = standing_consents(state, entry.patient, asked)
+    rules = applicable_consents(state, entry.patient, asked)
     exclusions = [(name, rule) for name, rule in rules if rule.is_exclusion and (rule.emergency or not is_emergency)]
-    return any(decide(exclusions, each).reason == "excluded" for each in asked.at_holder(known))
+    return any(evaluate_consents(exclusions, each).reason == "excluded" for each in asked.at_holder(known))
 
 
-class _FileFacts(NamedTuple):
+class _ChartFacts(NamedTuple):
     """Whether any member has frozen a chart, when its patient has objected, and the person's other charts."""
 
     has_freeze: bool
     objected_ms: int | None
     protection: ProtectionPolicy
-    other_files: PersonsFiles
+    other_files: RelatedCharts
 
 
-_OPEN_FILE = _FileFacts(False, None, "open", PersonsFiles())
+_OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
 
 
-class Clearance:
+class ReleasePolicy:
     """Builds each record's ``RecordReleasePolicy`` from what this member knows.
 
     Attributes:
@@ -272,38 +274,38 @@ class Clearance:
     def __init__(
         self,
         context: MemberContext,
-        data_keys: DataKeys,
-        closures: Closures,
-        files: OtherFiles,
-        protections: Protections,
+        data_keys: DataKeyStore,
+        closures: ChartHolds,
+        files: ChartRelationStore,
+        protections: PatientProtections,
     ) -> None:
         """Use a node's components."""
         self._context = context
         self._data_keys = data_keys
-        self._numbers, self._objections = PatientNumbers(data_keys), Objections(data_keys)
+        self._numbers, self._objections = MrnIndex(data_keys), ObjectionStore(data_keys)
         self.closures = closures
         self.other_files = files
         self.protections = protections
         self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
 
-    def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordClearance]:
+    def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordReleasePolicy]:
         """Return a function that blocks on the disk, and takes a record with its off-ledger facts.
 
         It reads each chart's facts once, so use it for one request only.
         """
-        return partial(self._of_record, cache(self._of_file))
+        return partial(self._of_record, cache(self._of_chart))
 
     def is_restricted(self, patient: bytes) -> bool:
         """Tell whether a chart's records may be refused for a reason that a response must mention. This blocks."""
         try:
-            return self._of_file(patient) != _OPEN_FILE
+            return self._of_chart(patient) != _OPEN_CHART
         except _DAMAGE:
             return True
 
-    def why_file_closed(self, patient: bytes) -> str:
+    def chart_block_reason(self, patient: bytes) -> str:
         """Return the code of a freeze or of damage that blocks this member's part of a chart. Reads the disk."""
         try:
-            return FROZEN if self._of_file(patient).has_freeze and self.closures.is_frozen(patient) else ""
+            return FROZEN if self._of_chart(patient).has_freeze and self.closures.is_frozen(patient) else ""
         except _DAMAGE:
             return DAMAGED
 
@@ -311,20 +313,23 @@ class Clearance:
         """Tell whether a record is in a frozen chart, and has not left it for the right patient's. This blocks."""
         return self.closures.is_frozen(entry.patient, entry.custodian) and not self.closures.is_misfiled(record)
 
-    def _of_file(self, patient: bytes) -> _FileFacts:
+    def _of_chart(self, patient: bytes) -> _ChartFacts:
         state = self._context.state
-        numbers, is_keyless = self._numbers.numbers_of(patient), is_unclaimed(state, patient)
-        objection, protection = self._objections.to_file(state, patient, numbers), self.protections.policy_for(numbers)
+        numbers, is_keyless = self._numbers.mrns_of(patient), is_unclaimed(state, patient)
+        objection, protection = (
+            self._objections.for_chart(state, patient, numbers),
+            self.protections.policy_for(numbers),
+        )
         if protection == "closed" and not is_keyless:
             protection = "emergency"  # A patient with a key decides about emergencies herself.
-        files = self.other_files.of(state, patient)
-        return _FileFacts(
+        files = self.other_files.related_charts(state, patient)
+        return _ChartFacts(
             bool(self.closures.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
         )
 
     def _of_record(
-        self, of_file: Callable[[bytes], _FileFacts], record: bytes, known: RecordFacts | None
-    ) -> RecordClearance:
+        self, of_file: Callable[[bytes], _ChartFacts], record: bytes, known: RecordFacts | None
+    ) -> RecordReleasePolicy:
         state = self._context.state
         entry = RECORDS.get(state, record)
         assert entry is not None, "the caller has found the record"
@@ -333,9 +338,9 @@ class Clearance:
             closed = self._why_closed(record, entry, file)
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
-            file, closed = _OPEN_FILE, DAMAGED
-        known = known or replace(load_known(state, record, entry), marks=marks_in(entry.tags))
-        return RecordClearance(
+            file, closed = _OPEN_CHART, DAMAGED
+        known = known or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
+        return RecordReleasePolicy(
             record=record,
             entry=entry,
             known=known,
@@ -346,7 +351,7 @@ class Clearance:
             is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
         )
 
-    def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
+    def _why_closed(self, record: bytes, entry: RecordEntry, file: _ChartFacts) -> str:
         if self.closures.is_misfiled(record) or self._has_moved(record):
             return MISFILED
         if file.has_freeze and self.closures.is_frozen(entry.patient, entry.custodian):
@@ -367,6 +372,6 @@ class Clearance:
         if not (tags := {tag for each in entries if each for tag in each.tags}):
             return False
         key = find_label_key(self._data_keys, patient)
-        return bool(unread_tags(tags, key)) or any(
+        return bool(unreadable_tags(tags, key)) or any(
             each.code not in NOT_STRICT for each in read_labels(tags, key).values()
         )

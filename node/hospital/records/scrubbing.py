@@ -21,12 +21,12 @@ from caretrace.protocol.transaction import Transaction, registered_records
 from node.home import Home
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.records.held_records import Findings, HeldRecords, transactions_at
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.records.held_records import HeldRecords, IntegrityReport, transactions_at
 from node.hospital.records.inspection import find_damage
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError
-from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, read_records
+from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, read_record_ids
 from node.hospital.vault.marked_bucket import MarkedBucket
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
 from node.ledger.contracts.entries import RECORDS
@@ -48,7 +48,7 @@ ROUND = b""
 """The job for one round of checks. All other jobs are record ids."""
 
 
-class Sampling(Follower[bytes]):
+class Scrubber(Worker[bytes]):
     """Checks samples of this member's records, and keeps the list of the missing ones.
 
     Attributes:
@@ -62,7 +62,13 @@ class Sampling(Follower[bytes]):
     needs_current_ledger = True
 
     def __init__(
-        self, context: MemberContext, home: Home, restored: Path, held: HeldRecords, vault: Vault, data_keys: DataKeys
+        self,
+        context: MemberContext,
+        home: Home,
+        restored: Path,
+        held: HeldRecords,
+        vault: Vault,
+        data_keys: DataKeyStore,
     ) -> None:
         """Read the lists in a home. While the file ``restored`` exists, a round checks all records, and removes it."""
         super().__init__(context)
@@ -71,7 +77,7 @@ class Sampling(Follower[bytes]):
         self._data_keys = data_keys
         self._restored = restored
         self._missing_file, self._lost_file = home.path / MISSING_RECORDS, home.path / LOST_RECORDS
-        self._lost, self._listed = read_records(self._lost_file), read_records(self._missing_file)
+        self._lost, self._listed = read_record_ids(self._lost_file), read_record_ids(self._missing_file)
         self._list_lock = threading.Lock()
         self.missing = dict.fromkeys(self._listed - self._lost)
         # Large records that are here with their full length, and do not decrypt. Rounds do not read them again.
@@ -85,26 +91,26 @@ class Sampling(Follower[bytes]):
         if self._is_expected(record) and not self._held.has_returned(record):
             self.missing[record] = None
 
-    def on_findings(self, findings: Findings) -> None:
+    def on_findings(self, findings: IntegrityReport) -> None:
         """Take the result of ``vault verify``, which has read everything, and write the list in the caller's thread."""
-        self._damaged, self._lost = set(), read_records(self._lost_file)
+        self._damaged, self._lost = set(), read_record_ids(self._lost_file)
         self.missing = dict.fromkeys(each.record for each in findings.damaged if self._is_expected(each.record))
         self._write_list()
 
-    def on_return(self, record: bytes) -> None:
+    def on_recovered(self, record: bytes) -> None:
         """Check a missing record again, because another holder has sent it."""
         if record in self.missing:
             self._damaged.discard(record)
-            self.want(record)
+            self.enqueue(record)
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterable[bytes]:
         """Remember this member's new records for the next round."""
         self._newest.extend(self._own_records(block.transactions))
         return ()
 
     @override
-    async def keys_due(self) -> Iterable[bytes]:
+    async def pending_jobs(self) -> Iterable[bytes]:
         """Return the only periodic job: one integrity check of sampled records."""
         return (ROUND,)
 
@@ -112,7 +118,7 @@ class Sampling(Follower[bytes]):
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Check these records, and do a round if it is due."""
         await in_thread(self._vault.check, reads_only=True)
-        self._lost = await in_thread(read_records, self._lost_file, reads_only=True)
+        self._lost = await in_thread(read_record_ids, self._lost_file, reads_only=True)
         await self._check_all(key for key in keys if key != ROUND)
         if ROUND in keys:
             await self._round()
@@ -123,7 +129,7 @@ class Sampling(Follower[bytes]):
     def _find_closed(self) -> list[bytes]:
         entries = (RECORDS.get(self._context.state, record) for record in (*self.missing, *self._lost))
         patients, knowledge = {entry.patient for entry in entries if entry}, self._held.knowledge()
-        return sorted(patient for patient in patients if knowledge.lost_exclusions(patient).closes_others)
+        return sorted(patient for patient in patients if knowledge.lost_exclusions(patient).blocks_others)
 
     async def _round(self) -> None:
         if not self._has_looked_back:
@@ -138,7 +144,7 @@ class Sampling(Follower[bytes]):
         sample, cursor = await in_thread(self._next_sample, reads_only=True)
         await self._check_all(sample)
         await in_thread(self._judge_bucket, sample)
-        await in_thread(self._data_keys.store.keep_note, _CURSOR, cursor)
+        await in_thread(self._data_keys.store.set_metadata, _CURSOR, cursor)
 
     def _own_records(self, transactions: Iterable[Transaction]) -> Iterator[bytes]:
         member = self._context.member
@@ -157,7 +163,7 @@ class Sampling(Follower[bytes]):
 
     def _next_sample(self) -> tuple[list[bytes], int]:
         """Return the records after the stored position, and the next position."""
-        begin, sample = self._data_keys.store.note(_CURSOR) or 0, list[bytes]()
+        begin, sample = self._data_keys.store.get_metadata(_CURSOR) or 0, list[bytes]()
         for record in self._held.after(begin.to_bytes(_CURSOR_BYTES, "big").ljust(32, b"\0")):
             position = int.from_bytes(record[:_CURSOR_BYTES], "big")
             if len(sample) >= SAMPLED and position >= begin + _ROUND_STEP:
@@ -222,7 +228,7 @@ class Sampling(Follower[bytes]):
                     if not self._vault.is_row(blob := self._data_keys.get(record).blob):
                         found.add(self._vault.find_size_bytes(blob) is not None)
             if found == {False}:
-                bucket.doubt()
+                bucket.mark_suspect()
             else:
                 bucket.mark()
 

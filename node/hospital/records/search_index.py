@@ -23,23 +23,23 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RegisterRecord, RegisterRecordOfKinds, RegisterRecords
 from caretrace.protocol.transaction import calls_of
-from node.formats.analysis.search_fields import AMBIGUOUS, SearchFacts, search_facts_of
+from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import resource_in_pieces
+from node.formats.fhir.file_formats import read_stream_as_resource
 from node.formats.fhir.search import Span, span_of_days
 from node.formats.text_extraction import PDF
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.records.held_records import HeldRecords, read_details
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.records.held_records import HeldRecords, read_record_details
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError, VaultUnreachableError
 from node.hospital.vault.rows import INDEX
-from node.hospital.vault.store import SecretRows, synced_later
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, all_names
-from node.ledger.contracts.record_state import days_within, load_holders, load_kinds
+from node.hospital.vault.store import ErasableRows, deferred_sync
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, member_and_predecessors
+from node.ledger.contracts.record_state import load_holders, load_kinds, possible_day_range
 from node.ledger.views.people import all_patients
-from node.ledger.views.rendering import chain
+from node.ledger.views.rendering import walk_linked_list
 
 log = logging.getLogger("caretrace.custody")
 
@@ -60,7 +60,7 @@ _WRITING = Lock()
 """Keeps a page that was made before an erasure from being written after it."""
 
 
-class Line(msgspec.Struct, kw_only=True, array_like=True, gc=False):
+class SearchIndexEntry(msgspec.Struct, kw_only=True, array_like=True, gc=False):
     """The immutable facts of one record that searches use.
 
     Attributes:
@@ -77,10 +77,10 @@ class Line(msgspec.Struct, kw_only=True, array_like=True, gc=False):
     categories: tuple[str, ...]
     years: Span
     days: Span | None = None
-    facts: SearchFacts | None = None
+    facts: SearchFields | None = None
 
     @property
-    def filed(self) -> Span:
+    def time_range(self) -> Span:
         """The record's clinical time range, as exactly as it is known."""
         return self.days or self.years
 
@@ -90,22 +90,22 @@ class _Page(msgspec.Struct, array_like=True):
 
     release: str
     after: bytes | None
-    lines: list[Line]
+    lines: list[SearchIndexEntry]
 
 
 _decode_page = msgspec.msgpack.Decoder(_Page).decode
 
 
 @dataclass(slots=True)
-class _File:
+class _ChartIndex:
     """A patient's entries. ``stored`` has the size of each page, and ``tried`` counts the completed entries."""
 
-    lines: list[Line] = field(default_factory=list)
+    lines: list[SearchIndexEntry] = field(default_factory=list)
     stored: list[tuple[int, int]] = field(default_factory=list)
     tried: int = 0
 
 
-def _size(lines: Sequence[Line]) -> tuple[int, int]:
+def _size(lines: Sequence[SearchIndexEntry]) -> tuple[int, int]:
     return len(lines), sum(line.facts is not None for line in lines)
 
 
@@ -114,27 +114,27 @@ def _page_name(patient: bytes, number: int) -> bytes:
     return patient + number.to_bytes(5)
 
 
-def _has_row(rows: SecretRows, name: bytes) -> bool:
+def _has_row(rows: ErasableRows, name: bytes) -> bool:
     try:
         return rows.get(name) is not None
     except RowDamagedError:
         return True
 
 
-def erase_search_index(data_keys: DataKeys, patient: bytes) -> None:
+def erase_search_index(data_keys: DataKeyStore, patient: bytes) -> None:
     """Destroy a patient's pages, because they may have the type and the dates of an erased record. This blocks."""
-    rows, names = SecretRows(data_keys.store, INDEX), (_page_name(patient, number) for number in count())
+    rows, names = ErasableRows(data_keys.store, INDEX), (_page_name(patient, number) for number in count())
     with _WRITING:
         if stored := [*takewhile(lambda name: _has_row(rows, name), names)]:
             rows.erase(*stored)
 
 
-def request_indexing(data_keys: DataKeys) -> None:
+def request_indexing(data_keys: DataKeyStore) -> None:
     """Let the next scan pass over all patients, because records have come from elsewhere. This blocks."""
-    data_keys.store.keep_note(_NOTE, None)
+    data_keys.store.set_metadata(_NOTE, None)
 
 
-class SearchIndex(Follower[bytes]):
+class SearchIndex(Worker[bytes]):
     """Indexes the charts in which this member has records. Methods that are not ``async`` block on the disk."""
 
     name = "search_index"
@@ -147,45 +147,45 @@ class SearchIndex(Follower[bytes]):
         self._held = held
         self._store = held.data_keys.store
         self._rows = held.data_keys.rows(INDEX)
-        self._files: dict[bytes, _File] = {}
+        self._files: dict[bytes, _ChartIndex] = {}
         self._lines_count = 0
         self._listing = Lock()
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 
-    def lines_of(self, patient: bytes) -> Sequence[Line]:
+    def entries_of(self, patient: bytes) -> Sequence[SearchIndexEntry]:
         """Return all records of a patient, the oldest first. The result is the same object until there is a new one."""
         return self._file_of(patient).lines
 
-    def read_days(self, line: Line) -> None:
+    def read_days(self, line: SearchIndexEntry) -> None:
         """Fill in an entry's days."""
         entry, days = self._entry(line.record), line.years
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
             location = self._held.data_keys.describe(line.record, entry.pointer, entry.commitment)
-            days = span_of_days(*read_details(entry, location).days)
+            days = span_of_days(*read_record_details(entry, location).days)
         line.days = days
 
-    def read_facts(self, line: Line) -> SearchFacts:
+    def read_facts(self, line: SearchIndexEntry) -> SearchFields:
         """Fill in an entry's facts, and return them.
 
         Raises:
             BlobError, SealError, VaultError: the record cannot be decrypted.
         """
-        line.facts = facts = line.facts or self._held.just_filed.take(line.record) or self._opened(line)
+        line.facts = facts = line.facts or self._held.just_filed.pop(line.record) or self._opened(line)
         return facts
 
-    def _opened(self, line: Line) -> SearchFacts:
+    def _opened(self, line: SearchIndexEntry) -> SearchFields:
         pieces = self._held.content(line.record, self._entry(line.record))
         first = next(filter(None, pieces), b"")
         try:
             # A search does not look into PDFs, so their other chunks are not needed.
-            resource = None if first.startswith(PDF) else resource_in_pieces(joined([first], pieces))
+            resource = None if first.startswith(PDF) else read_stream_as_resource(joined([first], pieces))
         except FhirError:
             return AMBIGUOUS
-        return search_facts_of(resource, line.categories)
+        return search_fields_of(resource, line.categories)
 
-    def _file_of(self, patient: bytes) -> _File:
+    def _file_of(self, patient: bytes) -> _ChartIndex:
         with self._listing:
             file = self._files.get(patient) or self._load(patient)
             new = self._new_lines(patient, file.lines)
@@ -198,31 +198,31 @@ class SearchIndex(Follower[bytes]):
             self._lines_count += len(file.lines) + 1
             return file
 
-    def _new_lines(self, patient: bytes, known: Sequence[Line]) -> list[Line]:
-        state, new = self._context.state, list[Line]()
+    def _new_lines(self, patient: bytes, known: Sequence[SearchIndexEntry]) -> list[SearchIndexEntry]:
+        state, new = self._context.state, list[SearchIndexEntry]()
         person = PEOPLE.get(state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
         if known and known[-1].record == newest:
             return []
         listed = {line.record for line in known}
-        for record, entry in chain(newest, lambda each: RECORDS.get(state, each), 1 << 40):
+        for record, entry in walk_linked_list(newest, lambda each: RECORDS.get(state, each), 1 << 40):
             if record in listed:
                 break
             kinds = load_kinds(state, record, entry)
-            line = Line(
+            line = SearchIndexEntry(
                 record=record,
                 name=IdKind.RECORD.id(record),
                 custodian=entry.custodian,
                 added_ms=entry.time_ms,
                 categories=kinds.categories,
-                years=span_of_days(*days_within(kinds)),
+                years=span_of_days(*possible_day_range(kinds)),
             )
             new.append(line)
         return new[::-1]
 
-    def _load(self, patient: bytes) -> _File:
+    def _load(self, patient: bytes) -> _ChartIndex:
         """Read the pages as far as they are intact, of this release, and on this node's ledger."""
-        file = _File()
+        file = _ChartIndex()
         try:
             while stored := self._rows.get(_page_name(patient, len(file.stored))):
                 page = _decode_page(stored)
@@ -248,16 +248,18 @@ class SearchIndex(Follower[bytes]):
     # --- Writing ------------------------------------------------------------------------------------------------------
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients for whom this member has ingested records."""
         for each in calls_of(block.transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
             if each.body.payer == self._context.member:
                 yield each.arguments.patient
 
     @override
-    async def keys_due(self) -> Iterable[bytes]:
+    async def pending_jobs(self) -> Iterable[bytes]:
         """Ask for one pass over all patients after an upgrade, a restoration or a merger."""
-        return () if await in_thread(self._store.note, _NOTE, reads_only=True) == self._origin() else (_EVERYBODY,)
+        return (
+            () if await in_thread(self._store.get_metadata, _NOTE, reads_only=True) == self._origin() else (_EVERYBODY,)
+        )
 
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
@@ -269,14 +271,14 @@ class SearchIndex(Follower[bytes]):
             while await in_thread(self._advance, patient, file):  # noqa: ASYNC110
                 await trio.sleep(PAUSE_S)
         if is_pass:
-            await in_thread(self._store.keep_note, _NOTE, origin)
+            await in_thread(self._store.set_metadata, _NOTE, origin)
         return ()
 
     def _origin(self) -> int:
         return crc32(" ".join((_RELEASE, *self._own_names())).encode())
 
     def _own_names(self) -> tuple[str, ...]:
-        return all_names(self._context.member, self._context.state)
+        return member_and_predecessors(self._context.member, self._context.state)
 
     def _own_patients(self) -> list[bytes]:
         names, state = {*self._own_names()}, self._context.state
@@ -284,7 +286,7 @@ class SearchIndex(Follower[bytes]):
             did for did, _ in all_patients(self._context.ledger) if not names.isdisjoint(CUSTODIANS.get(state, did))
         ]
 
-    def _advance(self, patient: bytes, file: _File) -> bool:
+    def _advance(self, patient: bytes, file: _ChartIndex) -> bool:
         """Index some of a patient's records, and write the pages after the last one. Return whether more are left."""
         lines, names = file.lines, self._own_names()
         if len(lines) - file.tried < UNSAVED_MAX:
@@ -301,11 +303,11 @@ class SearchIndex(Follower[bytes]):
         file.tried = len(lines)
         return False
 
-    def _complete(self, line: Line) -> bool:
+    def _complete(self, line: SearchIndexEntry) -> bool:
         """Fill in an entry's days and facts. Return whether that has needed the record's content."""
         if self._is_erased(line):
             return False
-        line.facts = line.facts or self._held.just_filed.take(line.record)
+        line.facts = line.facts or self._held.just_filed.pop(line.record)
         self.read_days(line)
         if line.facts:
             return False
@@ -319,14 +321,14 @@ class SearchIndex(Follower[bytes]):
             log.debug("record %s is not indexed: %s", line.record.hex(), error)
         return True
 
-    def _is_erased(self, line: Line) -> bool:
+    def _is_erased(self, line: SearchIndexEntry) -> bool:
         return load_holders(self._context.state, line.record, self._entry(line.record)).requested_ms is not None
 
-    def _save(self, patient: bytes, file: _File, lines: Sequence[Line]) -> None:
+    def _save(self, patient: bytes, file: _ChartIndex, lines: Sequence[SearchIndexEntry]) -> None:
         pages = [lines[first : first + PAGE_LINES] for first in range(0, len(lines), PAGE_LINES)]
         sizes = [*map(_size, pages)]
-        with _WRITING, synced_later(), self._store.together():
-            is_there = _has_row(SecretRows(self._store, INDEX), _page_name(patient, 0))
+        with _WRITING, deferred_sync(), self._store.transaction():
+            is_there = _has_row(ErasableRows(self._store, INDEX), _page_name(patient, 0))
             stored = file.stored if is_there else []
             changed = {
                 number: [*map(self._storable, page)]
@@ -340,7 +342,7 @@ class SearchIndex(Follower[bytes]):
                 self._rows.put(_page_name(patient, number), msgspec.msgpack.encode(_Page(_RELEASE, after, page)))
         file.stored = sizes
 
-    def _storable(self, line: Line) -> Line:
+    def _storable(self, line: SearchIndexEntry) -> SearchIndexEntry:
         """Leave out what is known about an erased record, and dates that would fill a page or cannot be encoded."""
         if self._is_erased(line):
             line.days = line.facts = None

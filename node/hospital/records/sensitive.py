@@ -7,9 +7,9 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
-from node.ledger.contracts.policy import Aspects, RecordFacts
-from node.ledger.contracts.record_state import load_holders, load_known, load_versions
-from node.ledger.views.rendering import chain
+from node.ledger.contracts.policy import RecordAspects, RecordFacts
+from node.ledger.contracts.record_state import load_holders, load_record_facts, load_versions
+from node.ledger.views.rendering import walk_linked_list
 
 GENETICS = "genetics"
 """The one topic that is a category. All others are labels."""
@@ -19,12 +19,12 @@ def current_records(state: StateReader, patient: bytes) -> Iterator[tuple[bytes,
     """Yield the newest version of each record of a patient, unless its erasure was requested."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_record if isinstance(person, Patient) else None
-    for record, entry in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+    for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
         if load_versions(state, record)[-1] == record and load_holders(state, record, entry).requested_ms is None:
             yield record, entry
 
 
-def find_topics(
+def find_sensitive_topics(
     state: StateReader,
     records: Iterable[tuple[bytes, RecordEntry]],
     denials: Mapping[str, Provision],
@@ -36,8 +36,8 @@ def find_topics(
     """
     found = {}
     for record, entry in records:
-        facts = (known(record) if entry.tags else None) or load_known(state, record, entry)
-        aspects = Aspects(facts, entry.category, (*entry.tags, *facts.suspected))
+        facts = (known(record) if entry.tags else None) or load_record_facts(state, record, entry)
+        aspects = RecordAspects(facts, entry.category, (*entry.tags, *facts.suspected))
         topics = [label for label, denial in denials.items() if aspects.named_by(denial)]
         topics += [GENETICS] if GENETICS in facts.categories else []
         if topics:

@@ -11,16 +11,16 @@ from caretrace.protocol.record import DestroyedRecord
 from caretrace.protocol.transaction import Transaction, calls_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.records.erasure import destroy
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.records.erasure import destroy_record
 from node.hospital.records.held_records import transactions_at
 from node.hospital.records.search_index import erase_search_index
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultFullError
-from node.hospital.vault.migration import Migration
+from node.hospital.vault.migration import FileToRowMigration
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, acts_for
-from node.ledger.contracts.record_state import load_holders, own_holders
+from node.ledger.contracts.record_state import holder_entries_of, load_holders
 
 log = logging.getLogger("caretrace.custody")
 
@@ -32,7 +32,7 @@ PAUSE_S = 0.2
 """Between two steps of the migration, so that readers and the ledger get the disk."""
 
 
-class StoreMigration(Follower[str]):
+class StoreMigration(Worker[str]):
     """Moves the small files of releases up to 0.5.0 into the store, while the node works.
 
     Attributes:
@@ -41,15 +41,15 @@ class StoreMigration(Follower[str]):
 
     name = "store_migration"
 
-    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeys) -> None:
+    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeyStore) -> None:
         """Prepare the migration without reading the disk."""
         super().__init__(context)
-        self._migration = Migration(data_keys.store, vault)
+        self._migration = FileToRowMigration(data_keys.store, vault)
         self._moved = 0
         self.warning = ""
 
     @override
-    async def keys_due(self) -> Iterable[str]:
+    async def pending_jobs(self) -> Iterable[str]:
         """Return the only job. The files that are left are the progress."""
         return ("files",)
 
@@ -83,7 +83,7 @@ _AT_ONCE = 100
 _ROUND = b""
 
 
-class StaleKeys(Follower[bytes]):
+class StaleKeyCleaner(Worker[bytes]):
     """Destroys the keys of records that the ledger says are destroyed here, and those of replaced rows."""
 
     name = "stale_keys"
@@ -91,7 +91,7 @@ class StaleKeys(Follower[bytes]):
     needs_current_ledger = True
 
     def __init__(
-        self, context: MemberContext, vault: Vault, data_keys: DataKeys, on_copies: Callable[[], None]
+        self, context: MemberContext, vault: Vault, data_keys: DataKeyStore, on_copies: Callable[[], None]
     ) -> None:
         """``on_copies`` is called after all keys were checked, which may have found copies that were not listed."""
         super().__init__(context)
@@ -101,12 +101,12 @@ class StaleKeys(Follower[bytes]):
         self._has_caught_up = False
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterable[bytes]:
         """Return the records whose destruction this member has confirmed: its store may be older than that."""
         return _destroyed(each for each in block.transactions if each.body.payer == self._context.member)
 
     @override
-    async def keys_due(self) -> Iterable[bytes]:
+    async def pending_jobs(self) -> Iterable[bytes]:
         """Return the job for one round of checks. All other jobs are record ids."""
         return (_ROUND,)
 
@@ -117,20 +117,20 @@ class StaleKeys(Follower[bytes]):
         height, records = ledger.head.height, [key for key in self.pending if key != _ROUND]
         await self._check_all(records)
         if _ROUND in keys:
-            noted = await in_thread(store.note, _HEIGHT, reads_only=True)
+            noted = await in_thread(store.get_metadata, _HEIGHT, reads_only=True)
             if noted is None or (not self._has_caught_up and noted < max(ledger.history_from - 1, height - BLOCKS_MAX)):
                 await self._check_all(self._data_keys.records())
                 self._on_copies()
             elif not self._has_caught_up:
                 await self._check_all(self._destroyed_in(range(noted + 1, height + 1)))
             self._has_caught_up = True
-            await in_thread(store.keep_note, _HEIGHT, height)
+            await in_thread(store.set_metadata, _HEIGHT, height)
             await in_thread(store.purge)
         return ()
 
     async def check_all_keys(self) -> None:
         """Have all keys checked, because some have come from elsewhere."""
-        await in_thread(self._data_keys.store.keep_note, _HEIGHT, None)
+        await in_thread(self._data_keys.store.set_metadata, _HEIGHT, None)
         self.rescan()
 
     def _destroyed_in(self, heights: range) -> Iterator[bytes]:
@@ -148,15 +148,15 @@ class StaleKeys(Follower[bytes]):
         state, member = self._context.state, self._context.member
         for record in records:
             entry = RECORDS.get(state, record)
-            own = own_holders(state, load_holders(state, record, entry), member) if entry else ()
+            own = holder_entries_of(state, load_holders(state, record, entry), member) if entry else ()
             if entry is None or not own or not self._data_keys.has(record):
                 continue
             if all(each.destroyed_ms is not None for each in own):
                 log.warning("%s has a previously destroyed key again, for record %s", member, record.hex())
                 erase_search_index(self._data_keys, entry.patient)
-                destroy(self._vault, self._data_keys, record)
+                destroy_record(self._vault, self._data_keys, record)
             elif not acts_for(member, entry.custodian, state):
-                self._data_keys.note_copy(record)
+                self._data_keys.mark_as_copy(record)
 
 
 def _destroyed(transactions: Iterable[Transaction]) -> list[bytes]:

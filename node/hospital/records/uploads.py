@@ -33,26 +33,32 @@ from caretrace.protocol.record import (
     RepeatingRecord,
 )
 from caretrace.protocol.transaction import joint_ids
-from node.formats.analysis.classification import in_order
-from node.formats.analysis.identity_keys import begin_digest
+from node.formats.analysis.classification import sort_strictest_first
+from node.formats.analysis.identity_keys import new_content_hasher
 from node.formats.fhir.file_formats import as_utf8
-from node.hospital.member.batching import Batcher
+from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.records.held_records import Details, find_label_key, pack_details, read_details, show_date
+from node.hospital.records.held_records import (
+    RecordDetails,
+    find_label_key,
+    format_record_date,
+    pack_record_details,
+    read_record_details,
+)
 from node.hospital.records.id_checks import new_blob_id
 from node.hospital.records.label_tags import group_tags, without_labels
-from node.hospital.records.labels import Labels
-from node.hospital.records.registrations import Registration, Registrations, current_id
-from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.records.labels import LabelService
+from node.hospital.records.registrations import PendingRegistration, RegistrationWorker, current_record_id
+from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
-from node.hospital.vault.store import synced_later
+from node.hospital.vault.store import deferred_sync
 from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobWriter, Vault
 from node.ledger.contracts.entries import RECORDS, acts_for
 from node.ledger.contracts.policy import DAY_MAX, UNDATED
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record import records_at_once
-from node.ledger.contracts.record_state import days_within, load_kinds
+from node.ledger.contracts.record import max_records_per_transaction
+from node.ledger.contracts.record_state import load_kinds, possible_day_range
 
 # --- Uploads ----------------------------------------------------------------------------------------------------------
 
@@ -64,7 +70,7 @@ JOINT_BYTES_MAX = SMALL_BYTES_MAX // 2
 _Storing = Callable[[], None]
 
 
-class DepositError(Exception):
+class UploadError(Exception):
     """A record was not accepted. Nothing of it is stored.
 
     Attributes:
@@ -78,7 +84,7 @@ class DepositError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class About:
+class RecordMetadata:
     """What the sender states about a new record.
 
     ``amends`` is the record that it corrects. It keeps that record's labels, categories and days beside its own. It
@@ -116,7 +122,7 @@ class About:
 
 
 @dataclass(frozen=True, slots=True)
-class DepositedRecord:
+class UploadedRecord:
     """A record that was encrypted, stored and submitted for registration. ``size_bytes`` is the length of its content.
 
     ``transaction`` is None if the record was already here, so that nothing was done.
@@ -145,23 +151,23 @@ class RecordGroup:
     planned: tuple[PlannedRecord, ...]
 
 
-class Deposits:
+class UploadService:
     """Encrypts and stores new records, and submits their registration.
 
     Attributes:
         registrations: keeps them until the ledger has decided.
     """
 
-    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeys, labels: Labels) -> None:
+    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeyStore, labels: LabelService) -> None:
         """Continue with the records that were pending when the node stopped."""
         self._custodian = context.custodian
         self._ledger = context.ledger
         self._vault = vault
         self._data_keys = data_keys
         self._labels = labels
-        self._abouts: dict[bytes, About] = {}
-        self._joint = Batcher[_Storing, Exception | None]()
-        self.registrations = Registrations(context, vault, data_keys, self._forget_abouts)
+        self._abouts: dict[bytes, RecordMetadata] = {}
+        self._joint = RequestBatcher[_Storing, Exception | None]()
+        self.registrations = RegistrationWorker(context, vault, data_keys, self._forget_abouts)
 
     def _forget_abouts(self, records: Iterable[bytes]) -> None:
         for record in records:
@@ -171,7 +177,7 @@ class Deposits:
         """Return the records that the ledger may still register, also those from before this start."""
         return self.registrations.undecided()
 
-    def about(self, record: bytes) -> About | None:
+    def pending_metadata(self, record: bytes) -> RecordMetadata | None:
         """Return a pending record's metadata; None unless it was submitted since this start."""
         return self._abouts.get(record)
 
@@ -183,18 +189,18 @@ class Deposits:
         """Return a record's id on the ledger. It is another one if its first registration has expired."""
         if RECORDS.get(self._ledger.state, record):
             return record
-        return await in_thread(current_id, self._data_keys, record, reads_only=True)
+        return await in_thread(current_record_id, self._data_keys, record, reads_only=True)
 
-    async def take(
+    async def upload(
         self,
         content: AsyncIterable[bytes],
-        about: About,
+        about: RecordMetadata,
         *,
-        decide: Callable[[str, int], Awaitable[About | DepositedRecord]] | None = None,
+        decide: Callable[[str, int], Awaitable[RecordMetadata | UploadedRecord]] | None = None,
         remember: Callable[[bytes], Awaitable[None]] | None = None,
         keep: Callable[[bytes], None] = lambda _: None,
         gather: Callable[[], Awaitable[None]] | None = None,
-    ) -> DepositedRecord:
+    ) -> UploadedRecord:
         """Encrypt a content into the vault, and submit its registration. This needs little memory for any length.
 
         ``decide`` gets the digest and the length of the whole content. It returns its metadata, or the result if
@@ -202,34 +208,34 @@ class Deposits:
         store's transaction. ``gather`` waits briefly for other records, so that small ones share a sync and a block.
 
         Raises:
-            DepositError: the content is empty, or the node rejects the transaction.
+            UploadError: the content is empty, or the node rejects the transaction.
             LabelError: a sensitivity is unknown.
             LabelKeyError: the record needs labels, and no member can provide their key now.
             VaultFullError: no space is left.
         """
-        about = self.completed(about)
+        about = self.complete_metadata(about)
         tags = await self._labels.for_record(about.patient, about.sensitivities)
         key = new_data_key()
-        sealer, digest = BlobSealer(key), begin_digest()
+        sealer, digest = BlobSealer(key), new_content_hasher()
         blob, file = self._begin(about)
         with file:
             await self._write(file, sealer, content, digest.update)
             if not sealer.size_bytes:
-                raise DepositError("record.empty", "the record is empty")
+                raise UploadError("record.empty", "the record is empty")
             if decide:
                 decided = await decide(digest.hexdigest(), sealer.size_bytes)
-                if isinstance(decided, DepositedRecord):
+                if isinstance(decided, UploadedRecord):
                     return decided
-                about = self.completed(decided)
+                about = self.complete_metadata(decided)
                 tags = await self._labels.for_record(about.patient, about.sensitivities)
             pointer = self._pointer(about, blob, sealer.size_bytes, sealer.commitment)
             call = partial(self._registration, about, tags, sealer.commitment, pointer)
             # Only labels and corrections need the disk.
             owed = self.registrations.sign(await in_thread(call) if tags or about.amends else call())
             (record,) = owed.records
-            with synced_later():
+            with deferred_sync():
                 if about.amends:
-                    note = partial(_note_correction, self._data_keys, record, about.amends, withdraws=about.withdraws)
+                    note = partial(_mark_correction, self._data_keys, record, about.amends, withdraws=about.withdraws)
                     await in_thread(note)
                 if remember:
                     await remember(record)
@@ -240,7 +246,7 @@ class Deposits:
             else:
                 await in_thread(store)
         await self._submit(owed, [about])
-        return DepositedRecord(record, owed.transaction, sealer.size_bytes)
+        return UploadedRecord(record, owed.transaction, sealer.size_bytes)
 
     async def _store_with_others(self, store: _Storing) -> None:
         with trio.CancelScope(shield=True):  # Another task may store it, and a stored record must be submitted.
@@ -251,21 +257,21 @@ class Deposits:
     def _store_all(self, storings: Sequence[_Storing]) -> dict[_Storing, Exception | None]:
         """Store the records of several requests in one transaction. One that fails does not fail the others."""
         errors: dict[_Storing, Exception | None] = dict.fromkeys(storings)
-        with self._data_keys.store.together():
+        with self._data_keys.store.transaction():
             for store in storings:
                 try:
-                    with self._data_keys.store.attempt():
+                    with self._data_keys.store.savepoint():
                         store()
                 except Exception as error:  # noqa: BLE001 - its own request raises it
                     errors[store] = error
         return errors
 
-    async def _submit(self, owed: Registration, abouts: Sequence[About]) -> None:
+    async def _submit(self, owed: PendingRegistration, abouts: Sequence[RecordMetadata]) -> None:
         self._abouts |= zip(owed.records, abouts, strict=True)
         if rejection := await self.registrations.submit(owed):
-            raise DepositError(rejection.code, rejection.detail)
+            raise UploadError(rejection.code, rejection.detail)
 
-    async def plan(self, patient: bytes, abouts: Sequence[About]) -> list[RecordGroup]:
+    async def plan(self, patient: bytes, abouts: Sequence[RecordMetadata]) -> list[RecordGroup]:
         """Decide which new records of a patient one transaction registers together, and give them their ids.
 
         Raises:
@@ -274,18 +280,22 @@ class Deposits:
         tags = [await self._labels.for_record(patient, about.sensitivities) for about in abouts]
         return await in_thread(self._plan, patient, abouts, tags)
 
-    def _plan(self, patient: bytes, abouts: Sequence[About], tags: Sequence[tuple[bytes, ...]]) -> list[RecordGroup]:
-        most = records_at_once(self._ledger.state, patient, self._custodian.member)
+    def _plan(
+        self, patient: bytes, abouts: Sequence[RecordMetadata], tags: Sequence[tuple[bytes, ...]]
+    ) -> list[RecordGroup]:
+        most = max_records_per_transaction(self._ledger.state, patient, self._custodian.member)
         most = min(most, REPEATED_MAX) if self._names_erased(abouts) else most
         stated = [(self._kinds(about, each), each) for about, each in zip(abouts, tags, strict=True)]
         return _grouped(patient, self._custodian.service_key, stated, most)
 
-    def _names_erased(self, abouts: Sequence[About]) -> bool:
+    def _names_erased(self, abouts: Sequence[RecordMetadata]) -> bool:
         """Tell whether a record is added again, and the network's protocol version can show that in the trail."""
         can_name = version_in_force(self._ledger.state) >= DECLARED[RegisterRepeatingRecords].since
         return can_name and any(about.repeats for about in abouts)
 
-    def _joint_call(self, group: RecordGroup, abouts: Sequence[About], said: Sequence[NewRecord]) -> RegisterRecords:
+    def _joint_call(
+        self, group: RecordGroup, abouts: Sequence[RecordMetadata], said: Sequence[NewRecord]
+    ) -> RegisterRecords:
         if not self._names_erased(abouts):
             return RegisterRecords(group.patient, group.salt, tuple(said))
         records = (
@@ -293,13 +303,13 @@ class Deposits:
         )
         return RegisterRepeatingRecords(group.patient, group.salt, tuple(records))
 
-    async def take_together(
+    async def upload_group(
         self,
         group: RecordGroup,
-        abouts: Sequence[About],
+        abouts: Sequence[RecordMetadata],
         contents: Sequence[bytes],
         keep: Callable[[], None],
-    ) -> list[DepositedRecord]:
+    ) -> list[UploadedRecord]:
         """Encrypt the contents of planned records into the vault, and submit one transaction that registers them.
 
         ``keep`` stores their facts in the same store transaction. So they are found if they are sent again after a
@@ -315,31 +325,31 @@ class Deposits:
             await in_thread(self._store, owed, [(data_key, file) for _, data_key, file in sealed], keep)
         await self._submit(owed, abouts)
         sizes = zip(owed.records, map(len, contents), strict=True)
-        return [DepositedRecord(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
+        return [UploadedRecord(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
 
     def _seal(
-        self, files: ExitStack, planned: PlannedRecord, about: About, content: bytes
+        self, files: ExitStack, planned: PlannedRecord, about: RecordMetadata, content: bytes
     ) -> tuple[NewRecord, DataKey, BlobWriter]:
         """Write the ciphertext of one record under a temporary name. ``_store`` makes it permanent. This blocks."""
         if not content:
-            raise DepositError("record.empty", "the record is empty")
+            raise UploadError("record.empty", "the record is empty")
         key, (blob, file) = new_data_key(), self._begin(about)
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
         pointer = self._pointer(about, blob, len(content), sealer.commitment)
         return NewRecord(planned.kinds, planned.tags, sealer.commitment, pointer), DataKey(key, blob, 0), file
 
-    def _begin(self, about: About) -> tuple[bytes, BlobWriter]:
+    def _begin(self, about: RecordMetadata) -> tuple[bytes, BlobWriter]:
         blob = new_blob_id(self._data_keys.digest, about.resource_id)
-        return blob, self._vault.begin_again(blob)
+        return blob, self._vault.begin_with_id(blob)
 
-    def _pointer(self, about: About, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
-        details = pack_details(Details(about.categories, about.days))
-        location = Location(details, blob, size_bytes, show_date(about.days))
-        return self._data_keys.seal_pointer(location, commitment)
+    def _pointer(self, about: RecordMetadata, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
+        details = pack_record_details(RecordDetails(about.categories, about.days))
+        location = Location(details, blob, size_bytes, format_record_date(about.days))
+        return self._data_keys.encrypt_pointer(location, commitment)
 
     def _registration(
-        self, about: About, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes
+        self, about: RecordMetadata, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes
     ) -> RegisterRecord | RegisterRecordOfKinds | RegisterRecords | AmendRecord | AmendRecordOfKinds:
         """Return the payload that registers a record, in the form of the network's protocol version."""
         state = self._ledger.state
@@ -363,7 +373,9 @@ class Deposits:
             return RegisterRecord(about.patient, category, tags, about.year, commitment, pointer)
         return AmendRecord(about.amends, category, tags, about.year, commitment, pointer)
 
-    def _kinds(self, about: About, tags: tuple[bytes, ...], labels: tuple[tuple[bytes, ...], ...] = ()) -> Kinds:
+    def _kinds(
+        self, about: RecordMetadata, tags: tuple[bytes, ...], labels: tuple[tuple[bytes, ...], ...] = ()
+    ) -> Kinds:
         """Return the description of a record for the ledger; ``labels`` are those of the record that it corrects."""
         # Without the label key, no label can have been added. Then keep the labels of the corrected record.
         if not tags:
@@ -373,7 +385,7 @@ class Deposits:
         first, last = (0 if day in UNDATED else day // 10_000 for day in about.days)
         return Kinds(about.categories, labels, first, last)
 
-    def completed(self, about: About) -> About:
+    def complete_metadata(self, about: RecordMetadata) -> RecordMetadata:
         """Leave out categories that the network's protocol version does not have.
 
         A correction keeps the categories and days of the record that it corrects. Otherwise more people could read it.
@@ -385,17 +397,19 @@ class Deposits:
         if about.amends is None or before is None:
             return about
         kinds = load_kinds(self._ledger.state, about.amends, before)
-        known = Details(kinds.categories, days_within(kinds))
+        known = RecordDetails(kinds.categories, possible_day_range(kinds))
         if acts_for(self._custodian.member, before.custodian, self._ledger.state):
             # The key of a predecessor may be missing.
             with suppress(SealError):
-                known = read_details(before, self._data_keys.locate(about.amends, before.pointer, before.commitment))
+                known = read_record_details(
+                    before, self._data_keys.locate(about.amends, before.pointer, before.commitment)
+                )
         kept = [name for name in known.categories if name not in about.not_about]
         if "category" in about.overrides:
             kept = [name for name in kept if name == "genetics"]
         categories = about.categories
         if not {*kept} <= {*categories}:
-            categories = in_order((*categories, *kept)) if categories else tuple(kept)
+            categories = sort_strictest_first((*categories, *kept)) if categories else tuple(kept)
         days = about.days if "date" in about.overrides else _spanning(known.days, about)
         return replace(about, categories=categories or ("document",), days=days)
 
@@ -415,10 +429,12 @@ class Deposits:
         else:
             await in_thread(file.write, bytes(waiting))
 
-    def _store(self, owed: Registration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]) -> None:
+    def _store(
+        self, owed: PendingRegistration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]
+    ) -> None:
         is_complete = False
         try:
-            with self._data_keys.store.together():
+            with self._data_keys.store.transaction():
                 for record, (data_key, file) in zip(owed.records, parts, strict=True):
                     self._data_keys.keep(record, data_key)
                     file.keep()
@@ -435,7 +451,7 @@ class Deposits:
             raise
 
 
-def _spanning(before: tuple[int, int], about: About) -> tuple[int, int]:
+def _spanning(before: tuple[int, int], about: RecordMetadata) -> tuple[int, int]:
     """Return the days that span a record and its correction. A known end closes an open one."""
     if about.days == UNDATED or (about.is_written_date and before != UNDATED):
         return before
@@ -492,36 +508,38 @@ _IN_ERROR = "entered-in-error"
 _VERIFICATIONS = {"AllergyIntolerance": "allergyintolerance-verification", "Condition": "condition-ver-status"}
 
 
-def _note_correction(data_keys: DataKeys, record: bytes, corrected: bytes, *, withdraws: bool) -> None:
+def _mark_correction(data_keys: DataKeyStore, record: bytes, corrected: bytes, *, withdraws: bool) -> None:
     """Store whether a correction withdraws a record. Call it before the ledger can commit the correction.
 
     Raises:
         VaultFullError: nothing changed.
     """
-    if withdraws or data_keys.find_known(_BY_NEXT + corrected):
-        data_keys.keep_known(_WITHDRAWS + record, b"\x01" if withdraws else b"\x00")
+    if withdraws or data_keys.get_value(_BY_NEXT + corrected):
+        data_keys.put_value(_WITHDRAWS + record, b"\x01" if withdraws else b"\x00")
 
 
-def is_withdrawal(data_keys: DataKeys, record: bytes, corrected: bytes) -> bool:
+def is_withdrawal(data_keys: DataKeyStore, record: bytes, corrected: bytes) -> bool:
     """Tell whether a correction says that the record was entered in error."""
-    noted = data_keys.find_known(_WITHDRAWS + record)
-    return (data_keys.find_known(_BY_NEXT + corrected) if noted is None else noted) == b"\x01"
+    noted = data_keys.get_value(_WITHDRAWS + record)
+    return (data_keys.get_value(_BY_NEXT + corrected) if noted is None else noted) == b"\x01"
 
 
-def copy_withdrawal(data_keys: DataKeys, old: bytes, new: bytes, to: DataKeys | None = None) -> None:
+def copy_withdrawal(data_keys: DataKeyStore, old: bytes, new: bytes, to: DataKeyStore | None = None) -> None:
     """Copy a correction's withdrawal mark to its new id, or ``to`` the store of a successor."""
-    if noted := data_keys.find_known(_WITHDRAWS + old):
-        (to or data_keys).keep_known(_WITHDRAWS + new, noted)
+    if noted := data_keys.get_value(_WITHDRAWS + old):
+        (to or data_keys).put_value(_WITHDRAWS + new, noted)
 
 
-def adopt_withdrawal(own: DataKeys, old: DataKeys, versions: tuple[bytes, ...], record: bytes) -> None:
+def copy_predecessor_withdrawal(
+    own: DataKeyStore, old: DataKeyStore, versions: tuple[bytes, ...], record: bytes
+) -> None:
     """Copy a predecessor's mark that one of a record's ``versions`` withdraws the one before."""
     place = versions.index(record)
     if place and is_withdrawal(old, record, versions[place - 1]):
-        _note_correction(own, record, versions[place - 1], withdraws=True)
+        _mark_correction(own, record, versions[place - 1], withdraws=True)
 
 
-def withdrawal_of(content: bytes) -> bytes:
+def as_entered_in_error(content: bytes) -> bytes:
     """Return a resource in JSON with the status "entered in error". For any other content, return a line of text."""
     try:
         elements = msgspec.json.decode(as_utf8(content)[0], type=dict[str, msgspec.Raw])

@@ -24,12 +24,12 @@ def _tables() -> dict[str, _Table]:
     return published | {"caretrace": _Table("CareTrace's words for results.", RESULT_NAMES)}
 
 
-def name_of(term: str) -> tuple[str, str] | None:
+def code_display_name(term: str) -> tuple[str, str] | None:
     """Return the name of a code such as ``loinc:4548-4``, and its table; None if no table has it."""
     key = term.partition(".")[0] if term.startswith("icd10:") else term
     return next(((table.names[key], name) for name, table in _tables().items() if key in table.names), None)
 
 
-def credits_for(tables: Collection[str]) -> dict[str, str]:
+def code_table_credits(tables: Collection[str]) -> dict[str, str]:
     """Return the source and the licence of some tables."""
     return {name: table.credit for name, table in _tables().items() if name in tables}

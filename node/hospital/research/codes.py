@@ -120,13 +120,13 @@ _ADDRESSES = {
 }
 
 
-def known_system(address: str) -> str | None:
+def canonical_code_system(address: str) -> str | None:
     """Return the key in ``SYSTEMS`` for a system as a hospital writes it; None for other systems."""
     return _ADDRESSES.get(_plain_address(address))
 
 
 @lru_cache(maxsize=4096)
-def valid_code(system: str, typed: str) -> str | None:
+def normalise_code(system: str, typed: str) -> str | None:
     """Return a code as its system writes it, such as ``E11.9`` for ``e119``; None if it is not valid."""
     prefix, is_code = SYSTEMS[system]
     code = typed.strip().upper() if prefix else typed.strip()
@@ -162,6 +162,6 @@ RESULT_NAMES = {f"sct:{code}": words.partition("|")[0] for code, words in _WORDS
 """The English word for each code that ``snomed_code_for_result`` returns."""
 
 
-def result_code(text: str) -> str | None:
+def snomed_code_for_result(text: str) -> str | None:
     """Return the SNOMED CT code of a result that is exactly one of the usual words, in English or German."""
     return _RESULTS.get(" ".join(text[:40].lower().replace("-", " ").split()).rstrip(".")) if len(text) <= 40 else None

@@ -7,8 +7,8 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from node.formats.fhir.patient_matching import SEXES
-from node.hospital.research.codes import NEWER_SYSTEMS, SYSTEMS, valid_code
-from node.hospital.research.deidentify import AGE_MAX, Resource, codes_of, terms_at
+from node.hospital.research.codes import NEWER_SYSTEMS, SYSTEMS, normalise_code
+from node.hospital.research.deidentify import AGE_MAX, Resource, codes_at_paths, codes_of
 
 AGE_BANDS = (0, 1, 5, 10, 15, 18, *range(25, AGE_MAX + 2, 5))
 """The first age of each band."""
@@ -45,7 +45,7 @@ def _term(typed: str) -> str:
     if kind == "sex" and value.lower() in SEXES:
         return f"sex:{value.lower()}"
     star = "*" if kind in ("icd10", "atc") and value.endswith("*") else ""
-    code = valid_code(_SYSTEM_OF[kind], value.removesuffix(star)) if kind in _SYSTEM_OF else None
+    code = normalise_code(_SYSTEM_OF[kind], value.removesuffix(star)) if kind in _SYSTEM_OF else None
     if code is None:
         raise ValueError(f"{typed} is not a valid code of a known system, an age or a sex")
     return f"{kind}:{code}{star}"
@@ -67,17 +67,17 @@ def age_band(birth_date: str, year: int) -> str:
     return f"{low}+" if low > AGE_MAX else f"{low}-{AGE_BANDS[AGE_BANDS.index(low) + 1] - 1}"
 
 
-def facts_of(sex: str, views: Iterable[Resource]) -> set[str]:
+def eligibility_facts(sex: str, views: Iterable[Resource]) -> set[str]:
     """Return the terms that are true of a patient, apart from their age."""
     return {f"sex:{sex}", *(code for view in views if _is_fact(view) for code in codes_of(view))}
 
 
 def _is_fact(view: Resource) -> bool:
-    statuses = (view.get("status", ""), *terms_at(view, "verificationStatus"))
+    statuses = (view.get("status", ""), *codes_at_paths(view, "verificationStatus"))
     return not view.get("doNotPerform") and _NOT_FACTS.isdisjoint(statuses)
 
 
-def meets(criterion: Sequence[str], band: str, facts: Collection[str]) -> bool:
+def meets_criterion(criterion: Sequence[str], band: str, facts: Collection[str]) -> bool:
     """Tell whether one term of a criterion is true of a patient with this age band and these facts."""
 
     def is_true(term: str) -> bool:

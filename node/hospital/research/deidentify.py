@@ -15,11 +15,19 @@ from typing import Any
 import msgspec
 
 from caretrace.protocol.study import Dates
-from node.formats.analysis.classification import is_withdrawn
-from node.formats.fhir.elements import FhirError, definition_of, parse_span_ms, values_at
-from node.formats.fhir.file_formats import in_r4, resource_in
-from node.hospital.research.codes import LOINC, NEWER_SYSTEMS, SNOMED, SYSTEMS, known_system, result_code, valid_code
-from node.hospital.research.units import PER_YEAR, UCUM, valid_unit, without_notes
+from node.formats.analysis.classification import is_entered_in_error
+from node.formats.fhir.elements import FhirError, parse_span_ms, type_definition_of, values_at
+from node.formats.fhir.file_formats import convert_to_r4, read_file_as_resource
+from node.hospital.research.codes import (
+    LOINC,
+    NEWER_SYSTEMS,
+    SNOMED,
+    SYSTEMS,
+    canonical_code_system,
+    normalise_code,
+    snomed_code_for_result,
+)
+from node.hospital.research.units import PER_YEAR, UCUM, strip_ucum_annotations, to_ucum
 
 Resource = dict[str, Any]
 LocalCodes = Mapping[tuple[str, str], str]
@@ -81,20 +89,20 @@ NO_VIEW = "records of a type without a view, such as letters and pictures"
 # --- Extracts ---------------------------------------------------------------------------------------------------------
 
 
-def keyed(secret: bytes, *parts: bytes) -> bytes:
+def derive_from_secret(secret: bytes, *parts: bytes) -> bytes:
     """Derive a value from the secret that a patient has for one study."""
     return hmac.digest(secret, b"CARETRACE/study-view/1" + b"\0".join(parts), "sha256")
 
 
 def pseudonym_of(secret: bytes) -> str:
     """Return a pseudonym for one study. It begins with a letter, so that no program reads it as a number."""
-    return "p" + keyed(secret, b"pseudonym")[:8].hex()
+    return "p" + derive_from_secret(secret, b"pseudonym")[:8].hex()
 
 
-def source_in(content: bytes) -> Resource:
+def parse_source_resource(content: bytes) -> Resource:
     """Return the resource in a record; an empty one if there is none, or if two readers would read it differently."""
     try:
-        return in_r4(resource_in(content) or {})
+        return convert_to_r4(read_file_as_resource(content) or {})
     except FhirError:
         return {}
 
@@ -120,7 +128,7 @@ class Deidentifier:
         """Filter out the patient's MRNs (``numbers``), even in the place of a code, and their birth date (``born``)."""
         self._born = born
         self._secret, self._dates, self._today, self._local = secret, dates, today, local or {}
-        self._shift = timedelta(1 + int.from_bytes(keyed(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
+        self._shift = timedelta(1 + int.from_bytes(derive_from_secret(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
         self._numbers = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
         self.pseudonym = pseudonym_of(secret)
         self.left_out = Counter[str]()
@@ -132,7 +140,7 @@ class Deidentifier:
         if kind not in TYPES:
             self.left_out[NO_VIEW] += 1
             return None
-        if is_withdrawn(source):
+        if is_entered_in_error(source):
             self.left_out["records that were entered in error"] += 1
             return None
         if source.get("focus"):
@@ -149,10 +157,10 @@ class Deidentifier:
         is_visit = kind == "Encounter" and "id" in source
         own = self._id(b"visit", str(source["id"])) if is_visit else self._id(b"record", record.hex())
         view = {"resourceType": kind, "id": own, _subject(kind): {"reference": f"Patient/{self.pseudonym}"}, **view}
-        visit = next(values_in(source, "encounter.reference", "context.reference"), None)
+        visit = next(values_at_paths(source, "encounter.reference", "context.reference"), None)
         if isinstance(visit, str) and kind != "Encounter":
             element = "context" if kind in ("MedicationStatement", "MedicationAdministration") else "encounter"
-            view[element] = {"reference": "Encounter/" + self._id(b"visit", id_in(visit))}
+            view[element] = {"reference": "Encounter/" + self._id(b"visit", reference_id(visit))}
         return view
 
     def single_view(self, record: bytes, source: Resource) -> bytes | None:
@@ -164,10 +172,10 @@ class Deidentifier:
         return to_json(kept | {_subject(view["resourceType"]): {"type": "Patient"}})
 
     def _id(self, kind: bytes, text: str) -> str:
-        return "x" + keyed(self._secret, kind, text.encode(errors="replace"))[:8].hex()
+        return "x" + derive_from_secret(self._secret, kind, text.encode(errors="replace"))[:8].hex()
 
     def _element(self, source: Resource, kind: str) -> Resource | None:
-        defined, view = definition_of(kind), Resource()
+        defined, view = type_definition_of(kind), Resource()
         assert defined is not None, "the allow list names types of R4"
         has_result = "valueQuantity" in ALLOWED[kind]
         source = _with_coded_result(_with_number(source)) if has_result else source
@@ -220,11 +228,11 @@ class Deidentifier:
 
     def _quantity(self, source: Resource) -> Resource | None:
         written = [str(source[name])[:_CODE_LENGTH_MAX] for name in ("code", "unit") if name in source] or [""]
-        unit = next((each for each in map(valid_unit, written) if each is not None), None)
+        unit = next((each for each in map(to_ucum, written) if each is not None), None)
         if unit is None:
             self.names.add((UNIT_PREFIX + written[0].encode(errors="replace").decode(), ""))
             return None
-        value, comparator = _number(source.get("value"), without_notes(unit)), source.get("comparator")
+        value, comparator = _number(source.get("value"), strip_ucum_annotations(unit)), source.get("comparator")
         if value is None or comparator not in (None, "<", "<=", ">=", ">"):
             return None
         view: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
@@ -232,11 +240,11 @@ class Deidentifier:
 
     def _coding(self, source: Resource) -> Resource | None:
         address, typed = str(source.get("system", "")), str(source.get("code", ""))[:_CODE_LENGTH_MAX]
-        system = known_system(address)
+        system = canonical_code_system(address)
         if system is None:
             mapped = self._local.get((address, typed)) or self._local.get(("", typed))
             return {"system": LOINC, "code": mapped} if mapped else None
-        code = valid_code(system, typed)
+        code = normalise_code(system, typed)
         if code is None or (self._numbers and _digits(code) in self._numbers):
             self.left_out["codes that are not valid"] += 1
             return None
@@ -278,7 +286,7 @@ def _subject(kind: str) -> str:
 
 
 def _is_modified(source: Resource) -> bool:
-    return any(values_in(source, "modifierExtension", "component.modifierExtension"))
+    return any(values_at_paths(source, "modifierExtension", "component.modifierExtension"))
 
 
 def _stated_parts(source: Resource, kind: str) -> int:
@@ -288,19 +296,19 @@ def _stated_parts(source: Resource, kind: str) -> int:
 
 def _tells_high_age(source: Resource, view: Resource) -> bool:
     """Tell whether a result is an age that has no unit, and may be above the limit."""
-    quantities = values_in(view, "valueQuantity", "valueRange.low", "valueRange.high")
-    numbers = [each["value"] for each in quantities if without_notes(each.get("code", "")) in ("", "1")]
+    quantities = values_at_paths(view, "valueQuantity", "valueRange.low", "valueRange.high")
+    numbers = [each["value"] for each in quantities if strip_ucum_annotations(each.get("code", "")) in ("", "1")]
     if max([*numbers, view.get("valueInteger", 0)]) <= AGE_MAX:
         return False
-    codes = {str(each).strip() for each in values_in(source, "code.coding.code")}
-    names = " ".join(map(str, values_in(source, "code.text", "code.coding.display")))
+    codes = {str(each).strip() for each in values_at_paths(source, "code.coding.code")}
+    names = " ".join(map(str, values_at_paths(source, "code.text", "code.coding.display")))
     return bool(codes & _AGE_CODES or _AGE_WORD.search(names))
 
 
 def _with_number(source: Resource) -> Resource:
     """Read a result such as "139" or "< 0.5 mg/L" as a quantity."""
     found = _NUMBER_IN_WORDS.fullmatch(str(source.get("valueString", "")))
-    if found is None or (found[3] and not valid_unit(found[3])):
+    if found is None or (found[3] and not to_ucum(found[3])):
         return source
     comparator = {"≤": "<=", "≥": ">="}.get(found[1], found[1])
     quantity = {"value": found[2].replace(",", "."), "comparator": comparator, "unit": found[3] or ""}
@@ -312,10 +320,10 @@ def _with_coded_result(source: Resource) -> Resource:
     concept = "valueCodeableConcept"
     if "valueString" not in source and concept not in source:
         return source
-    if any(known_system(str(each)) for each in values_at(source, f"{concept}.coding.system")):
+    if any(canonical_code_system(str(each)) for each in values_at(source, f"{concept}.coding.system")):
         return source
-    texts = values_in(source, "valueString", f"{concept}.text", f"{concept}.coding.display")
-    codes = {result_code(str(each)) for each in texts}
+    texts = values_at_paths(source, "valueString", f"{concept}.text", f"{concept}.coding.display")
+    codes = {snomed_code_for_result(str(each)) for each in texts}
     if len(codes) != 1 or None in codes:
         return source
     kept = {name: value for name, value in source.items() if name != "valueString"}
@@ -324,12 +332,12 @@ def _with_coded_result(source: Resource) -> Resource:
 
 def with_contained_medicine(source: Resource) -> Resource:
     """Give a prescription the code of the Medication that it contains."""
-    named = medicine_named_by(source)
+    named = medication_reference(source)
     contained = (each for each in values_at(source, "contained") if isinstance(each, dict)) if named else ()
     return with_medicine(source, next((each for each in contained if named == f"#{each.get('id')}"), None))
 
 
-def medicine_named_by(source: Resource) -> str:
+def medication_reference(source: Resource) -> str:
     """Return a prescription's reference to a Medication; empty if it has none."""
     return str(next(values_at(source, "medicationReference.reference"), ""))
 
@@ -339,7 +347,7 @@ def with_medicine(source: Resource, medicine: Resource | None) -> Resource:
     return source | {"medicationCodeableConcept": medicine.get("code")} if medicine else source
 
 
-def id_in(reference: str) -> str:
+def reference_id(reference: str) -> str:
     """Return the id in a reference such as ``Encounter/7/_history/2`` or ``urn:uuid:…``."""
     return re.split("[/:]", reference.partition("/_history/")[0])[-1]
 
@@ -347,24 +355,24 @@ def id_in(reference: str) -> str:
 # --- Reading extracts -------------------------------------------------------------------------------------------------
 
 
-def values_in(resource: Resource, *paths: str) -> Iterator[Any]:
+def values_at_paths(resource: Resource, *paths: str) -> Iterator[Any]:
     """Yield the values at several paths, in their order."""
     return (each for path in paths if path.partition(".")[0] in resource for each in values_at(resource, path))
 
 
-def terms_at(view: Resource, *paths: str) -> list[str]:
+def codes_at_paths(view: Resource, *paths: str) -> list[str]:
     """Return the codes at some paths of an extract, such as ``loinc:4548-4``."""
-    concepts = (each for each in values_in(view, *paths) if isinstance(each, dict))
+    concepts = (each for each in values_at_paths(view, *paths) if isinstance(each, dict))
     codings = (coding for each in concepts for coding in each.get("coding", [each]))
     return [SYSTEMS[each["system"]].prefix + each["code"] for each in codings]
 
 
 def codes_of(view: Resource) -> list[str]:
     """Return the codes that say what an extract is about."""
-    return terms_at(view, *CODED_BY)
+    return codes_at_paths(view, *CODED_BY)
 
 
-def for_older_programs(view: Resource) -> Resource | None:
+def without_newer_code_systems(view: Resource) -> Resource | None:
     """Return an extract without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
 
     def older(value: Any) -> Any:

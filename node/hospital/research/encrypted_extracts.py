@@ -20,7 +20,7 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.keys.encryption import open_research, seal_research
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from node.hospital.research.deidentify import for_older_programs, keyed, pseudonym_of, to_json
+from node.hospital.research.deidentify import derive_from_secret, pseudonym_of, to_json, without_newer_code_systems
 
 T = TypeVar("T", bound=Value)
 
@@ -28,20 +28,20 @@ SEALED_BYTES_MAX = 3 << 19
 _SIGNATURE_BYTES = 64
 
 
-class SingleView(Value, frozen=True, tag="view"):
+class RecordExtract(Value, frozen=True, tag="view"):
     """The extract of the record with this commitment, as JSON."""
 
     commitment: Bytes32
     content: bytes
 
 
-def seal_signed(reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value) -> bytes:
+def sign_and_encrypt(reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value) -> bytes:
     """Sign a message about a study or a permit, and encrypt it to a researcher's X25519 key."""
     body = encode(message)
     return seal_research(reader, sign(service_seed, _preimage(chain_id, subject, body)) + body, b"data" + subject)
 
 
-def open_signed(
+def decrypt_and_verify(
     key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, sealed: bytes, form: type[T]
 ) -> T:
     """Decrypt and verify a message that one of some members has signed.
@@ -73,7 +73,7 @@ _GAP = "gap:"
 _ONLY_NEWER = "records with codes that only a newer CareTrace reads"
 
 
-class LinesWritten(Value, frozen=True, tag="lines"):
+class ExportAuditProgress(Value, frozen=True, tag="lines"):
     """A hospital has written audit entries for its candidates before ``next``, of ``count``; for all if it is None."""
 
     nonce: Bytes16
@@ -82,7 +82,7 @@ class LinesWritten(Value, frozen=True, tag="lines"):
     count: Uint
 
 
-class RollLine(Value, frozen=True):
+class RosterEntry(Value, frozen=True):
     """A patient who had an audit entry of an export, and has not left the study since.
 
     ``line_ms`` is the time of their valid audit entry, 0 if they need a new one, and None if they do not take part now.
@@ -92,17 +92,17 @@ class RollLine(Value, frozen=True):
     line_ms: Uint | None
 
 
-class Roll(Value, frozen=True, tag="roll"):
+class ParticipantRoster(Value, frozen=True, tag="roll"):
     """A hospital's patients from the place ``start`` of the export list on, and the members that have their records."""
 
     nonce: Bytes16
     start: Uint
     next: Uint | None
-    lines: tuple[RollLine, ...]
+    lines: tuple[RosterEntry, ...]
     custodians: tuple[MemberName, ...]
 
 
-class PatientViews(msgspec.Struct):
+class PatientExtracts(msgspec.Struct):
     """What one custodian has about one patient.
 
     Clients of 0.6.0 read only ``resources``. An extract in ``newer`` has codes that they do not know, and replaces the
@@ -118,7 +118,7 @@ class PatientViews(msgspec.Struct):
     @classmethod
     def of(cls, age: str, sex: str, views: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
         """Pack extracts so that older releases can read what they know, and are told of the rest."""
-        pairs = [(view, for_older_programs(view)) for view in views]
+        pairs = [(view, without_newer_code_systems(view)) for view in views]
         resources, newer = [old for _, old in pairs if old], [view for view, old in pairs if view != old]
         unread = {_ONLY_NEWER: len(views) - len(resources)} if len(views) > len(resources) else {}
         return cls(age, sex, resources, {**left_out, **unread}, newer)
@@ -135,7 +135,7 @@ class PatientViews(msgspec.Struct):
         return {reason: count for reason, count in self.left_out.items() if reason != _ONLY_NEWER}
 
 
-class LockedViews(Value, frozen=True):
+class EncryptedExtracts(Value, frozen=True):
     """Extracts under a key with one share for each criterion, and the shares of the criteria that are met here."""
 
     pseudonym: Pseudonym
@@ -143,7 +143,7 @@ class LockedViews(Value, frozen=True):
     locked: bytes
 
 
-class Part(Value, frozen=True, tag="part"):
+class ExportChunk(Value, frozen=True, tag="part"):
     """A custodian's patients after a pseudonym, in their order, and the names that many of them have for a code.
 
     Clients of 0.6.0 reject another field, and ignore names that they do not need. So ``names`` also has the gaps.
@@ -152,7 +152,7 @@ class Part(Value, frozen=True, tag="part"):
     nonce: Bytes16
     after: str
     next: Pseudonym | None
-    patients: tuple[LockedViews, ...]
+    patients: tuple[EncryptedExtracts, ...]
     names: tuple[tuple[str, str], ...]
 
     def gaps(self, member: str) -> Iterator[tuple[RecordGap, int]]:
@@ -163,23 +163,23 @@ class Part(Value, frozen=True, tag="part"):
                 yield RecordGap(member=member, cause=cause, types=types), int(count) if count.isdecimal() else 1
 
 
-def gap_names(gaps: Iterable[Iterable[RecordGap]]) -> tuple[tuple[str, str], ...]:
+def encode_gap_counts(gaps: Iterable[Iterable[RecordGap]]) -> tuple[tuple[str, str], ...]:
     """Return the gaps of some patients as ``names`` of a chunk."""
     counts = Counter(name for own in gaps for name in {" ".join((_GAP + each.cause, *each.types)) for each in own})
     return tuple((name, str(count)) for name, count in sorted(counts.items()))
 
 
-_PATIENT_VIEWS = msgspec.json.Decoder(PatientViews, float_hook=Decimal)
+_PATIENT_VIEWS = msgspec.json.Decoder(PatientExtracts, float_hook=Decimal)
 
 
-def lock_views(secret: bytes, version: int, views: PatientViews, met: Sequence[bool]) -> LockedViews:
+def encrypt_extracts(secret: bytes, version: int, views: PatientExtracts, met: Sequence[bool]) -> EncryptedExtracts:
     """Encrypt extracts so that they decrypt only if each criterion is met somewhere. No custodian learns that."""
-    shares = [keyed(secret, b"criterion", encode((version, number))) for number in range(len(met))]
+    shares = [derive_from_secret(secret, b"criterion", encode((version, number))) for number in range(len(met))]
     given = tuple(share if is_met else None for share, is_met in zip(shares, met, strict=True))
-    return LockedViews(pseudonym_of(secret), given, bytes(_cipher(shares).encrypt(zlib.compress(to_json(views)))))
+    return EncryptedExtracts(pseudonym_of(secret), given, bytes(_cipher(shares).encrypt(zlib.compress(to_json(views)))))
 
 
-def unlock_views(locked: Mapping[str, LockedViews], criteria: int) -> dict[str, PatientViews] | None:
+def decrypt_extracts(locked: Mapping[str, EncryptedExtracts], criteria: int) -> dict[str, PatientExtracts] | None:
     """Decrypt what the custodians have about one patient, by member; None if a criterion is met nowhere.
 
     Raises:

@@ -55,7 +55,7 @@ class ListedParticipant(Value, frozen=True):
     is_named: bool
 
 
-class ReaderSecret(Value, frozen=True):
+class WrappedChoiceSecret(Value, frozen=True):
     """The secret of the choice with this commitment, which a hospital has wrapped for the patient or a delegate."""
 
     commitment: Bytes32
@@ -71,7 +71,7 @@ _LIST: Form[tuple[ListedParticipant, ...]] = Form(tuple[ListedParticipant, ...],
 
 
 @dataclass(frozen=True, slots=True)
-class Choices:
+class DecryptedChoices:
     """A patient's decrypted rule, with the height at which it was set, and their decrypted withdrawals.
 
     ``withdrawn`` has the number of each withdrawal, by study. ``secrets`` has each decrypted choice with its secret.
@@ -93,21 +93,21 @@ class Choices:
         """Return the key for each lock that the choices have for a study."""
         return tuple(_key(secret, study, patient) for choice, secret in self.secrets if choice.lock_for(study))
 
-    def seal_secrets(self, reader: bytes) -> tuple[ReaderSecret, ...]:
+    def wrap_secrets(self, reader: bytes) -> tuple[WrappedChoiceSecret, ...]:
         """Wrap the secret of each choice for one more X25519 key."""
         return tuple(
-            ReaderSecret(choice.commitment, _seal_secret(reader, secret, choice.commitment))
+            WrappedChoiceSecret(choice.commitment, _seal_secret(reader, secret, choice.commitment))
             for choice, secret in self.secrets
         )
 
 
-def seal_choice(
+def encrypt_research_choice(
     said: ResearchRule | bytes,
     chain_id: bytes,
     patient: bytes,
     readers: Sequence[bytes],
     verdicts: Mapping[bytes, bool],
-    earlier: Choices | None = None,
+    earlier: DecryptedChoices | None = None,
 ) -> SealedChoice:
     """Encrypt a rule, or the id of the study that a patient leaves, to X25519 keys.
 
@@ -128,7 +128,7 @@ def seal_choice(
     return SealedChoice(commitment, bytes(sealed), secrets, locks)
 
 
-def _rule_content(rule: ResearchRule, earlier: Choices | None) -> bytes:
+def _rule_content(rule: ResearchRule, earlier: DecryptedChoices | None) -> bytes:
     secrets = tuple(secret for _, secret in earlier.secrets[1:]) if earlier else ()
     content = encode((rule, secrets))
     # Without the secrets, a hospital that cannot decrypt a withdrawal signs no ticket. So leaving them out is safe.
@@ -141,9 +141,9 @@ def _read_rule(content: bytes) -> tuple[ResearchRule, tuple[bytes, ...]]:
     return _RULE_WITH_SECRETS.decode(content)
 
 
-def open_choices(
+def decrypt_research_choices(
     keys: Sequence[bytes], sealed: Sequence[SealedChoice], chain_id: bytes, patient: bytes, height: int
-) -> Choices | None:
+) -> DecryptedChoices | None:
     """Decrypt a rule of this height and the later withdrawals. Return None unless that gives a valid rule."""
     first = _open_choice(keys, sealed[0], chain_id, patient)
     if first is None:
@@ -157,7 +157,7 @@ def open_choices(
     others = [_open_choice(keys, each, chain_id, patient, carried) for each in sealed[1:]]
     withdrawn = {each[1]: number for number, each in enumerate(others, 1) if each is not None}
     secrets = tuple((choice, each[0]) for choice, each in zip(sealed, (first, *others), strict=True) if each)
-    return Choices(rule, height, withdrawn, None not in others, secrets)
+    return DecryptedChoices(rule, height, withdrawn, None not in others, secrets)
 
 
 def _seal_secret(reader: bytes, secret: bytes, commitment: bytes) -> bytes:
@@ -187,12 +187,12 @@ def _own_secrets(keys: Sequence[bytes], choice: SealedChoice) -> Iterator[bytes]
             yield open_research(keys, each, b"choice" + choice.commitment)
 
 
-def seal_ticket(researcher: bytes, ticket: Ticket | None, study: bytes, patient: bytes) -> bytes:
+def encrypt_ticket(researcher: bytes, ticket: Ticket | None, study: bytes, patient: bytes) -> bytes:
     """Encrypt a ticket to a researcher's X25519 key; None says that there is none. Both have the same length."""
     return seal_research(researcher, _padded(encode(ticket), TICKET_BYTES), b"ticket" + study + patient)
 
 
-def open_ticket(key: bytes, sealed: bytes, study: bytes, patient: bytes) -> Ticket | None:
+def decrypt_ticket(key: bytes, sealed: bytes, study: bytes, patient: bytes) -> Ticket | None:
     """Decrypt a hospital's response about one patient. None means that the patient does not take part.
 
     Raises:
@@ -201,12 +201,14 @@ def open_ticket(key: bytes, sealed: bytes, study: bytes, patient: bytes) -> Tick
     return _TICKET.decode(_unpadded(open_research([key], sealed, b"ticket" + study + patient)))
 
 
-def seal_list(researcher: bytes, listed: Sequence[ListedParticipant], study: bytes, candidates: int) -> bytes:
+def encrypt_participant_list(
+    researcher: bytes, listed: Sequence[ListedParticipant], study: bytes, candidates: int
+) -> bytes:
     """Encrypt participants to a researcher's X25519 key. The length depends only on the number of ``candidates``."""
     return seal_research(researcher, _padded(encode(listed), (candidates + 1) * LISTED_BYTES), b"list" + study)
 
 
-def open_list(key: bytes, sealed: bytes, study: bytes) -> tuple[ListedParticipant, ...]:
+def decrypt_participant_list(key: bytes, sealed: bytes, study: bytes) -> tuple[ListedParticipant, ...]:
     """Decrypt a chunk of a hospital's list of participants.
 
     Raises:
@@ -241,7 +243,7 @@ def _unpadded(padded: bytes) -> bytes:
 # it with its key, and a wallet with the key of the patient or of a delegate. Both show it with ``ResearchProfileView``.
 
 
-class FiledStudy(Value, frozen=True, kw_only=True):
+class StudyParticipation(Value, frozen=True, kw_only=True):
     """The newest version of a study, and what the ledger says about the patient's part in it.
 
     ``is_named`` says that the ledger links both: by a public rule, a read, a withdrawal or a consent. ``admitted_ms``
@@ -264,7 +266,7 @@ class FiledStudy(Value, frozen=True, kw_only=True):
     admitted_ms: Uint | None
 
 
-class FiledRule(Value, frozen=True):
+class EncryptedRuleHistory(Value, frozen=True):
     """An encrypted rule and then the encrypted withdrawals, with the time of each, and the rule's height and end."""
 
     choices: tuple[SealedChoice, ...]
@@ -273,7 +275,7 @@ class FiledRule(Value, frozen=True):
     ended_ms: Uint | None
 
 
-class ResearchFile(Value, frozen=True):
+class ResearchProfile(Value, frozen=True):
     """Everything that is needed to decrypt a patient's choices, and to compare them with the open studies.
 
     ``rule`` is None if the patient never had an encrypted rule, or has replaced it by a public one. ``delegates`` are
@@ -283,16 +285,16 @@ class ResearchFile(Value, frozen=True):
     patient: Bytes32
     member: MemberName
     delegates: tuple[Bytes32, ...]
-    rule: FiledRule | None
-    studies: tuple[FiledStudy, ...]
+    rule: EncryptedRuleHistory | None
+    studies: tuple[StudyParticipation, ...]
 
-    def open(self, keys: Sequence[bytes], chain_id: bytes) -> Choices | None:
+    def decrypt_choices(self, keys: Sequence[bytes], chain_id: bytes) -> DecryptedChoices | None:
         """Decrypt the choices with a reader's X25519 secrets; None if there are none, or decryption fails."""
         if self.rule is None or not self.rule.choices or not keys:
             return None
-        return open_choices(keys, self.rule.choices, chain_id, self.patient, self.rule.height)
+        return decrypt_research_choices(keys, self.rule.choices, chain_id, self.patient, self.rule.height)
 
-    def with_secrets(self, secrets: Mapping[bytes, bytes]) -> "ResearchFile":
+    def with_secrets(self, secrets: Mapping[bytes, bytes]) -> "ResearchProfile":
         """Return the profile with one more wrapped secret for each choice whose commitment is in ``secrets``."""
         assert self.rule is not None, "only sealed choices have secrets"
         choices = tuple(
@@ -302,13 +304,15 @@ class ResearchFile(Value, frozen=True):
         return replace(self, rule=replace(self.rule, choices=choices))
 
 
-RESEARCH_FILE: Form[ResearchFile] = Form(ResearchFile, 1 << 20)
+RESEARCH_PROFILE: Form[ResearchProfile] = Form(ResearchProfile, 1 << 20)
 
 
-class FileView:
+class ResearchProfileView:
     """Shows a profile with an encrypted rule, with the same fields as a public rule has."""
 
-    def __init__(self, file: ResearchFile, choices: Choices | None, show_time_ms: Callable[[int], str]) -> None:
+    def __init__(
+        self, file: ResearchProfile, choices: DecryptedChoices | None, show_time_ms: Callable[[int], str]
+    ) -> None:
         """Without ``choices``, show only what the ledger says."""
         assert file.rule is not None, "a public rule has a view of its own"
         self._file, self._rule, self._choices = file, file.rule, choices
@@ -317,7 +321,7 @@ class FileView:
 
     def show(self) -> answers.PatientResearch:
         """Show the rule, the open studies that the patient takes part in, and tickets that the rule did not permit."""
-        parts = [self.show_part(study) for study in self._file.studies if study.is_open]
+        parts = [self.show_participation(study) for study in self._file.studies if study.is_open]
         withdrawals = [
             answers.Withdrawal(study=IdKind.STUDY.id(study), time=self._time(self._rule.times_ms[number]))
             for study, number in (self._choices.withdrawn.items() if self._choices else ())
@@ -330,7 +334,7 @@ class FileView:
             wrongly_matched=[IdKind.STUDY.id(each.study) for each in self._file.studies if self._is_wrong(each)],
         )
 
-    def show_part(self, study: FiledStudy) -> answers.Participation | None:
+    def show_participation(self, study: StudyParticipation) -> answers.Participation | None:
         """Show the patient's part in a study; None if this reader knows of none."""
         withdrawn_ms, is_read = self._withdrawn_ms(study), study.admitted_ms is not None
         is_matched = study.is_open and self._choices is not None and self._choices.permit(study.study, study)
@@ -354,18 +358,18 @@ class FileView:
             admitted=self._time(study.admitted_ms),
         )
 
-    def _ending(self, study: FiledStudy) -> tuple[str, int | None]:
+    def _ending(self, study: StudyParticipation) -> tuple[str, int | None]:
         if (withdrawn_ms := self._withdrawn_ms(study)) is not None:
             return "withdrawn", withdrawn_ms
         if study.admitted_version != study.version:
             return "new-version", None
         return "rule", self._rule.ended_ms or max(self._rule.times_ms)
 
-    def _withdrawn_ms(self, study: FiledStudy) -> int | None:
+    def _withdrawn_ms(self, study: StudyParticipation) -> int | None:
         number = None if self._choices is None else self._choices.withdrawn.get(study.study)
         return study.withdrawn_ms if number is None else self._rule.times_ms[number]
 
-    def _is_wrong(self, study: FiledStudy) -> bool:
+    def _is_wrong(self, study: StudyParticipation) -> bool:
         """Tell whether the hospital signed a ticket for the current choices, although they do not permit the study."""
         if self._choices is None or not self.is_opened:
             return False

@@ -20,16 +20,16 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.records.access import Gatekeeper
+from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.research.deidentify import pseudonym_of
-from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, Part, seal_signed
-from node.hospital.research.export_lines import PLACES_TOGETHER, ExportLines, hospitals_of
-from node.hospital.research.export_parts import ExportedPatient, ExportParts
+from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, ExportChunk, sign_and_encrypt
+from node.hospital.research.export_chunks import ExportChunkBuilder, ExportedPatient
+from node.hospital.research.export_participants import PLACES_TOGETHER, ExportParticipants, participating_hospitals
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, STUDIES, StudyEntry, acts_for
-from node.ledger.contracts.signers import validity
+from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.contracts.study import hospital_of
-from node.ledger.contracts.study_export import EXPORT_LENGTHS, researcher_of, why_closed
+from node.ledger.contracts.study_export import EXPORT_LENGTHS, researcher_of, study_refusal_code
 
 log = logging.getLogger("caretrace.custody")
 
@@ -37,7 +37,7 @@ RUNS_KEPT = 4
 COPYING_S = 10.0
 """How long an export waits for the EHR. The copying goes on, so a later export gets more."""
 
-CopyFiles = Callable[[Sequence[bytes], Collection[str], float], Awaitable[Mapping[bytes, Sequence[RecordGap]]]]
+SyncCharts = Callable[[Sequence[bytes], Collection[str], float], Awaitable[Mapping[bytes, Sequence[RecordGap]]]]
 
 
 class ExportRequest(Value, frozen=True):
@@ -51,21 +51,21 @@ class ExportRequest(Value, frozen=True):
     after: Annotated[str, msgspec.Meta(max_length=17)] = ""
 
 
-class ExportAnswer(Value, frozen=True, tag="answer"):
+class ExportResponse(Value, frozen=True, tag="answer"):
     """The bytes of a response, and the height that the asking node needs to use them."""
 
     data: bytes
     height: Uint
 
 
-EXPORT_SERVICE: PeerService[ExportRequest, ExportAnswer | PeerRefusal] = PeerService(
-    "custody.study-export", Form(ExportRequest, 128), Form(ExportAnswer | PeerRefusal, SEALED_BYTES_MAX + 128), 120.0
+EXPORT_SERVICE: PeerService[ExportRequest, ExportResponse | PeerRefusal] = PeerService(
+    "custody.study-export", Form(ExportRequest, 128), Form(ExportResponse | PeerRefusal, SEALED_BYTES_MAX + 128), 120.0
 )
 _Secrets = tuple[tuple[Bytes32, Bytes32], ...]
 _SECRETS: Form[_Secrets] = Form(_Secrets, PLACES_TOGETHER * 72)
 
 
-class Exports:
+class StudyExportService:
     """Answers for this member's patients and records, and asks other members for a researcher here.
 
     Attributes:
@@ -75,9 +75,9 @@ class Exports:
     def __init__(
         self,
         context: MemberContext,
-        gatekeeper: Gatekeeper,
-        lines: ExportLines,
-        parts: ExportParts,
+        gatekeeper: KeyReleaseService,
+        lines: ExportParticipants,
+        parts: ExportChunkBuilder,
         foreseen: Callable[[], StateReader],
     ) -> None:
         """``foreseen`` returns the state after the withdrawals and exclusions that are still pending."""
@@ -86,7 +86,7 @@ class Exports:
         self._lines = lines
         self._parts = parts
         self._foreseen = foreseen
-        self.copy_files: CopyFiles | None = None
+        self.copy_files: SyncCharts | None = None
         self._runs = OrderedDict[tuple[bytes, bytes], list[ExportedPatient]]()
 
     async def ask(self, member: str, request: ExportRequest) -> bytes:
@@ -97,24 +97,24 @@ class Exports:
         """
         if member == self._context.member:
             return await self._answer(member, request)
-        answer = await EXPORT_SERVICE.ask(self._context.peers, member, request)
+        answer = await EXPORT_SERVICE.try_request(self._context.peers, member, request)
         if answer is None:
             raise WithheldError("research.unreachable", f"no response from {member}")
         if isinstance(answer, PeerRefusal):
             raise WithheldError(answer.code, f"{member}: {answer.detail}")
-        await self._gatekeeper.be_ready(answer.height)
+        await self._gatekeeper.wait_until_ready(answer.height)
         return answer.data
 
     @EXPORT_SERVICE.handler
-    async def on_request(self, peer: str, request: ExportRequest) -> ExportAnswer | PeerRefusal:
+    async def on_request(self, peer: str, request: ExportRequest) -> ExportResponse | PeerRefusal:
         """Answer another member."""
         try:
-            return ExportAnswer(await self._answer(peer, request), self._context.ledger.head.header.height)
+            return ExportResponse(await self._answer(peer, request), self._context.ledger.head.header.height)
         except WithheldError as error:
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
     async def _answer(self, peer: str, request: ExportRequest) -> bytes:
-        await self._gatekeeper.be_ready(request.height)
+        await self._gatekeeper.wait_until_ready(request.height)
         state = self._foreseen()
         study = self._permitted(peer, request, state)
         about = (request.study, study, request.start)
@@ -123,16 +123,16 @@ class Exports:
                 case "secrets":
                     return encode(await in_thread(self._lines.secrets, state, *about, peer, reads_only=True))
                 case "lines":
-                    message: Value = await self._lines.write(*about, request.nonce)
+                    message: Value = await self._lines.write_audit_entries(*about, request.nonce)
                 case "roll":
-                    message = await in_thread(self._lines.roll, state, *about, request.nonce, reads_only=True)
+                    message = await in_thread(self._lines.roster, state, *about, request.nonce, reads_only=True)
                 case _:
                     message = await self._part(peer, request, study)
         except VaultError as error:
             log.error("cannot serve a study export: %s", error)
             raise WithheldError(error.code, "the vault cannot be read; its operator was notified") from None
         custodian, reader = self._context.custodian, researcher_of(self._context.state, study).sealing_key
-        return seal_signed(reader, custodian.service_seed, custodian.chain_id, request.study, message)
+        return sign_and_encrypt(reader, custodian.service_seed, custodian.chain_id, request.study, message)
 
     def _permitted(self, peer: str, request: ExportRequest, state: StateReader) -> StudyEntry:
         study, now_s = STUDIES.get(state, request.study), self._context.now_s()
@@ -142,17 +142,17 @@ class Exports:
             code = "access.other_member"
         elif request.step == "roll":
             # Withdrawals must reach a study after its end too.
-            code = validity(researcher_of(state, study), now_s, state)
+            code = enrolment_refusal_code(researcher_of(state, study), now_s, state)
         else:
-            code = why_closed(state, study, now_s)
+            code = study_refusal_code(state, study, now_s)
         if code or study is None:
             raise WithheldError(code, refusal_of(code).words)
         return study
 
-    async def _part(self, peer: str, request: ExportRequest, study: StudyEntry) -> Part:
+    async def _part(self, peer: str, request: ExportRequest, study: StudyEntry) -> ExportChunk:
         patients = await self._patients(request, study)
         about = (request.study, study, patients, request.after, request.nonce)
-        part = await in_thread(self._parts.part, self._foreseen(), *about, reads_only=True)
+        part = await in_thread(self._parts.build_chunk, self._foreseen(), *about, reads_only=True)
         # Check again: meanwhile a patient may have withdrawn, or the study may have been stopped.
         state, built = self._foreseen(), {each.pseudonym for each in part.patients}
         study = self._permitted(peer, request, state)
@@ -168,7 +168,7 @@ class Exports:
         if run in self._runs:
             return self._runs[run]
         found, height = dict[bytes, ExportedPatient](), self._context.ledger.head.header.height
-        for hospital in await in_thread(hospitals_of, state, request.study, study, reads_only=True):
+        for hospital in await in_thread(participating_hospitals, state, request.study, study, reads_only=True):
             for start in range(0, EXPORT_LENGTHS.get(state, request.study), PLACES_TOGETHER):
                 data = await self.ask(hospital, ExportRequest("secrets", request.study, height, request.nonce, start))
                 try:

@@ -12,8 +12,8 @@ from typing import Any
 
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import as_utf8
-from node.formats.xlsx import WorkbookError, is_workbook, only_sheet, visible_files
-from node.hospital.research.codes import LOINC, known_system, valid_code
+from node.formats.xlsx import WorkbookError, is_workbook, read_single_sheet, visible_files
+from node.hospital.research.codes import LOINC, canonical_code_system, normalise_code
 from node.hospital.research.deidentify import LocalCodes
 
 log = logging.getLogger("caretrace.custody")
@@ -62,14 +62,14 @@ class LoincMap:
                 codes: LocalCodes = {}
                 for place in files:
                     on_hidden = partial(log.warning, "%s: %s", place)
-                    codes = parse_map(place.read_bytes(), codes, on_hidden)
+                    codes = parse_loinc_map(place.read_bytes(), codes, on_hidden)
                 self._read = stamp, codes
         except (OSError, LoincMapError) as error:
             raise LoincMapError(f"{place}: {getattr(error, 'strerror', error)}") from None
         return self._read[1]
 
 
-def parse_map(
+def parse_loinc_map(
     content: bytes, known: LocalCodes | None = None, on_hidden: Callable[[str], None] = lambda _: None
 ) -> LocalCodes:
     """Return the codes in a file, with the ``known`` ones of other files. ``on_hidden`` is told what is hidden.
@@ -80,7 +80,7 @@ def parse_map(
     codes = dict(known or {})
     try:
         if is_workbook(file := BytesIO(content)):
-            text = only_sheet(file, _SHEET_CHARS_MAX, on_hidden)
+            text = read_single_sheet(file, _SHEET_CHARS_MAX, on_hidden)
         else:
             text = as_utf8(content)[0].decode().lstrip("\ufeff")
         mappings = list(_of_concept_map(json.loads(text)) if text.lstrip().startswith("{") else _of_table(text))
@@ -89,7 +89,7 @@ def parse_map(
     except (ValueError, csv.Error, RecursionError) as error:
         raise LoincMapError(f"it is neither CSV nor JSON: {error}") from None
     for place, system, code, typed in mappings:
-        loinc = valid_code(LOINC, typed)
+        loinc = normalise_code(LOINC, typed)
         if loinc is None or not code:
             raise LoincMapError(f"{place}: {typed!r} is not a valid LOINC code" if code else f"{place} has no code")
         if codes.setdefault((system, code), loinc) != loinc:
@@ -123,7 +123,7 @@ def _rows(rows: Iterator[list[str]], places: dict[str, int], first: int) -> Iter
 
 def _of_concept_map(resource: dict[str, Any]) -> Iterator[_Mapping]:
     for group in _objects(resource, "group"):
-        for element in _objects(group, "element") if known_system(str(group.get("target"))) == LOINC else ():
+        for element in _objects(group, "element") if canonical_code_system(str(group.get("target"))) == LOINC else ():
             code = str(element.get("code", ""))
             for target in _objects(element, "target"):
                 if target.get("equivalence", target.get("relationship")) in _SAME and "dependsOn" not in target:

@@ -6,18 +6,18 @@ researcher can look it up. This module does no I/O.
 
 from typing import Any
 
-from node.formats.analysis.sensitive_topics import topics_of
+from node.formats.analysis.sensitive_topics import find_sensitive_topics
 from node.formats.fhir.elements import values_at
-from node.hospital.research.code_names import name_of
-from node.hospital.research.codes import SYSTEMS, known_system, valid_code
-from node.hospital.research.deidentify import CODED_BY, Resource, values_in, with_contained_medicine
+from node.hospital.research.code_names import code_display_name
+from node.hospital.research.codes import SYSTEMS, canonical_code_system, normalise_code
+from node.hospital.research.deidentify import CODED_BY, Resource, values_at_paths, with_contained_medicine
 
 _CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.code", "component.valueCodeableConcept")
 
 
-def may_hide_a_topic(source: Resource) -> bool:
+def may_have_sensitive_code(source: Resource) -> bool:
     """Tell whether a resource has a code without a name, of which no table says that it is harmless."""
-    concepts = (each for each in values_in(with_contained_medicine(source), *_CONCEPTS) if isinstance(each, dict))
+    concepts = (each for each in values_at_paths(with_contained_medicine(source), *_CONCEPTS) if isinstance(each, dict))
     return not all(map(_is_judged, concepts))
 
 
@@ -31,13 +31,15 @@ def _is_judged(concept: Resource) -> bool:
 
 
 def _is_judged_code(coding: dict[str, Any]) -> bool:
-    system = known_system(str(coding.get("system", "")))
-    code = system and valid_code(system, str(coding.get("code", "")))
+    system = canonical_code_system(str(coding.get("system", "")))
+    code = system and normalise_code(system, str(coding.get("code", "")))
     if not (system and code):
         return False
     prefix = SYSTEMS[system].prefix
     if prefix in ("", "icd10:"):
         return True
     # Records of earlier releases have no labels from ATC or from these names, so any topic counts.
-    named = name_of(prefix + code)
-    return (named is not None or prefix == "atc:") and not topics_of(named[0] if named else "", [(system, code)])
+    named = code_display_name(prefix + code)
+    return (named is not None or prefix == "atc:") and not find_sensitive_topics(
+        named[0] if named else "", [(system, code)]
+    )

@@ -10,17 +10,17 @@ from caretrace.protocol.study import Dates
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
 from node.hospital.member.peer_service import PeerService
-from node.hospital.records.access import Gatekeeper
-from node.hospital.records.fetcher import Reader
+from node.hospital.records.fetcher import RecordFetcher
+from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.read_messages import KEY_REQUEST, KEY_TIMEOUT_S, KeyRequest
-from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, SingleView, seal_signed
-from node.hospital.research.study_records import StudyRecords
+from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, RecordExtract, sign_and_encrypt
+from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.entries import PEOPLE, STUDIES, AccessEntry, RecordEntry
 from node.ledger.contracts.study import plan_of
 
 
-class ReleasedView(Value, frozen=True, tag="view"):
+class ReleasedExtract(Value, frozen=True, tag="view"):
     """A ``RecordExtract``, encrypted to the reader, with the transaction that served it and its height."""
 
     sealed: Annotated[bytes, msgspec.Meta(max_length=SEALED_BYTES_MAX)]
@@ -28,45 +28,49 @@ class ReleasedView(Value, frozen=True, tag="view"):
     height: Uint
 
 
-VIEW_SERVICE: PeerService[KeyRequest, ReleasedView | PeerRefusal] = PeerService(
-    "custody.study-view", KEY_REQUEST, Form(ReleasedView | PeerRefusal, SEALED_BYTES_MAX + 128), KEY_TIMEOUT_S
+VIEW_SERVICE: PeerService[KeyRequest, ReleasedExtract | PeerRefusal] = PeerService(
+    "custody.study-view", KEY_REQUEST, Form(ReleasedExtract | PeerRefusal, SEALED_BYTES_MAX + 128), KEY_TIMEOUT_S
 )
 
 
-class SingleViews:
+class RecordExtractService:
     """Releases extracts of this member's records, and fetches other members' for a researcher here."""
 
-    def __init__(self, context: MemberContext, gatekeeper: Gatekeeper, reader: Reader, records: StudyRecords) -> None:
+    def __init__(
+        self, context: MemberContext, gatekeeper: KeyReleaseService, reader: RecordFetcher, records: StudyRecordReader
+    ) -> None:
         """``gatekeeper`` decides about permits and records them as served, as it does for keys."""
         self._context = context
         self._gatekeeper = gatekeeper
         self._reader = reader
         self._records = records
 
-    async def fetch(self, access: bytes) -> ReleasedView:
+    async def fetch(self, access: bytes) -> ReleasedExtract:
         """Return the extract for a permit, from the record's custodian or another holder.
 
         Raises:
-            WithheldError, CustodianUnreachableError: as for ``Reader.fetch_key``, or the record has no extract.
+            WithheldError, CustodianUnreachableError: as for ``RecordFetcher.fetch_key``, or the record has no extract.
         """
         return await self._reader.fetch_served(access, VIEW_SERVICE, self._release)
 
     @VIEW_SERVICE.handler
-    async def on_request(self, peer: str, request: KeyRequest) -> ReleasedView | PeerRefusal:
+    async def on_request(self, peer: str, request: KeyRequest) -> ReleasedExtract | PeerRefusal:
         """Answer the node of a researcher."""
         try:
             return await self._release(peer, request)
         except WithheldError as error:
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
-    async def _release(self, peer: str, request: KeyRequest) -> ReleasedView:
+    async def _release(self, peer: str, request: KeyRequest) -> ReleasedExtract:
         def make(permit: AccessEntry, record: RecordEntry) -> bytes:
             reader, custodian = PEOPLE.get(self._context.state, permit.requester), self._context.custodian
             assert reader is not None, "a permit is for a person who is registered"
-            view = SingleView(record.commitment, self._view(request.access, permit, record))
-            return seal_signed(reader.sealing_key, custodian.service_seed, custodian.chain_id, request.access, view)
+            view = RecordExtract(record.commitment, self._view(request.access, permit, record))
+            return sign_and_encrypt(
+                reader.sealing_key, custodian.service_seed, custodian.chain_id, request.access, view
+            )
 
-        return ReleasedView(*await self._gatekeeper.serve_view(peer, request, make))
+        return ReleasedExtract(*await self._gatekeeper.serve_view(peer, request, make))
 
     def _view(self, access: bytes, permit: AccessEntry, record: RecordEntry) -> bytes:
         state = self._context.state

@@ -22,22 +22,22 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import PORTION, WITHDRAWALS_MAX, CountParticipants, Ticket, ticket_preimage
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, why_refused
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, wait_for_refusal
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import SingleJob
+from node.hospital.member.workers import SingleJobWorker
 from node.hospital.research.encrypted_rules import (
     LIST_PATIENTS_MAX,
     LISTED_BYTES,
-    Choices,
-    FiledRule,
-    FiledStudy,
+    DecryptedChoices,
+    EncryptedRuleHistory,
     ListedParticipant,
-    ReaderSecret,
-    ResearchFile,
-    open_choices,
-    seal_list,
-    seal_ticket,
+    ResearchProfile,
+    StudyParticipation,
+    WrappedChoiceSecret,
+    decrypt_research_choices,
+    encrypt_participant_list,
+    encrypt_ticket,
 )
 from node.ledger.contracts.entries import (
     FOR_STUDY,
@@ -47,9 +47,9 @@ from node.ledger.contracts.entries import (
     Practitioner,
     StudyEntry,
     acts_for,
-    all_names,
+    member_and_predecessors,
 )
-from node.ledger.contracts.signers import DELEGATES, may_act, reads_as_patient, validity
+from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, may_act_for_patient, reads_as_patient
 from node.ledger.contracts.study import (
     ADMISSIONS,
     COUNTS,
@@ -60,14 +60,14 @@ from node.ledger.contracts.study import (
     SEALED_RULE_COUNTS,
     SEALED_RULE_PAGES,
     SEALED_RULES,
-    Count,
+    ParticipantCount,
     SealedRuleEntry,
-    choices_of,
     hospital_of,
     is_admitted,
-    is_named,
-    is_open,
-    rule_for,
+    is_known_participant,
+    is_study_open,
+    sealed_choices_of,
+    sealed_rule_for,
     sealed_rules_by_member,
     withdrawn_ms,
 )
@@ -83,7 +83,7 @@ ANSWER_TIMEOUT_S = 10.0
 _SEALED_BYTES_MAX = (LIST_PATIENTS_MAX + 2) * LISTED_BYTES
 
 
-class Question(Value, frozen=True, tag="study"):
+class ParticipationRequest(Value, frozen=True, tag="study"):
     """Asks for the ticket of one patient, or else for one chunk of the list of participants."""
 
     study: Bytes32
@@ -92,7 +92,7 @@ class Question(Value, frozen=True, tag="study"):
     part: Uint
 
 
-class SecretsQuestion(Value, frozen=True, tag="secrets"):
+class ChoiceSecretsRequest(Value, frozen=True, tag="secrets"):
     """Asks for the secrets of a patient's choices, wrapped for the patient or for a person who may read for them."""
 
     height: Uint
@@ -100,17 +100,17 @@ class SecretsQuestion(Value, frozen=True, tag="secrets"):
     reader: Bytes32
 
 
-Q = TypeVar("Q", Question, SecretsQuestion)
+Q = TypeVar("Q", ParticipationRequest, ChoiceSecretsRequest)
 
 
-class SealedAnswer(Value, frozen=True):
+class ParticipationResponse(Value, frozen=True):
     """An encrypted ticket or list chunk. The first chunk also counts the participants, up to the minimum."""
 
     sealed: Annotated[bytes, msgspec.Meta(max_length=_SEALED_BYTES_MAX)]
     at_least: Uint
 
 
-class Lists(NamedTuple):
+class EncryptedParticipantLists(NamedTuple):
     """The encrypted lists of the hospitals that responded, a lower bound of participants, and the silent hospitals."""
 
     sealed: list[bytes]
@@ -118,13 +118,15 @@ class Lists(NamedTuple):
     missing: list[str]
 
 
-_Secrets = tuple[ReaderSecret, ...]
-RESEARCH_SERVICE: PeerService[Question | SecretsQuestion, SealedAnswer | _Secrets | None] = PeerService(
-    "custody.research",
-    Form(Question | SecretsQuestion, 128),
-    Form(SealedAnswer | None, _SEALED_BYTES_MAX + 32),
-    ANSWER_TIMEOUT_S,
-    if_malformed=lambda _: None,
+_Secrets = tuple[WrappedChoiceSecret, ...]
+RESEARCH_SERVICE: PeerService[ParticipationRequest | ChoiceSecretsRequest, ParticipationResponse | _Secrets | None] = (
+    PeerService(
+        "custody.research",
+        Form(ParticipationRequest | ChoiceSecretsRequest, 128),
+        Form(ParticipationResponse | None, _SEALED_BYTES_MAX + 32),
+        ANSWER_TIMEOUT_S,
+        if_malformed=lambda _: None,
+    )
 )
 # The same service. Both kinds of responses are arrays, so only the request tells them apart.
 _SECRETS = dataclasses.replace(RESEARCH_SERVICE, answer_form=Form(_Secrets | None, (1 + WITHDRAWALS_MAX) * 128))
@@ -132,25 +134,25 @@ OPENED_MAX = 2048
 """Patients whose decrypted choices are cached. An export step asks several times about each of its patients."""
 
 
-class Matching:
+class StudyMatcher:
     """Matches this member's patients with studies, and asks other members about theirs."""
 
     def __init__(self, context: MemberContext, parameters: Parameters) -> None:
         """Use the network's ``parameters``."""
         self._context = context
         self._parameters = parameters
-        self._opened: dict[bytes, tuple[int, Choices | None]] = {}
+        self._opened: dict[bytes, tuple[int, DecryptedChoices | None]] = {}
 
-    def choices(self, state: StateReader, patient: bytes) -> Choices | None:
+    def choices(self, state: StateReader, patient: bytes) -> DecryptedChoices | None:
         """Decrypt the choices of one of this member's patients; None for other patients, or if decryption fails."""
         entry = SEALED_RULES.get(state, patient)
         if entry is None or hospital_of(state, patient) != self._context.member:
             return None
         revision, choices = self._opened.get(patient, (None, None))
         if revision != entry.revision:
-            sealed = [each.choice for each in choices_of(state, patient, entry)]
+            sealed = [each.choice for each in sealed_choices_of(state, patient, entry)]
             keys, chain_id = self._context.custodian.encryption_secrets, self._context.custodian.chain_id
-            choices = open_choices(keys, sealed, chain_id, patient, entry.height)
+            choices = decrypt_research_choices(keys, sealed, chain_id, patient, entry.height)
             if choices is None or not choices.is_complete:
                 log.warning("cannot decrypt the research rule of patient %s, who joins no study", patient.hex())
             if len(self._opened) >= OPENED_MAX:
@@ -160,14 +162,14 @@ class Matching:
 
     def takes_part(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
         """Tell whether one of this member's patients takes part in a study by an encrypted rule."""
-        if rule_for(state, study_id, study, patient) is None:
+        if sealed_rule_for(state, study_id, study, patient) is None:
             return False
         choices = self.choices(state, patient)
         return choices is not None and choices.permit(study_id, study)
 
     def candidates(self, state: StateReader, start: int = 0) -> Iterator[bytes]:
         """Yield this member's patients who have, or had, an encrypted rule, from a place on; inherited ones last."""
-        for name in all_names(self._context.member, state):
+        for name in member_and_predecessors(self._context.member, state):
             count = SEALED_RULE_COUNTS.get(state, name).count
             pages = (SEALED_RULE_PAGES.get(state, page, name) for page in range(start // PORTION, -(-count // PORTION)))
             if start < count:
@@ -176,24 +178,26 @@ class Matching:
 
     async def ticket(self, study: bytes, patient: bytes) -> bytes | None:
         """Return the encrypted response of a patient's hospital; None if it does not answer."""
-        question = Question(study, self._context.ledger.head.header.height, patient, 0)
+        question = ParticipationRequest(study, self._context.ledger.head.header.height, patient, 0)
         answer = await self._ask(hospital_of(self._context.state, patient), question, RESEARCH_SERVICE, self._answer)
         return None if answer is None else answer.sealed
 
-    async def secrets(self, patient: bytes, reader: bytes) -> tuple[ReaderSecret, ...] | None:
+    async def secrets(self, patient: bytes, reader: bytes) -> tuple[WrappedChoiceSecret, ...] | None:
         """Return the secrets that a patient's hospital has wrapped for a reader; None if it does not answer."""
-        question = SecretsQuestion(self._context.ledger.head.header.height, patient, reader)
+        question = ChoiceSecretsRequest(self._context.ledger.head.header.height, patient, reader)
         return await self._ask(hospital_of(self._context.state, patient), question, _SECRETS, self._secrets)
 
-    async def lists(self, study: bytes) -> Lists:
+    async def lists(self, study: bytes) -> EncryptedParticipantLists:
         """Ask all hospitals for their participants at the same time."""
         counts, height = sealed_rules_by_member(self._context.state), self._context.ledger.head.header.height
-        answers: dict[str, list[SealedAnswer]] = {}
+        answers: dict[str, list[ParticipationResponse]] = {}
 
         async def ask(member: str) -> None:
             parts = []
             for part in range(-(-counts[member] // LIST_PATIENTS_MAX)):
-                answer = await self._ask(member, Question(study, height, None, part), RESEARCH_SERVICE, self._answer)
+                answer = await self._ask(
+                    member, ParticipationRequest(study, height, None, part), RESEARCH_SERVICE, self._answer
+                )
                 if answer is None:
                     return
                 parts.append(answer)
@@ -204,44 +208,48 @@ class Matching:
                 nursery.start_soon(ask, member)
         parts = [part for member in sorted(answers) for part in answers[member]]
         missing = sorted(counts.keys() - answers.keys())
-        return Lists([part.sealed for part in parts], sum(part.at_least for part in parts), missing)
+        return EncryptedParticipantLists([part.sealed for part in parts], sum(part.at_least for part in parts), missing)
 
     async def _ask(
         self, member: str, question: Q, service: PeerService[Any, Any], own: Callable[[str, Q], A | None]
     ) -> A | None:
         if member == self._context.member:
             return await in_thread(own, member, question, reads_only=True)
-        return await service.ask(self._context.peers, member, question)
+        return await service.try_request(self._context.peers, member, question)
 
     @RESEARCH_SERVICE.handler
-    async def on_request(self, peer: str, question: Question | SecretsQuestion) -> SealedAnswer | _Secrets | None:
+    async def on_request(
+        self, peer: str, question: ParticipationRequest | ChoiceSecretsRequest
+    ) -> ParticipationResponse | _Secrets | None:
         """Handle another member's request. Return None if it is not authorised, or this node is behind."""
         if not await self._context.catch_up(question.height):
             return None
-        if isinstance(question, SecretsQuestion):
+        if isinstance(question, ChoiceSecretsRequest):
             return await in_thread(self._secrets, peer, question, reads_only=True)
         return await in_thread(self._answer, peer, question, reads_only=True)
 
-    def _secrets(self, _peer: str, question: SecretsQuestion) -> tuple[ReaderSecret, ...]:
+    def _secrets(self, _peer: str, question: ChoiceSecretsRequest) -> tuple[WrappedChoiceSecret, ...]:
         """Serve any member, because only the reader's current key on this node's ledger unwraps the secrets."""
         state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
         if not reads_as_patient(state, question.patient, question.reader, time_s):
             return ()
         choices = self.choices(state, question.patient)
-        return () if choices is None else choices.seal_secrets(_sealing_key(state, question.reader))
+        return () if choices is None else choices.wrap_secrets(_sealing_key(state, question.reader))
 
-    def _answer(self, peer: str, question: Question) -> SealedAnswer | None:
+    def _answer(self, peer: str, question: ParticipationRequest) -> ParticipationResponse | None:
         state, time_ms = self._context.state, self._context.ledger.head.header.time_ms
         study = STUDIES.get(state, question.study)
-        if study is None or not is_open(study, time_ms // 1000):
+        if study is None or not is_study_open(study, time_ms // 1000):
             return None
         researcher = PEOPLE.get(state, study.researcher)
         assert isinstance(researcher, Practitioner), "only practitioners register studies"
-        if validity(researcher, time_ms // 1000, state):
+        if enrolment_refusal_code(researcher, time_ms // 1000, state):
             return None
         if question.patient is not None:
             ticket = self.own_ticket(state, question.study, study, question.patient)
-            return SealedAnswer(seal_ticket(researcher.sealing_key, ticket, question.study, question.patient), 0)
+            return ParticipationResponse(
+                encrypt_ticket(researcher.sealing_key, ticket, question.study, question.patient), 0
+            )
         # Attack: a member keeps asking for the number of participants, and compares it with who has just set a rule.
         pull = PULLS.get(state, question.study)
         if not acts_for(peer, study.member, state) or pull is None or pull.version != study.version:
@@ -252,35 +260,45 @@ class Matching:
 
     def own_ticket(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Ticket | None:
         """Return the ticket of one of this member's patients; None unless their encrypted rule permits the study."""
-        entry, choices = rule_for(state, study_id, study, patient), self.choices(state, patient)
+        entry, choices = sealed_rule_for(state, study_id, study, patient), self.choices(state, patient)
         if entry is None or choices is None or not choices.permit(study_id, study):
             return None
         keys = choices.keys(study_id, patient)
         preimage = ticket_preimage(self._context.custodian.chain_id, study_id, study.version, patient, entry.revision)
         return Ticket(keys, sign(self._context.custodian.service_seed, preimage))
 
-    def _list(self, state: StateReader, question: Question, study: StudyEntry, researcher: bytes) -> SealedAnswer:
+    def _list(
+        self, state: StateReader, question: ParticipationRequest, study: StudyEntry, researcher: bytes
+    ) -> ParticipationResponse:
         def takes_part(patient: bytes) -> bool:
             return self.takes_part(state, question.study, study, patient)
 
         candidates = list(islice(self.candidates(state, question.part * LIST_PATIENTS_MAX), LIST_PATIENTS_MAX))
         listed = [
-            ListedParticipant(patient, _sealing_key(state, patient), is_named(state, question.study, patient))
+            ListedParticipant(
+                patient, _sealing_key(state, patient), is_known_participant(state, question.study, patient)
+            )
             for patient in filter(takes_part, candidates)
         ]
         counted = 0 if question.part else self._parameters.study_count_min
         at_least = len(list(islice(filter(takes_part, self.candidates(state)), counted)))
-        return SealedAnswer(seal_list(researcher, listed, question.study, len(candidates)), at_least)
+        return ParticipationResponse(
+            encrypt_participant_list(researcher, listed, question.study, len(candidates)), at_least
+        )
 
 
-def load_file(state: StateReader, patient: bytes, time_s: int, study: bytes | None = None) -> ResearchFile | None:
+def load_research_profile(
+    state: StateReader, patient: bytes, time_s: int, study: bytes | None = None
+) -> ResearchProfile | None:
     """Return a patient's research profile with the open studies and ``study``; None if the DID is no patient's."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
         return None
-    delegates = [each for each in DELEGATES.get(state, patient) if may_act(state, patient, each, "read", time_s)]
+    delegates = [
+        each for each in DELEGATES.get(state, patient) if may_act_for_patient(state, patient, each, "read", time_s)
+    ]
     studies = [line.study for line in OPEN_STUDIES.get(state) if line.end_s >= time_s]
-    return ResearchFile(
+    return ResearchProfile(
         patient,
         hospital_of(state, patient),
         tuple(delegates),
@@ -289,23 +307,23 @@ def load_file(state: StateReader, patient: bytes, time_s: int, study: bytes | No
     )
 
 
-def _filed_rule(state: StateReader, patient: bytes, entry: SealedRuleEntry | None) -> FiledRule | None:
+def _filed_rule(state: StateReader, patient: bytes, entry: SealedRuleEntry | None) -> EncryptedRuleHistory | None:
     if entry is None:
         return None
     public = RESEARCH_RULES.get(state, patient)
     if public is not None and entry.ended_ms is not None and public.height >= entry.height and not entry.withdrawals:
         return None
-    choices = list(choices_of(state, patient, entry))
+    choices = list(sealed_choices_of(state, patient, entry))
     times_ms = tuple(each.time_ms for each in choices)
-    return FiledRule(tuple(each.choice for each in choices), times_ms, entry.height, entry.ended_ms)
+    return EncryptedRuleHistory(tuple(each.choice for each in choices), times_ms, entry.height, entry.ended_ms)
 
 
-def _filed_study(state: StateReader, study_id: bytes, patient: bytes, time_s: int) -> FiledStudy:
+def _filed_study(state: StateReader, study_id: bytes, patient: bytes, time_s: int) -> StudyParticipation:
     study = STUDIES.get(state, study_id)
     assert study is not None, "the study exists"
     admission, pull = ADMISSIONS.get(state, study_id, patient), PULLS.get(state, study_id)
     withdrawn = withdrawn_ms(state, study_id, patient)
-    return FiledStudy(
+    return StudyParticipation(
         study=study_id,
         researcher=study.researcher,
         member=study.member,
@@ -313,7 +331,7 @@ def _filed_study(state: StateReader, study_id: bytes, patient: bytes, time_s: in
         terms=study.terms,
         height=study.height,
         approved_ms=study.approved_ms,
-        is_open=is_open(study, time_s),
+        is_open=is_study_open(study, time_s),
         pulled_ms=None if pull is None else pull.time_ms,
         is_named=bool(
             admission or PARTICIPANTS.get(state, study_id, patient) or FOR_STUDY.get(state, patient, study_id)
@@ -339,14 +357,14 @@ def _sealing_key(state: StateReader, did: bytes) -> bytes:
 COUNT_EVERY_S = 5.0
 
 
-class Counting(SingleJob):
+class ParticipantCountWorker(SingleJobWorker):
     """Tells the ledger how many patients have joined each study. It keeps nothing, so it continues after a restart."""
 
     name = "study_counts"
     needs_current_ledger = True  # Counts of old states would tell too much.
     gather_s = retry_s = COUNT_EVERY_S
 
-    def __init__(self, context: MemberContext, matching: Matching, least: int) -> None:
+    def __init__(self, context: MemberContext, matching: StudyMatcher, least: int) -> None:
         """``least`` is the network's ``study_count_min``."""
         super().__init__(context)
         self._matching = matching
@@ -357,7 +375,7 @@ class Counting(SingleJob):
     async def do(self) -> bool:
         """Count if there are new rules or studies."""
         state = self._context.state
-        rules = [SEALED_RULE_COUNTS.get(state, name) for name in all_names(self._context.member, state)]
+        rules = [SEALED_RULE_COUNTS.get(state, name) for name in member_and_predecessors(self._context.member, state)]
         seen = (rules, OPEN_STUDIES.get(state))
         if seen != self._counted and await self.count():
             self._counted = seen
@@ -371,7 +389,7 @@ class Counting(SingleJob):
         not_after_s = self._context.wall_ms() // 1000 + int(COMMIT_TIMEOUT_S)
         answers = [await self._context.send(call, not_after_s) for call in due]
         refusals = [
-            await why_refused(self._context.ledger, self._context.commits, each)
+            await wait_for_refusal(self._context.ledger, self._context.commits, each)
             if isinstance(each, bytes)
             else (each.code, each.detail)
             for each in answers
@@ -387,10 +405,10 @@ class Counting(SingleJob):
         due = []
         for line in OPEN_STUDIES.get(state):
             study = STUDIES.get(state, line.study)
-            if study is None or not is_open(study, head.time_ms // 1000):
+            if study is None or not is_study_open(study, head.time_ms // 1000):
                 continue
             # Rules from before a later version of the protocol cannot match it, so they hide nobody.
-            first = Count(
+            first = ParticipantCount(
                 member=member, version=study.version, height=study.height if study.version > 1 else 0, count=0
             )
             counts = COUNTS.get(state, line.study)

@@ -11,36 +11,41 @@ from caretrace.protocol.study import Dates
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import WithheldError
-from node.hospital.people.demographics_store import PatientNames
-from node.hospital.records.held_records import HeldRecords, KeptRecord
-from node.hospital.records.release_policy import DENIED, FROZEN, Clearance
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.records.held_records import HeldRecords, StoredRecordInfo
+from node.hospital.records.release_policy import DENIED, FROZEN, ReleasePolicy
 from node.hospital.research.deidentify import (
     RECORD_BYTES_MAX,
     Deidentifier,
     Resource,
-    id_in,
-    medicine_named_by,
-    source_in,
+    medication_reference,
+    parse_source_resource,
+    reference_id,
     with_medicine,
 )
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
-from node.hospital.research.private_topics import may_hide_a_topic
+from node.hospital.research.private_topics import may_have_sensitive_code
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.access import STUDY_PURPOSE
-from node.ledger.contracts.access_decisions import read_request, standing_consents
+from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import RECORDS, STUDIES, RecordEntry
-from node.ledger.contracts.policy import RecordFacts, Request, decide
-from node.ledger.contracts.record_state import is_shut, load_holders, load_versions
+from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
+from node.ledger.contracts.record_state import is_blocked_by_erasure, load_holders, load_versions
 from node.ledger.contracts.study_export import researcher_of
 
 log = logging.getLogger("caretrace.custody")
 
 
-class StudyRecords:
+class StudyRecordReader:
     """The records of one member, as studies need them. All methods block on the disk."""
 
     def __init__(
-        self, context: MemberContext, held: HeldRecords, clearance: Clearance, names: PatientNames, loinc_map: LoincMap
+        self,
+        context: MemberContext,
+        held: HeldRecords,
+        clearance: ReleasePolicy,
+        names: DemographicsStore,
+        loinc_map: LoincMap,
     ) -> None:
         """Use one member's custody."""
         self._context = context
@@ -62,19 +67,19 @@ class StudyRecords:
             raise WithheldError("study.loinc_map", refusal_of("study.loinc_map").words) from None
         known = self._names.by_did(patient)
         numbers, person = (known.numbers, known.person) if known else ((), Demographics())
-        return Deidentifier(secret, dates, day_of(self._context.now_s()), numbers, local, person.birth_date), person
+        return Deidentifier(secret, dates, utc_date(self._context.now_s()), numbers, local, person.birth_date), person
 
     def gap_cause(self, patient: bytes) -> str:
         """Return why a whole chart is withheld, as the cause of a gap; empty if the patient's rules decide."""
-        code = self._clearance.why_file_closed(patient)
+        code = self._clearance.chart_block_reason(patient)
         return "identity" if code == FROZEN else "lost" if code else ""
 
-    def kept(self, record: bytes) -> KeptRecord | None:
+    def kept(self, record: bytes) -> StoredRecordInfo | None:
         """Look a record up once, for ``refusal`` and ``source``. They do that themselves if they do not get it."""
         return self._held.kept(record)
 
     def source(
-        self, state: StateReader, study: bytes, record: bytes, entry: RecordEntry, kept: KeptRecord | None = None
+        self, state: StateReader, study: bytes, record: bytes, entry: RecordEntry, kept: StoredRecordInfo | None = None
     ) -> Resource | None:
         """Return the resource in a record, with the code of its medicine; None if the record is damaged or missing.
 
@@ -82,21 +87,28 @@ class StudyRecords:
             VaultUnreachableError: it cannot be read now.
         """
         source = self._open(record, entry, kept.location if kept else None)
-        reference = medicine_named_by(source or {})
+        reference = medication_reference(source or {})
         if source is None or not reference or reference.startswith("#"):
             return source
         known = self._held.known(record)
         related = ((each, RECORDS.get(state, each)) for each in (known.together if known else ()))
         opened = (self._open(each, its) for each, its in related if its and not self.refusal(state, study, each, its))
         medicines = [each for each in opened if each and each.get("resourceType") == "Medication"]
-        named = [each for each in medicines if each.get("id") == id_in(reference)] or medicines
+        named = [each for each in medicines if each.get("id") == reference_id(reference)] or medicines
         return with_medicine(source, named[0] if len(named) == 1 else None)
 
     def refusal(
-        self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, kept: KeptRecord | None = None
+        self,
+        state: StateReader,
+        study_id: bytes,
+        record: bytes,
+        entry: RecordEntry,
+        kept: StoredRecordInfo | None = None,
     ) -> str:
         """Return why a study does not get a record now; empty if it does. It gets only the newest version."""
-        if load_versions(state, record)[-1] != record or is_shut(load_holders(state, record, entry), is_own=False):
+        if load_versions(state, record)[-1] != record or is_blocked_by_erasure(
+            load_holders(state, record, entry), is_own=False
+        ):
             return DENIED
         known = kept.known if kept else self._held.known(record)
         clearance = self._clearance.for_request()(record, known)
@@ -106,21 +118,21 @@ class StudyRecords:
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource
     ) -> bool:
         """Tell whether a record's codes cannot be judged, and its patient would exclude it if it had some label."""
-        if not may_hide_a_topic(source):
+        if not may_have_sensitive_code(source):
             return False
         asked, clearance = self._request(state, study_id, record, entry), self._clearance.for_request()(record, None)
         if any(clearance.other_files) and clearance.as_sensitive().for_study(state, asked):
             return True
-        exclusions = [each for each in standing_consents(state, entry.patient, asked) if each[1].is_exclusion]
+        exclusions = [each for each in applicable_consents(state, entry.patient, asked) if each[1].is_exclusion]
         tags = tuple(tag for _, exclusion in exclusions for tag in _tags_in(exclusion.provision))
         suspected = RecordFacts(categories=(entry.category,), labels=(), days=asked.days, suspected=tags)
-        return any(decide(exclusions, each).reason == "excluded" for each in asked.at_holder(suspected))
+        return any(evaluate_consents(exclusions, each).reason == "excluded" for each in asked.at_holder(suspected))
 
-    def _request(self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry) -> Request:
+    def _request(self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry) -> PolicyRequest:
         study = STUDIES.get(state, study_id)
         assert study is not None, "the caller has found the study"
         about = (record, entry, STUDY_PURPOSE, self._context.now_s())
-        return read_request(state, study.researcher, researcher_of(state, study), *about, study=study_id)
+        return build_read_request(state, study.researcher, researcher_of(state, study), *about, study=study_id)
 
     def _open(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> Resource | None:
         content = b""
@@ -130,7 +142,7 @@ class StudyRecords:
                 content += piece
                 if len(content) > RECORD_BYTES_MAX:
                     return {}
-            return source_in(content)
+            return parse_source_resource(content)
         except VaultUnreachableError:
             raise
         except (BlobError, SealError, VaultError) as error:
@@ -142,6 +154,6 @@ def _tags_in(provision: Provision) -> list[bytes]:
     return [*provision.tags, *(tag for each in provision.provisions for tag in _tags_in(each))]
 
 
-def day_of(time_s: int) -> date:
+def utc_date(time_s: int) -> date:
     """Return the day, in UTC, of a time in seconds since 1970."""
     return datetime.fromtimestamp(time_s, UTC).date()

@@ -83,13 +83,13 @@ _SPELLINGS = (
 
 
 @lru_cache(maxsize=1024)
-def valid_unit(typed: str) -> str | None:
+def to_ucum(typed: str) -> str | None:
     """Return a unit in UCUM, without free-text annotations; None if it has a part that is no known unit."""
     unit = _NOTE.sub(lambda note: note[0] if note[0] in _NOTES else "", typed.strip())
     for spelling, ucum in _SPELLINGS:
         unit = re.sub(spelling, ucum, unit)
     unit = "/".join(_part(each.strip()) for each in unit.split("/"))
-    atoms = re.split("[./]", without_notes(unit))
+    atoms = re.split("[./]", strip_ucum_annotations(unit))
     return unit if len(atoms) <= 4 and all(map(_ATOM.fullmatch, atoms)) else None
 
 
@@ -97,6 +97,6 @@ def _part(typed: str) -> str:
     return typed if _ATOM.fullmatch(typed) else _WORDS.get(typed.lower(), typed)
 
 
-def without_notes(unit: str) -> str:
+def strip_ucum_annotations(unit: str) -> str:
     """Return a unit without its annotations in braces."""
     return _NOTE.sub("", unit)

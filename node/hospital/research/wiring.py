@@ -4,18 +4,18 @@ from collections.abc import Callable
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
-from node.hospital.records.access import Gatekeeper
-from node.hospital.records.fetcher import Reader
-from node.hospital.research.export_lines import ExportLines
-from node.hospital.research.export_parts import ExportParts
-from node.hospital.research.exports import Exports
-from node.hospital.research.single_extracts import SingleViews
-from node.hospital.research.study import Matching
-from node.hospital.research.study_records import StudyRecords
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.records.fetcher import RecordFetcher
+from node.hospital.records.key_release import KeyReleaseService
+from node.hospital.research.export_chunks import ExportChunkBuilder
+from node.hospital.research.export_participants import ExportParticipants
+from node.hospital.research.exports import StudyExportService
+from node.hospital.research.single_extracts import RecordExtractService
+from node.hospital.research.study import StudyMatcher
+from node.hospital.research.study_records import StudyRecordReader
+from node.hospital.vault.data_keys import DataKeyStore
 
 
-class StudyData:
+class ResearchComponents:
     """What a node needs to serve studies.
 
     Attributes:
@@ -25,16 +25,16 @@ class StudyData:
     def __init__(
         self,
         context: MemberContext,
-        gatekeeper: Gatekeeper,
-        reader: Reader,
-        records: StudyRecords,
-        matching: Matching,
-        data_keys: DataKeys,
+        gatekeeper: KeyReleaseService,
+        reader: RecordFetcher,
+        records: StudyRecordReader,
+        matching: StudyMatcher,
+        data_keys: DataKeyStore,
         foreseen: Callable[[], StateReader],
     ) -> None:
         """``foreseen`` returns the state after the urgent transactions that are still pending."""
         self.records = records
-        self.views = SingleViews(context, gatekeeper, reader, records)
-        lines, parts = ExportLines(context, matching, data_keys), ExportParts(context, records)
-        self.exports = Exports(context, gatekeeper, lines, parts, foreseen)
+        self.views = RecordExtractService(context, gatekeeper, reader, records)
+        lines, parts = ExportParticipants(context, matching, data_keys), ExportChunkBuilder(context, records)
+        self.exports = StudyExportService(context, gatekeeper, lines, parts, foreseen)
         self.answering = (self.views, self.exports)

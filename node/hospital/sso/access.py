@@ -21,46 +21,62 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.search import DATES, DOCUMENT
-from node.hospital.ehr.gap_messages import FRESH_KINDS, Question
-from node.hospital.ehr.gaps import Completeness
-from node.hospital.ehr.sync_triggers import kinds_of
-from node.hospital.ehr.unserved import gaps_of_unserved
-from node.hospital.member.batching import Gathering, all_at_once, both
+from node.hospital.ehr.gap_messages import FRESH_KINDS, CoverageQuery
+from node.hospital.ehr.gaps import ChartCompleteness
+from node.hospital.ehr.sync_triggers import types_in_categories
+from node.hospital.ehr.unserved import gaps_of_departed_members
+from node.hospital.member.batching import SubmissionBarrier, run_both, run_concurrently
 from node.hospital.member.custodian import WithheldError
 from node.hospital.member.threads import in_thread
-from node.hospital.records.access import NOT_LOGGED
 from node.hospital.records.fetcher import CustodianUnreachableError
+from node.hospital.records.key_release import NOT_LOGGED
 from node.hospital.records.read_messages import OpenedRead
-from node.hospital.records.record_search import Match, SearchRequest, Selection
-from node.hospital.services import Services, mark_own
-from node.hospital.sso.emergency import Emergencies
-from node.hospital.sso.people import PATIENCE_S, Acting, Calls, LoggedInPerson, LoginJournal, SentCall, require_ok
+from node.hospital.records.record_search import RecordMatch, SearchRequest, SearchSelection
+from node.hospital.services import NodeServices, add_custodian_fields
+from node.hospital.sso.emergency import BreakGlassService
 from node.hospital.sso.schemas import (
     SOON_S,
     USUAL_HINT,
     Candidate,
     CandidateRequest,
     Candidates,
-    Failure,
+    FailedRead,
+    FailureKind,
     Keys,
-    LoginError,
     Permit,
     PermitRequest,
     ReadingRequest,
     ReadRecord,
-    Unread,
-    person,
-    typed,
+    SsoRequestError,
+    parse_did_field,
+    parse_id_field,
 )
 from node.hospital.sso.tokens import ScopeError
-from node.ledger.contracts.access_decisions import why_withheld
-from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, AccessEntry, RecordEntry, present_name
+from node.hospital.sso.users import (
+    PATIENCE_S,
+    LoggedInPerson,
+    LoginJournal,
+    SentTransaction,
+    UserTransactionSender,
+    UserWithKeys,
+    require_accepted,
+)
+from node.ledger.contracts.access_decisions import permit_refusal_code
+from node.ledger.contracts.entries import (
+    ACCESSES,
+    CONSENTS,
+    PEOPLE,
+    RECORDS,
+    AccessEntry,
+    RecordEntry,
+    current_member_name,
+)
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_kinds, load_versions
-from node.ledger.execution.quotas import Asker, room_for_refusals
-from node.ledger.views.access import Treatment, check_reads
+from node.ledger.execution.quotas import RecordRequester, room_for_refusals
+from node.ledger.views.access import PractitionerAccess, find_refused_reads
 from node.ledger.views.record import show_record
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 from node.metrics import Metrics
 
 K = TypeVar("K")
@@ -81,30 +97,30 @@ MARGIN_MS = 5000
 CHECKED_BYTES_MAX = 64 * 1024
 """Up to this size, the node checks a received record itself."""
 
-_REFUSALS = {"record.not_found": Failure.NOT_FOUND, "record.erased": Failure.GONE}
+_REFUSALS = {"record.not_found": FailureKind.NOT_FOUND, "record.erased": FailureKind.GONE}
 """What the ledger's refusals mean. All others say that the read is not permitted."""
 _WITHHELD = {
-    "access.not_found": Failure.NOT_FOUND,
-    "custodian.no_trace": Failure.BAD_CUSTODIAN,
-    "record.damaged": Failure.DAMAGED,
-    "record.not_held": Failure.NOT_FOUND,
-    "vault.unreachable": Failure.UNAVAILABLE,
+    "access.not_found": FailureKind.NOT_FOUND,
+    "custodian.no_trace": FailureKind.BAD_CUSTODIAN,
+    "record.damaged": FailureKind.DAMAGED,
+    "record.not_held": FailureKind.NOT_FOUND,
+    "vault.unreachable": FailureKind.UNAVAILABLE,
 }
 """The same for a custodian's refusals."""
 
 
-class OpenedRecord(NamedTuple):
+class ReleasedRecord(NamedTuple):
     """A record's data key in hexadecimal, and its ciphertext if the custodian sent that too."""
 
     key: str
     data: bytes | None
 
 
-class Decisions(NamedTuple):
+class PermitDecisions(NamedTuple):
     """The permits and the refusals for the requested records."""
 
     permits: tuple[Permit, ...]
-    refused: tuple[Unread, ...]
+    refused: tuple[FailedRead, ...]
 
 
 class _PermitKey(NamedTuple):
@@ -127,7 +143,7 @@ class _ExpectedDecision(NamedTuple):
 class _PendingRequest(NamedTuple):
     """The transaction that requested a record, the record's position in it, and the token's expiry."""
 
-    sent: SentCall
+    sent: SentTransaction
     place: int
     token_ends_s: int
 
@@ -160,20 +176,20 @@ class _BatchKey(NamedTuple):
 class _SentBatch(NamedTuple):
     """A submitted request for several records."""
 
-    sent: SentCall
+    sent: SentTransaction
     common: _BatchKey
     wanted: Sequence[_PermitKey]
 
 
-class Reads:
+class PermitService:
     """Requests permits and unwraps data keys for SSO users, with the keys that this node holds for them."""
 
     def __init__(
         self,
-        services: Services,
-        calls: Calls,
+        services: NodeServices,
+        calls: UserTransactionSender,
         journal: LoginJournal,
-        emergencies: Emergencies,
+        emergencies: BreakGlassService,
         metrics: Metrics,
         reads_per_hour: int,
     ) -> None:
@@ -191,11 +207,11 @@ class Reads:
         self._of_logins = OrderedDict[tuple[str, bytes], _Usable]()
         self._pending_refusals: list[_SentBatch] = []
         self._counting_refusals = trio.Lock()
-        self._gathering = Gathering()
+        self._gathering = SubmissionBarrier()
 
-    async def permit(
-        self, who: Acting, request: PermitRequest, *, traces_refusals: bool = True, is_announced: bool = False
-    ) -> Decisions:
+    async def request_permits(
+        self, who: UserWithKeys, request: PermitRequest, *, traces_refusals: bool = True, is_announced: bool = False
+    ) -> PermitDecisions:
         """Ask the ledger for permits to read records. Valid permits of the same login are reused.
 
         With ``traces_refusals``, the ledger is also asked for records that it will refuse, so that the patient sees
@@ -205,24 +221,24 @@ class Reads:
 
         Raises:
             ScopeError: the token is for other purposes.
-            LoginError: the ledger has not decided in time.
+            SsoRequestError: the ledger has not decided in time.
         """
         purpose = _purpose_of(who, request.purpose)
-        permits, refused, new = list[Permit](), list[Unread](), dict[_PermitKey, RecordEntry]()
+        permits, refused, new = list[Permit](), list[FailedRead](), dict[_PermitKey, RecordEntry]()
         for text in dict.fromkeys(request.records):
             wanted = _PermitKey(
-                who.did, who.login.token_id, typed(IdKind.RECORD, text, "records"), purpose, request.case
+                who.did, who.login.token_id, parse_id_field(IdKind.RECORD, text, "records"), purpose, request.case
             )
             await self._calls.settle(self._asked[wanted].sent if wanted in self._asked else None)
             record = RECORDS.get(self._ledger.state, wanted.record)
             if record is None:
                 refused.append(_refused(text, "record.not_found"))
-            elif known := self._standing(wanted, record) or await self._inherit(who, wanted, record):
-                permits.append(self._shown(*known, record))
+            elif known := self._valid_permit(wanted, record) or await self._inherit(who, wanted, record):
+                permits.append(self._to_permit(*known, record))
             else:
                 new[wanted] = record
         with self._gathering.preparing():
-            foreseen = await self._foresee(who, new)
+            foreseen = await self._predict_decisions(who, new)
             if new and not any(each.case for each in foreseen.values()):
                 await self._gathering.wait(len(new))
         together = defaultdict[tuple[bool, _BatchKey], list[_PermitKey]](list)
@@ -231,8 +247,8 @@ class Reads:
         # Refusals have transactions of their own, and come last, so that they cannot fail what is permitted.
         send = partial(self._send, who, is_announced=is_announced)
         sendings = [partial(send, common, some) for (is_shut, common), some in together.items() if not is_shut]
-        for each in await all_at_once(sendings):
-            await self._take(who, each, permits, refused)
+        for each in await run_concurrently(sendings):
+            await self._collect_decisions(who, each, permits, refused)
         with trio.move_on_after(PATIENCE_S):
             for (is_shut, common), some in together.items():
                 if is_shut and traces_refusals:
@@ -240,10 +256,15 @@ class Reads:
         answered = {each.record for each in permits} | {each.record for each in refused}
         left = {IdKind.RECORD.id(wanted.record): each.code for wanted, each in foreseen.items()}
         refused += (_refused(record, code) for record, code in left.items() if record not in answered)
-        return Decisions(permits=tuple(permits), refused=tuple(refused))
+        return PermitDecisions(permits=tuple(permits), refused=tuple(refused))
 
     async def _trace(
-        self, who: Acting, common: _BatchKey, wanted: Sequence[_PermitKey], permits: list[Permit], refused: list[Unread]
+        self,
+        who: UserWithKeys,
+        common: _BatchKey,
+        wanted: Sequence[_PermitKey],
+        permits: list[Permit],
+        refused: list[FailedRead],
     ) -> None:
         """Request records that will be refused, so that the patient's trail shows it. Add the ledger's decisions."""
         try:
@@ -253,49 +274,53 @@ class Reads:
                     return
                 sent = await self._send(who, common, some)
                 self._pending_refusals.append(sent)
-            await self._take(who, sent, permits, refused)
-        except LoginError as error:
+            await self._collect_decisions(who, sent, permits, refused)
+        except SsoRequestError as error:
             # If the ledger has refused the whole transaction, it has only counted the refusals.
-            if error.failure is not Failure.NOT_PERMITTED:
+            if error.failure is not FailureKind.NOT_PERMITTED:
                 log.warning("a refused read of %s may be missing in the trail: %s", encode_did(who.did), error.code)
 
-    async def _foresee(self, who: Acting, new: Mapping[_PermitKey, RecordEntry]) -> dict[_PermitKey, _ExpectedDecision]:
+    async def _predict_decisions(
+        self, who: UserWithKeys, new: Mapping[_PermitKey, RecordEntry]
+    ) -> dict[_PermitKey, _ExpectedDecision]:
         """Return how the ledger would answer. Cite the given emergency, or an open one if no consent permits a read."""
         if not new:
             return {}
         await self._services.wholes.refresh_for(wanted.record for wanted in new)
         first = next(iter(new))
-        given = typed(IdKind.CASE, first.case, "case") if first.case else None
+        given = parse_id_field(IdKind.CASE, first.case, "case") if first.case else None
         codes = await self._refusals(who, new, first.purpose, given)
         found = {wanted: _ExpectedDecision(given, codes.get(wanted.record, "")) for wanted in new}
         patients = () if given else {new[wanted].patient for wanted, each in found.items() if each.code}
         for patient in patients:
-            for case, _ in self._emergencies.open_cases(who.did, patient):
+            for case, _ in self._emergencies.active_emergencies(who.did, patient):
                 left = [wanted for wanted, each in found.items() if each.code and new[wanted].patient == patient]
                 codes = await self._refusals(who, left, first.purpose, case)
                 found |= {wanted: _ExpectedDecision(case, "") for wanted in left if wanted.record not in codes}
         return found
 
     async def _refusals(
-        self, who: Acting, wanted: Iterable[_PermitKey], purpose: str, case: bytes | None
+        self, who: UserWithKeys, wanted: Iterable[_PermitKey], purpose: str, case: bytes | None
     ) -> dict[bytes, str]:
         records, now_ms = [each.record for each in wanted], self._services.wall_ms()
         about = (purpose if case is None else EMERGENCY_PURPOSE, now_ms, self._services.held.knowledge().known, case)
-        return await in_thread(lambda: check_reads(self._ledger.state, who.did, records, *about), reads_only=True)
+        return await in_thread(
+            lambda: find_refused_reads(self._ledger.state, who.did, records, *about), reads_only=True
+        )
 
-    def _room(self, who: Acting, common: _BatchKey) -> int:
+    def _room(self, who: UserWithKeys, common: _BatchKey) -> int:
         """Return how many more refusals the ledger can record without blocking this person."""
         state = self._ledger.state
         self._pending_refusals = [each for each in self._pending_refusals if self._calls.is_pending(each.sent)]
         if version_in_force(state) >= 3:
             return READS_MAX
-        asker = Asker(common.patient, who.did, who.person.member, in_emergency=common.case is not None)
+        asker = RecordRequester(common.patient, who.did, who.person.member, in_emergency=common.case is not None)
         pending = sum(len(each.wanted) for each in self._pending_refusals if each.common.patient == common.patient)
         return room_for_refusals(state, self._services.genesis.parameters, self._now_s, asker) - pending
 
     async def _send(
         self,
-        who: Acting,
+        who: UserWithKeys,
         common: _BatchKey,
         wanted: Sequence[_PermitKey],
         *,
@@ -305,7 +330,9 @@ class Reads:
         """Submit one transaction for records of one patient at one custodian. Count them if the request ``is_new``."""
         if is_new:
             self._count(who.did, len(wanted))
-        login = self._journal.noted(who.login) or await in_thread(self._journal.note, who.login, self._now_s)
+        login = self._journal.stored_digest(who.login) or await in_thread(
+            self._journal.record_login, who.login, self._now_s
+        )
         purpose = wanted[0].purpose if common.case is None else EMERGENCY_PURPOSE
         call = RequestReads(tuple(each.record for each in wanted), purpose, common.case, login)
         announce, is_group = partial(self._services.reader.announce, common.custodian), len(wanted) > 1
@@ -322,7 +349,9 @@ class Reads:
         self._remember(self._asked, wanted, asked)
         self._remember(self._of_logins, (wanted.token_id, asked.access), _Usable(asked.access, asked.until_s))
 
-    async def _inherit(self, who: Acting, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
+    async def _inherit(
+        self, who: UserWithKeys, wanted: _PermitKey, record: RecordEntry
+    ) -> tuple[bytes, AccessEntry] | None:
         """Give a renewed token the valid permit of its login, if the consent limits the number of reads.
 
         A provider may renew tokens each minute, and the physician would lose a record that is still on the screen.
@@ -333,34 +362,38 @@ class Reads:
         if asked is None or who.login.logged_in_s is None or who.login.expires_s <= asked.token_ends_s:
             return None
         await self._calls.settle(asked.sent)
-        known = self._standing(session, record)
+        known = self._valid_permit(session, record)
         if known is None or known[0] != asked.access or known[1].consent is None:
             return None
         consent = CONSENTS.get(self._ledger.state, known[1].consent)
         if consent is None or consent.uses is None:
             return None
-        await in_thread(self._journal.note, who.login, self._now_s)
+        await in_thread(self._journal.record_login, who.login, self._now_s)
         self._assign(wanted, asked)
         return known
 
-    async def _take(self, who: Acting, asked: _SentBatch, permits: list[Permit], refused: list[Unread]) -> None:
+    async def _collect_decisions(
+        self, who: UserWithKeys, asked: _SentBatch, permits: list[Permit], refused: list[FailedRead]
+    ) -> None:
         """Wait for the ledger's decisions, and add them to ``permits`` and ``refused``."""
         outcome = await self._calls.wait(asked.sent)
         if outcome.code == "access.too_many" and len(asked.wanted) > 1:
             half = len(asked.wanted) // 2
             for some in (asked.wanted[:half], asked.wanted[half:]):
-                await self._take(who, await self._send(who, asked.common, some, is_new=False), permits, refused)
+                await self._collect_decisions(
+                    who, await self._send(who, asked.common, some, is_new=False), permits, refused
+                )
             return
         decided = next((event for event in outcome.events if isinstance(event, ReadsDecided)), None)
         if decided is None:
-            require_ok(outcome)
+            require_accepted(outcome)
             raise AssertionError("an accepted request has an event with its decisions")
         for each in decided.permitted:
             record = RECORDS.get(self._ledger.state, each.record)
             entry = ACCESSES.get(self._ledger.state, each.access)
             assert record is not None, "a permitted record is in the state"
             assert entry is not None, "a permit is in the state"
-            permits.append(replace(self._shown(each.access, entry, record), is_new=True))
+            permits.append(replace(self._to_permit(each.access, entry, record), is_new=True))
         refused += (_refused(IdKind.RECORD.id(denied.record), denied.code, outcome.id) for denied in decided.refused)
 
     def _remember(self, known: OrderedDict[K, V], key: K, value: V) -> None:
@@ -370,18 +403,18 @@ class Reads:
         while known and next(iter(known.values())).until_s <= self._now_s - HOUR_S:
             known.popitem(last=False)
 
-    def _standing(self, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
+    def _valid_permit(self, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
         """Return an earlier permit if it is still valid. It relies on one consent, which the patient may have ended."""
         asked = self._asked.get(wanted)
         if asked is None or (wanted.token_id, asked.access) not in self._of_logins:
             return None
         entry = ACCESSES.get(self._ledger.state, asked.access)
         now_ms = self._services.wall_ms() + MARGIN_MS
-        if entry is None or why_withheld(self._ledger.state, entry, record, now_ms):
+        if entry is None or permit_refusal_code(self._ledger.state, entry, record, now_ms):
             return None
         return asked.access, entry
 
-    def _shown(self, access: bytes, entry: AccessEntry, record: RecordEntry) -> Permit:
+    def _to_permit(self, access: bytes, entry: AccessEntry, record: RecordEntry) -> Permit:
         return Permit(
             record=IdKind.RECORD.id(entry.record),
             access=IdKind.ACCESS.id(access),
@@ -414,30 +447,34 @@ class Reads:
     def _now_s(self) -> int:
         return self._services.wall_ms() // 1000
 
-    async def keys(self, who: Acting, accesses: Sequence[str]) -> Keys:
+    async def fetch_keys(self, who: UserWithKeys, accesses: Sequence[str]) -> Keys:
         """Request records from their custodians, and unwrap the data keys that they wrap for the reader.
 
         For permits of an earlier login, such as before a token was renewed, the node requests new ones.
 
         Raises:
-            LoginError: no key is available, or none in time.
+            SsoRequestError: no key is available, or none in time.
         """
         renewed = await self._renew(who, self._own(who, accesses))
         usable = [each for each in renewed.values() if isinstance(each, str)]
-        opened = await self.open(who, usable, with_contents=False)
+        opened = await self.fetch_records(who, usable, with_contents=False)
         found = {access: opened[each] if isinstance(each, str) else each for access, each in renewed.items()}
-        keys = {IdKind.ACCESS.id(access): each.key for access, each in found.items() if isinstance(each, OpenedRecord)}
+        keys = {
+            IdKind.ACCESS.id(access): each.key for access, each in found.items() if isinstance(each, ReleasedRecord)
+        }
         if not keys:
-            raise next(each for each in found.values() if isinstance(each, LoginError))
+            raise next(each for each in found.values() if isinstance(each, SsoRequestError))
         return Keys(keys=keys)
 
-    async def _renew(self, who: Acting, permits: Mapping[bytes, AccessEntry]) -> dict[bytes, str | LoginError]:
+    async def _renew(
+        self, who: UserWithKeys, permits: Mapping[bytes, AccessEntry]
+    ) -> dict[bytes, str | SsoRequestError]:
         """Return for each of a person's permits the one that this login can use, or why there is none."""
-        token, found = who.login.token_id, dict[bytes, str | LoginError]()
+        token, found = who.login.token_id, dict[bytes, str | SsoRequestError]()
         of_others = defaultdict[tuple[str, bytes | None, bool], dict[bytes, str]](dict)
         for access, permit in permits.items():
-            if code := why_withheld(self._ledger.state, permit, self._record(permit), self._services.wall_ms()):
-                found[access] = not_served(WithheldError(code, "the permit is no longer valid"))
+            if code := permit_refusal_code(self._ledger.state, permit, self._record(permit), self._services.wall_ms()):
+                found[access] = not_served_error(WithheldError(code, "the permit is no longer valid"))
             elif usable := self._of_logins.get((token, access)):
                 found[access] = IdKind.ACCESS.id(usable.access)
             else:
@@ -446,8 +483,8 @@ class Reads:
         for (purpose, case, is_served), records in of_others.items():
             why_asked, cited = (purpose, "") if case is None else ("", IdKind.CASE.id(case))
             request = PermitRequest(records=tuple(records.values()), purpose=why_asked, case=cited)
-            decided = await self.permit(who, request, traces_refusals=is_served)
-            new = {each.record: typed(IdKind.ACCESS, each.access, "access") for each in decided.permits}
+            decided = await self.request_permits(who, request, traces_refusals=is_served)
+            new = {each.record: parse_id_field(IdKind.ACCESS, each.access, "access") for each in decided.permits}
             refused = {each.record: each for each in decided.refused}
             for access, record in records.items():
                 if record not in new and is_served:
@@ -459,12 +496,12 @@ class Reads:
                 found[access] = IdKind.ACCESS.id(new.get(record, access))
         return found
 
-    async def _take_over(self, who: Acting, access: bytes) -> None:
+    async def _take_over(self, who: UserWithKeys, access: bytes) -> None:
         """Take a permit away from the earlier login that has not used it.
 
         The consent may permit only one read, and a renewed token must not cost the physician that read.
         """
-        await in_thread(self._journal.note, who.login, self._now_s)
+        await in_thread(self._journal.record_login, who.login, self._now_s)
         self._forget(access)
 
     def _forget(self, access: bytes) -> None:
@@ -472,32 +509,32 @@ class Reads:
         for key in [key for key, usable in self._of_logins.items() if usable.access == access]:
             del self._of_logins[key]
 
-    async def open(
-        self, who: Acting, accesses: Sequence[str], *, with_contents: bool
-    ) -> dict[str, OpenedRecord | LoginError]:
+    async def fetch_records(
+        self, who: UserWithKeys, accesses: Sequence[str], *, with_contents: bool
+    ) -> dict[str, ReleasedRecord | SsoRequestError]:
         """Request records from their custodians. Return for each permit the record's key, or why it is not available.
 
         Raises:
-            LoginError: one of the permits does not belong to this person.
+            SsoRequestError: one of the permits does not belong to this person.
         """
         permits = self._own(who, accesses)
-        found, began_s = dict[bytes, OpenedRecord | LoginError](), trio.current_time()
+        found, began_s = dict[bytes, ReleasedRecord | SsoRequestError](), trio.current_time()
 
         async def fetch(some: Mapping[bytes, AccessEntry]) -> None:
             try:
                 answers = await self._services.reader.fetch_keys(tuple(some), with_contents=with_contents)
             except (WithheldError, CustodianUnreachableError) as error:
                 for access in some:
-                    found[access] = not_served(error)
+                    found[access] = not_served_error(error)
                 return
             for answer in answers:
                 for refused in answer.withheld:
                     if refused.code == NOT_LOGGED:  # The next request then gets a new permit.
                         self._forget(refused.access)
                     if refused.access in some:
-                        found[refused.access] = not_served(WithheldError(refused.code, refused.detail))
+                        found[refused.access] = not_served_error(WithheldError(refused.code, refused.detail))
                 for read in answer.reads:
-                    found[read.access] = self._opened(who, read, some[read.access])
+                    found[read.access] = self._unwrap_key(who, read, some[read.access])
 
         async with trio.open_nursery() as watching:
             watching.start_soon(self._cancel_when_stalled, watching.cancel_scope, lambda: permits.keys() - found.keys())
@@ -511,7 +548,7 @@ class Reads:
                         nursery.start_soon(fetch, some)
             watching.cancel_scope.cancel()
         detail = f"the custodian has not served the record within {trio.current_time() - began_s:.0f} s"
-        slow = LoginError(Failure.TIMED_OUT, "custodian.slow", detail, retry_after_s=SOON_S)
+        slow = SsoRequestError(FailureKind.TIMED_OUT, "custodian.slow", detail, retry_after_s=SOON_S)
         return {IdKind.ACCESS.id(access): each for access, each in (dict.fromkeys(permits, slow) | found).items()}
 
     async def _cancel_when_stalled(self, scope: trio.CancelScope, missing: Callable[[], Iterable[bytes]]) -> None:
@@ -522,15 +559,15 @@ class Reads:
                 break
         scope.cancel()
 
-    def _own(self, who: Acting, accesses: Iterable[str]) -> dict[bytes, AccessEntry]:
+    def _own(self, who: UserWithKeys, accesses: Iterable[str]) -> dict[bytes, AccessEntry]:
         """Return this person's permits by their ids."""
         permits = {}
-        for access in dict.fromkeys(typed(IdKind.ACCESS, text, "accesses") for text in accesses):
+        for access in dict.fromkeys(parse_id_field(IdKind.ACCESS, text, "accesses") for text in accesses):
             entry = ACCESSES.get(self._ledger.state, access)
             if entry is None or entry.requester != who.did:
                 # Do not reveal whether another person has this permit.
                 code = "access.not_found"
-                raise LoginError(Failure.NOT_FOUND, code, refusal_of(code).words, hint=USUAL_HINT)
+                raise SsoRequestError(FailureKind.NOT_FOUND, code, refusal_of(code).words, hint=USUAL_HINT)
             permits[access] = entry
         return permits
 
@@ -546,7 +583,7 @@ class Reads:
         assert record is not None, "a permitted record is in the state"
         return record
 
-    def _opened(self, who: Acting, read: OpenedRead, permit: AccessEntry) -> OpenedRecord | LoginError:
+    def _unwrap_key(self, who: UserWithKeys, read: OpenedRead, permit: AccessEntry) -> ReleasedRecord | SsoRequestError:
         """Unwrap a data key that a custodian has wrapped for the reader."""
         release = Release(
             chain_id=self._services.custodian.chain_id,
@@ -559,11 +596,13 @@ class Reads:
             commitment=self._record(permit).commitment,
         )
         try:
-            return OpenedRecord(open_data_key(who.keys.sealing, read.sealed_key, release).hex(), read.data)
+            return ReleasedRecord(open_data_key(who.keys.sealing, read.sealed_key, release).hex(), read.data)
         except SealError as error:
-            return LoginError(Failure.BAD_CUSTODIAN, error.code, f"cannot unwrap the custodian's data key: {error}")
+            return SsoRequestError(
+                FailureKind.BAD_CUSTODIAN, error.code, f"cannot unwrap the custodian's data key: {error}"
+            )
 
-    def confirm_if_intact(self, who: Acting, read: ReadRecord) -> ReadRecord:
+    def confirm_if_intact(self, who: UserWithKeys, read: ReadRecord) -> ReadRecord:
         """Check a small content against its commitment, and confirm it soon. That saves the reader a request."""
         access = IdKind.ACCESS.parse(read.permit.access)
         # A permit that is not new may have been served for a request that failed afterwards.
@@ -577,13 +616,13 @@ class Reads:
         self._calls.owed.add(access, who.keys.signing)
         return replace(read, is_confirmed=True)
 
-    async def receive(self, who: Acting, accesses: Sequence[str], *, waits: bool = True) -> None:
+    async def confirm_receipt(self, who: UserWithKeys, accesses: Sequence[str], *, waits: bool = True) -> None:
         """Confirm on the ledger that the reader has received records. Earlier confirmations are not repeated.
 
         Unless the caller ``waits``, they are confirmed within a second, together with others.
 
         Raises:
-            LoginError: a record was not served, or the ledger has not committed the confirmation in time.
+            SsoRequestError: a record was not served, or the ledger has not committed the confirmation in time.
         """
         named = {access: self._of_logins.get((who.login.token_id, access)) for access in self._own(who, accesses)}
         used = self._own(
@@ -597,10 +636,10 @@ class Reads:
         for some in self._served_together(new):
             outcome = await self._calls.commit(ReceiveReads(tuple(some)), [who.keys.signing])
             if outcome.code != "access.already_received":
-                require_ok(outcome)
+                require_accepted(outcome)
 
 
-def _purpose_of(who: Acting, asked: str) -> str:
+def _purpose_of(who: UserWithKeys, asked: str) -> str:
     """Return the purpose of a read: the requested one, or else the token's first one.
 
     Raises:
@@ -614,22 +653,26 @@ def _purpose_of(who: Acting, asked: str) -> str:
     return asked or purposes[0]
 
 
-def _of_session(who: Acting, wanted: _PermitKey) -> _PermitKey:
+def _of_session(who: UserWithKeys, wanted: _PermitKey) -> _PermitKey:
     """Return the key that all tokens of one login share: they have the same client and ``auth_time``."""
     return wanted._replace(token_id=f"session {who.login.client} {who.login.logged_in_s}")
 
 
-def _refused(record: str, code: str, transaction: bytes | None = None) -> Unread:
-    error = LoginError(_REFUSALS.get(code, Failure.NOT_PERMITTED), code, refusal_of(code).words, hint=USUAL_HINT)
-    return Unread(record, error, None if transaction is None else transaction.hex())
+def _refused(record: str, code: str, transaction: bytes | None = None) -> FailedRead:
+    error = SsoRequestError(
+        _REFUSALS.get(code, FailureKind.NOT_PERMITTED), code, refusal_of(code).words, hint=USUAL_HINT
+    )
+    return FailedRead(record, error, None if transaction is None else transaction.hex())
 
 
-def not_served(error: WithheldError | CustodianUnreachableError) -> LoginError:
+def not_served_error(error: WithheldError | CustodianUnreachableError) -> SsoRequestError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
-        detail, hint = f"{error}; unreachable since {show_time_ms(error.since_ms)}", "retry before the permit expires"
-        return LoginError(Failure.UNAVAILABLE, error.code, detail, hint=hint, retry_after_s=SOON_S)
-    return LoginError(_WITHHELD.get(error.code, Failure.NOT_PERMITTED), error.code, str(error), hint=USUAL_HINT)
+        detail, hint = f"{error}; unreachable since {format_time_ms(error.since_ms)}", "retry before the permit expires"
+        return SsoRequestError(FailureKind.UNAVAILABLE, error.code, detail, hint=hint, retry_after_s=SOON_S)
+    return SsoRequestError(
+        _WITHHELD.get(error.code, FailureKind.NOT_PERMITTED), error.code, str(error), hint=USUAL_HINT
+    )
 
 
 # --- Reading in one step ----------------------------------------------------------------------------------------------
@@ -637,22 +680,22 @@ def not_served(error: WithheldError | CustodianUnreachableError) -> LoginError:
 # checks each permit again for every read. Refusals appear in the patient's trail, except in searches, where nobody has
 # asked for that record.
 
-_Found = ReadRecord | Unread
+_Found = ReadRecord | FailedRead
 
 
-class JointRead(NamedTuple):
+class BatchReadResult(NamedTuple):
     """What was read and what was not. ``node.hospital.sso.schemas.Readings`` explains the fields."""
 
     read: tuple[ReadRecord, ...]
-    refused: tuple[Unread, ...]
+    refused: tuple[FailedRead, ...]
     patients: dict[str, str]
     versions: dict[str, str]
 
 
-class JointReads:
+class BatchReader:
     """Reads several records for a person who is logged in."""
 
-    def __init__(self, services: Services, reads: Reads, emergencies: Emergencies) -> None:
+    def __init__(self, services: NodeServices, reads: PermitService, emergencies: BreakGlassService) -> None:
         """Use a node's services."""
         self._services = services
         self._reads = reads
@@ -660,7 +703,7 @@ class JointReads:
         self._reading = 0
         self._counting = WeakValueDictionary[tuple[bytes, bytes], trio.Lock]()
 
-    async def read(self, who: Acting, request: ReadingRequest, *, confirms: bool = False) -> JointRead:
+    async def read(self, who: UserWithKeys, request: ReadingRequest, *, confirms: bool = False) -> BatchReadResult:
         """Read records of any patients. If the node ``confirms``, it does so for the small ones.
 
         Raises:
@@ -674,8 +717,8 @@ class JointReads:
             try:
                 patient, versions[text] = self._locate(text, newest=request.newest)
                 of_patients[patient].append(versions[text])
-            except LoginError as error:
-                found[text], versions[text] = Unread(text, error), text
+            except SsoRequestError as error:
+                found[text], versions[text] = FailedRead(text, error), text
 
         async def read_some(patient: bytes, records: Sequence[str]) -> None:
             self._reading += 1
@@ -689,40 +732,44 @@ class JointReads:
             for patient, records in of_patients.items():
                 nursery.start_soon(read_some, patient, records)
         # A refusal has the id that was requested. It does not tell whether there is a newer version.
-        refused = {text: each for text, name in versions.items() if isinstance(each := found[name], Unread)}
+        refused = {text: each for text, name in versions.items() if isinstance(each := found[name], FailedRead)}
         patients, read = (
             await self._ids_of(of_patients),
             [each for each in found.values() if isinstance(each, ReadRecord)],
         )
-        return JointRead(
+        return BatchReadResult(
             read=tuple(self._reads.confirm_if_intact(who, each) if confirms else each for each in read),
             refused=tuple(each._replace(record=text) for text, each in refused.items()),
             patients=patients,
             versions={text: name for text, name in versions.items() if text not in refused},
         )
 
-    def _turn(self, who: Acting, patient: bytes, records: Sequence[str]) -> AbstractAsyncContextManager[object]:
+    def _turn(self, who: UserWithKeys, patient: bytes, records: Sequence[str]) -> AbstractAsyncContextManager[object]:
         """Let the groups of a search wait for each other if a consent counts their reads.
 
         Otherwise each would expect to get the last ones, and the patient's trail would be full of refusals.
         """
-        treatment = Treatment(self._services.ledger.state, who.did, who.person, patient, self._services.wall_ms())
+        treatment = PractitionerAccess(
+            self._services.ledger.state, who.did, who.person, patient, self._services.wall_ms()
+        )
         if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
             return nullcontext()
         return self._counting.setdefault((who.did, patient), trio.Lock())
 
-    async def _ask_ehrs(self, who: Acting, records: Sequence[str]) -> None:
+    async def _ask_ehrs(self, who: UserWithKeys, records: Sequence[str]) -> None:
         """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""
         services, kinds = self._services, defaultdict[bytes, set[str]](set)
         state = services.ledger.state
         for text in records:
             # The read itself refuses an id that is not valid.
-            with suppress(LoginError):
-                if entry := RECORDS.get(state, record := typed(IdKind.RECORD, text, "record")):
-                    kinds[entry.patient].update(kinds_of(load_kinds(state, record, entry).categories, FRESH_KINDS))
+            with suppress(SsoRequestError):
+                if entry := RECORDS.get(state, record := parse_id_field(IdKind.RECORD, text, "record")):
+                    kinds[entry.patient].update(
+                        types_in_categories(load_kinds(state, record, entry).categories, FRESH_KINDS)
+                    )
         for patient, fresh in kinds.items():
-            if fresh and Treatment(state, who.did, who.person, patient, services.wall_ms()).is_under_way:
-                await services.gaps.find(patient, Question(fresh=tuple(sorted(fresh))))
+            if fresh and PractitionerAccess(state, who.did, who.person, patient, services.wall_ms()).is_under_way:
+                await services.gaps.find(patient, CoverageQuery(fresh=tuple(sorted(fresh))))
 
     async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
         known = [await self._services.patient_numbers.find_patient(did=patient) for patient in patients]
@@ -730,15 +777,15 @@ class JointReads:
 
     def _locate(self, text: str, *, newest: bool) -> tuple[bytes, str]:
         """Return the patient of a record, and the version to read."""
-        state, name = self._services.ledger.state, typed(IdKind.RECORD, text, "record")
+        state, name = self._services.ledger.state, parse_id_field(IdKind.RECORD, text, "record")
         record = RECORDS.get(state, name)
         if record is None:
             detail = "the ledger of this node has no record with this id"
-            raise LoginError(Failure.NOT_FOUND, "record.not_found", detail, hint=USUAL_HINT)
+            raise SsoRequestError(FailureKind.NOT_FOUND, "record.not_found", detail, hint=USUAL_HINT)
         return record.patient, IdKind.RECORD.id(load_versions(state, name)[-1] if newest else name)
 
     async def _read_of(
-        self, who: Acting, patient: bytes, records: Sequence[str], purpose: str, *, is_search: bool
+        self, who: UserWithKeys, patient: bytes, records: Sequence[str], purpose: str, *, is_search: bool
     ) -> dict[str, _Found]:
         """Read records of one patient. If the custodian refuses a permit, try whatever else may permit the read."""
         found, left = dict[str, _Found](), records
@@ -749,17 +796,17 @@ class JointReads:
                 withheld = {record: each for record, each in withheld.items() if each.is_new}
                 withheld |= await self._read(who, left, purpose, found, traces=not is_search)
             # The ledger knows less than the custodian. A consent that only seemed to fit must not block an emergency.
-            for case, _ in self._emergencies.open_cases(who.did, patient) if withheld else ():
-                if left := [record for record in withheld if isinstance(found[record], Unread)]:
+            for case, _ in self._emergencies.active_emergencies(who.did, patient) if withheld else ():
+                if left := [record for record in withheld if isinstance(found[record], FailedRead)]:
                     await self._read(who, left, purpose, found, IdKind.CASE.id(case), traces=False)
-        except LoginError as error:
+        except SsoRequestError as error:
             # A failure for one patient does not affect the others.
-            found |= {record: Unread(record, error) for record in left}
+            found |= {record: FailedRead(record, error) for record in left}
         return found
 
     async def _read(
         self,
-        who: Acting,
+        who: UserWithKeys,
         records: Sequence[str],
         purpose: str,
         found: dict[str, _Found],
@@ -771,21 +818,21 @@ class JointReads:
         wanted = PermitRequest(records=tuple(records), purpose=purpose, case=case)
         # Concurrent single reads share blocks anyway, and each announcement costs a request.
         is_announced = self._reading == 1 or len(records) > 1
-        permitted = await self._reads.permit(who, wanted, traces_refusals=traces, is_announced=is_announced)
+        permitted = await self._reads.request_permits(who, wanted, traces_refusals=traces, is_announced=is_announced)
         # A record outside the emergency keeps its first refusal.
         found |= {} if case else {each.record: each for each in permitted.refused}
         permits, withheld = {each.access: each for each in permitted.permits}, dict[str, Permit]()
-        for access, each in (await self._reads.open(who, tuple(permits), with_contents=True)).items():
+        for access, each in (await self._reads.fetch_records(who, tuple(permits), with_contents=True)).items():
             permit = permits[access]
-            if isinstance(each, OpenedRecord):
+            if isinstance(each, ReleasedRecord):
                 found[permit.record] = self._shown(permit, each)
                 continue
-            found[permit.record] = Unread(permit.record, each)
-            if each.failure is Failure.NOT_PERMITTED:
+            found[permit.record] = FailedRead(permit.record, each)
+            if each.failure is FailureKind.NOT_PERMITTED:
                 withheld[permit.record] = permit
         return withheld
 
-    def _shown(self, permit: Permit, opened: OpenedRecord) -> ReadRecord:
+    def _shown(self, permit: Permit, opened: ReleasedRecord) -> ReadRecord:
         state, name = self._services.ledger.state, IdKind.RECORD.parse(permit.record)
         record, versions = RECORDS.get(state, name), load_versions(state, name)
         assert record is not None, "a permitted record is in the state"
@@ -793,7 +840,7 @@ class JointReads:
             permit=permit,
             key=opened.key,
             content=opened.data,
-            time=show_time_ms(record.time_ms),
+            time=format_time_ms(record.time_ms),
             patient=encode_did(record.patient),
             newest="" if versions[-1] == name else IdKind.RECORD.id(versions[-1]),
             version=versions.index(name) + 1,
@@ -804,19 +851,21 @@ class JointReads:
 # --- The records that a search has to decrypt -------------------------------------------------------------------------
 
 
-async def find_candidates(services: Services, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+async def find_search_candidates(services: NodeServices, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
     """List the next records of a search without decrypting them. The listing appears in the patient's trail.
 
     Raises:
-        LoginError: the person may read nothing of this patient, or the request is not valid.
+        SsoRequestError: the person may read nothing of this patient, or the request is not valid.
     """
-    patient, state = person(asked.patient, "patient"), services.ledger.state
+    patient, state = parse_did_field(asked.patient, "patient"), services.ledger.state
     if asked.kind not in DATES:
-        raise LoginError(Failure.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind")
-    treatment = Treatment(state, who.did, who.person, patient, services.wall_ms())
+        raise SsoRequestError(
+            FailureKind.INVALID, "request.invalid", f"kind must be one of {', '.join(DATES)}", field="kind"
+        )
+    treatment = PractitionerAccess(state, who.did, who.person, patient, services.wall_ms())
     if not treatment.is_under_way:
         detail = "only the people concerned and the node's operator can request this"
-        raise LoginError(Failure.NOT_PERMITTED, "http.not_yours", detail)
+        raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
 
     async def is_seen(record: bytes) -> bool:
         return await in_thread(treatment.covers, record, reads_only=True)
@@ -827,18 +876,18 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         height=services.ledger.head.header.height,
         kind=asked.kind,
         category=asked.category,
-        records=tuple(typed(IdKind.RECORD, each, "records") for each in asked.records),
+        records=tuple(parse_id_field(IdKind.RECORD, each, "records") for each in asked.records),
         dates=asked.dates,
         order=asked.order,
-        after=None if asked.after is None else (asked.after[0], typed(IdKind.RECORD, asked.after[1], "after")),
+        after=None if asked.after is None else (asked.after[0], parse_id_field(IdKind.RECORD, asked.after[1], "after")),
         limit=asked.limit + 1,
     )
-    await services.listings.note(patient, who.did)
+    await services.listings.log_listing(patient, who.did)
     try:
         (gaps, ehr_copies), (found, unsorted) = await _select_with_gaps(services, request)
     except FhirError as error:
-        raise LoginError(Failure.INVALID, error.code, str(error), field=error.field) from None
-    gaps += await gaps_of_unserved(state, patient, is_seen)
+        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
+    gaps += await gaps_of_departed_members(state, patient, is_seen)
     shown = partial(_candidate, services.ledger.state, treatment, with_entry=asked.kind == DOCUMENT)
     answer = Candidates(
         sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
@@ -847,11 +896,13 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         gaps=tuple(gaps),
         ehr_copies=tuple(ehr_copies),
     )
-    await mark_own(services, [each.entry for each in (*answer.sorted, *answer.unsorted) if each.entry])
+    await add_custodian_fields(services, [each.entry for each in (*answer.sorted, *answer.unsorted) if each.entry])
     return answer
 
 
-async def _select_with_gaps(services: Services, request: SearchRequest) -> tuple[Completeness, Selection]:
+async def _select_with_gaps(
+    services: NodeServices, request: SearchRequest
+) -> tuple[ChartCompleteness, SearchSelection]:
     """Ask for a chart's gaps and for its records in one round trip.
 
     Once the gaps are known, this node's ledger has all other records. If it got new ones, the search is repeated.
@@ -859,15 +910,17 @@ async def _select_with_gaps(services: Services, request: SearchRequest) -> tuple
     ledger, patient = services.ledger, request.patient
     before = PEOPLE.get(ledger.state, patient)
 
-    async def select() -> Selection:
+    async def select() -> SearchSelection:
         return await services.catalogue.select(replace(request, height=ledger.head.height))
 
-    completeness, selection = await both(partial(services.gaps.find, patient, Question(fresh=(request.kind,))), select)
+    completeness, selection = await run_both(
+        partial(services.gaps.find, patient, CoverageQuery(fresh=(request.kind,))), select
+    )
     return completeness, selection if PEOPLE.get(ledger.state, patient) == before else await select()
 
 
 def _candidate(
-    state: StateReader, treatment: Treatment, match: Match, *, is_placed: bool, with_entry: bool
+    state: StateReader, treatment: PractitionerAccess, match: RecordMatch, *, is_placed: bool, with_entry: bool
 ) -> Candidate:
     entry = RECORDS.get(state, match.record)
     assert entry is not None, "a search finds only registered records"
@@ -878,6 +931,6 @@ def _candidate(
         is_placed=is_placed,
         kind=match.kind,
         entry=show_record(state, match.record) if with_entry else None,
-        custodian=present_name(entry.custodian, state),
+        custodian=current_member_name(entry.custodian, state),
         is_counted=treatment.is_counted(match.record),
     )

@@ -9,11 +9,11 @@ from typing_extensions import override
 from caretrace.protocol.access import READS_MAX, ReceiveReads
 from caretrace.protocol.transaction import Transaction
 from node.hospital.member.context import MemberContext
-from node.hospital.member.transaction_outbox import OwedCalls
+from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 
 
-class OwedConfirmations(OwedCalls):
+class ConfirmationOutbox(TransactionOutbox):
     """Batches received permits for a second, then signs one transaction for each reader and patient.
 
     The folder's path is the job for the permits that are not signed yet. Only a crash of the node loses these.
@@ -31,7 +31,7 @@ class OwedConfirmations(OwedCalls):
     def add(self, access: bytes, seed: bytes) -> None:
         """Confirm a served permit soon, with the seed that signs for its reader."""
         self._received[access] = seed
-        self.want(self._folder)
+        self.enqueue(self._folder)
 
     @override
     async def run(self) -> None:

@@ -6,42 +6,42 @@ from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
-from node.hospital.sso.people import Acting, Calls, LoginJournal, require_ok
-from node.hospital.sso.schemas import ConsentRequest, ConsentRequestId, Failure, LoginError, person
-from node.ledger.contracts.entries import MEMBERS, PEOPLE, Patient, present_name
+from node.hospital.services import NodeServices
+from node.hospital.sso.schemas import ConsentRequest, ConsentRequestId, FailureKind, SsoRequestError, parse_did_field
+from node.hospital.sso.users import LoginJournal, UserTransactionSender, UserWithKeys, require_accepted
+from node.ledger.contracts.entries import MEMBERS, PEOPLE, Patient, current_member_name
 
 
-class ConsentRequests:
+class ConsentRequester:
     """Signs requests for a consent with the keys that this node keeps."""
 
-    def __init__(self, services: Services, calls: Calls, journal: LoginJournal) -> None:
+    def __init__(self, services: NodeServices, calls: UserTransactionSender, journal: LoginJournal) -> None:
         """Use a node's services."""
         self._services = services
         self._calls = calls
         self._journal = journal
 
-    async def ask(self, who: Acting, request: ConsentRequest) -> ConsentRequestId:
+    async def request_consent(self, who: UserWithKeys, request: ConsentRequest) -> ConsentRequestId:
         """Ask a patient for a consent. The message is encrypted to them, their hospital and the requester.
 
         Raises:
-            LoginError: the ledger refuses, for example because this person has asked before, or has not decided.
+            SsoRequestError: the ledger refuses, for example because this person has asked before, or has not decided.
         """
-        state, did = self._services.ledger.state, person(request.patient, "patient")
+        state, did = self._services.ledger.state, parse_did_field(request.patient, "patient")
         patient = PEOPLE.get(state, did)
         if not isinstance(patient, Patient):
-            raise LoginError(
-                Failure.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
+            raise SsoRequestError(
+                FailureKind.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
             )
-        hospital = MEMBERS.get(state, present_name(patient.member, state))
+        hospital = MEMBERS.get(state, current_member_name(patient.member, state))
         readers = [patient.sealing_key, who.keys.sealing_key, *([hospital.encryption_key] if hospital else [])]
         about = Words(self._services.custodian.chain_id, did, who.did)
         try:
             words = tuple(SealedWords(reader, seal_words(reader, request.words, about)) for reader in readers)
         except SealError as error:
-            raise LoginError(Failure.INVALID, "request.invalid", str(error), field="words") from None
-        login = await in_thread(self._journal.note, who.login, self._services.wall_ms() // 1000)
+            raise SsoRequestError(FailureKind.INVALID, "request.invalid", str(error), field="words") from None
+        login = await in_thread(self._journal.record_login, who.login, self._services.wall_ms() // 1000)
         call = AskForConsent(did, request.purpose, request.categories, request.until_s, words, login)
         outcome = await self._calls.commit(call, [who.keys.signing])
-        require_ok(outcome)
+        require_accepted(outcome)
         return ConsentRequestId(request=IdKind.REQUEST.id(derived_id(outcome.id)))

@@ -16,15 +16,23 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
-from node.hospital.sso.people import Acting, Calls, LoginJournal, SentCall, require_ok
-from node.hospital.sso.schemas import Agreement, Emergency, EmergencyRequest, Failure, LoginError, VouchRequest, person
-from node.hospital.sso.tokens import require_fresh
-from node.ledger.contracts.emergency import CASES, EmergencyEntry, permits
-from node.ledger.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Patient, present_name
+from node.hospital.services import NodeServices
+from node.hospital.sso.schemas import (
+    Agreement,
+    Emergency,
+    EmergencyRequest,
+    FailureKind,
+    SsoRequestError,
+    VouchRequest,
+    parse_did_field,
+)
+from node.hospital.sso.tokens import require_recent_login
+from node.hospital.sso.users import LoginJournal, SentTransaction, UserTransactionSender, UserWithKeys, require_accepted
+from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
+from node.ledger.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Patient, current_member_name
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.treatment import others_treating
-from node.ledger.views.emergency import list_cases
+from node.ledger.contracts.treatment import other_treating_members
+from node.ledger.views.emergency import list_emergencies
 
 _WITH_OWN_KEYS = (
     "before protocol version 3, two clinicians with keys of their own must sign (caretrace access emergency --second), "
@@ -32,88 +40,96 @@ _WITH_OWN_KEYS = (
 )
 
 
-class Emergencies:
+class BreakGlassService:
     """Opens emergencies (break-glass access), vouches for them, and finds the active ones."""
 
-    def __init__(self, services: Services, calls: Calls, journal: LoginJournal) -> None:
+    def __init__(self, services: NodeServices, calls: UserTransactionSender, journal: LoginJournal) -> None:
         """Use a node's services."""
         self._services = services
         self._ledger = services.ledger
         self._calls = calls
         self._journal = journal
-        self._opening: dict[tuple[bytes, bytes], SentCall] = {}
+        self._opening: dict[tuple[bytes, bytes], SentTransaction] = {}
 
-    def open_cases(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
+    def active_emergencies(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
         """Return a person's emergencies that now permit reading a patient's records, newest first."""
         state, now_ms = self._ledger.state, self._services.wall_ms()
-        ids = [IdKind.CASE.parse(each.case) for each in list_cases(state, did, now_ms).cases]
+        ids = [IdKind.CASE.parse(each.case) for each in list_emergencies(state, did, now_ms).cases]
         found = [(case, entry) for case in ids if (entry := CASES.get(state, case)) is not None]
         return [
             (case, entry)
             for case, entry in found
-            if entry.patient == patient and entry.practitioner == did and permits(entry, now_ms)
+            if entry.patient == patient and entry.practitioner == did and emergency_permits_reads(entry, now_ms)
         ]
 
-    async def open(self, who: Acting, request: EmergencyRequest) -> Emergency:
+    async def open(self, who: UserWithKeys, request: EmergencyRequest) -> Emergency:
         """Open an emergency for a person who has just logged in, or return one that is already open.
 
         Raises:
             ScopeError: the login is too old, or its time is unknown.
-            LoginError: the ledger refuses, or has not decided in time.
+            SsoRequestError: the ledger refuses, or has not decided in time.
         """
         self._require_fresh(who)
-        did = person(request.patient, "patient")
+        did = parse_did_field(request.patient, "patient")
         # Each emergency must be reviewed, so a client that asks twice opens only one.
         await self._calls.settle(self._opening.get((who.did, did)))
-        for case, entry in self.open_cases(who.did, did):
+        for case, entry in self.active_emergencies(who.did, did):
             if self._services.wall_ms() < entry.review_by_ms:
                 return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
-        login = await in_thread(self._journal.note, who.login, self._services.wall_ms() // 1000)
-        call = OpenEmergencyByLogin(did, request.reason, (), self._sealed(who, did, request.words), login)
+        login = await in_thread(self._journal.record_login, who.login, self._services.wall_ms() // 1000)
+        call = OpenEmergencyByLogin(
+            did, request.reason, (), self._encrypt_justification(who, did, request.words), login
+        )
         self._opening[who.did, did] = sent = await self._calls.send(call, [who.keys.signing])
         outcome = await self._calls.wait(sent)
         self._opening.pop((who.did, did), None)
         if outcome.code == "emergency.second_needed":
             raise self._second_needed(who, outcome)
-        require_ok(outcome)
+        require_accepted(outcome)
         case = derived_id(outcome.id)
         opened = CASES.get(self._ledger.state, case)
         assert opened is not None, "an opened emergency is in the state"
         return Emergency(case=IdKind.CASE.id(case), until_s=opened.until_ms // 1000)
 
-    async def vouch(self, who: Acting, request: VouchRequest) -> Agreement:
+    async def vouch(self, who: UserWithKeys, request: VouchRequest) -> Agreement:
         """Agree to the emergency that a practitioner of another hospital is about to open.
 
         Raises:
             ScopeError: the login is too old, or its time is unknown.
-            LoginError: the protocol version is too old, or the ledger refuses or has not decided in time.
+            SsoRequestError: the protocol version is too old, or the ledger refuses or has not decided in time.
         """
         if version_in_force(self._ledger.state) < (needed := DECLARED[Vouch].since):
             detail = f"agreeing to an emergency with a login requires protocol version {needed}"
-            raise LoginError(Failure.CONFLICT, "login.protocol_too_old", detail, hint=_WITH_OWN_KEYS)
+            raise SsoRequestError(FailureKind.CONFLICT, "login.protocol_too_old", detail, hint=_WITH_OWN_KEYS)
         self._require_fresh(who)
-        about = person(request.patient, "patient"), person(request.practitioner, "practitioner")
-        login = await in_thread(self._journal.note, who.login, self._services.wall_ms() // 1000)
+        about = parse_did_field(request.patient, "patient"), parse_did_field(request.practitioner, "practitioner")
+        login = await in_thread(self._journal.record_login, who.login, self._services.wall_ms() // 1000)
         outcome = await self._calls.commit(Vouch(*about, login), [who.keys.signing])
-        require_ok(outcome)
+        require_accepted(outcome)
         (event,) = outcome.events
         assert isinstance(event, EmergencyVouched), "this is the only event of the transaction"
         return Agreement(transaction=outcome.id.hex(), until_s=event.until_ms // 1000)
 
-    def _require_fresh(self, who: Acting) -> None:
-        require_fresh(who.login, self._services.wall_ms() // 1000, "an emergency")
+    def _require_fresh(self, who: UserWithKeys) -> None:
+        require_recent_login(who.login, self._services.wall_ms() // 1000, "an emergency")
 
-    def _second_needed(self, who: Acting, outcome: Outcome) -> LoginError:
+    def _second_needed(self, who: UserWithKeys, outcome: Outcome) -> SsoRequestError:
         """Return the refusal with what this person can do now."""
         (field, detail), transaction = explain(outcome), outcome.id.hex()
-        hospitals = others_treating(self._ledger.state, who.person.member)
+        hospitals = other_treating_members(self._ledger.state, who.person.member)
         hint = how_to_get_a_second(transaction, hospitals) if hospitals else _WITH_OWN_KEYS
         facts = {"number": transaction[:NUMBER_DIGITS], "hospitals": hospitals} if hospitals else {}
-        return LoginError(
-            Failure.NOT_PERMITTED, outcome.code, detail, field=field, hint=hint, transaction=transaction, facts=facts
+        return SsoRequestError(
+            FailureKind.NOT_PERMITTED,
+            outcome.code,
+            detail,
+            field=field,
+            hint=hint,
+            transaction=transaction,
+            facts=facts,
         )
 
-    def _sealed(self, who: Acting, patient: bytes, words: str) -> tuple[SealedWords, ...]:
+    def _encrypt_justification(self, who: UserWithKeys, patient: bytes, words: str) -> tuple[SealedWords, ...]:
         """Encrypt the justification to the patient, and to every member that is notified of the emergency.
 
         If only this member knows the patient, another member reviews the emergency.
@@ -121,15 +137,15 @@ class Emergencies:
         state = self._ledger.state
         known = PEOPLE.get(state, patient)
         if not isinstance(known, Patient):
-            raise LoginError(
-                Failure.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
+            raise SsoRequestError(
+                FailureKind.NOT_FOUND, "identity.not_patient", "the ledger has no such patient", field="patient"
             )
         names = (who.person.member, known.member, *CUSTODIANS.get(state, patient))
-        told = dict.fromkeys(present_name(name, state) for name in names)
+        told = dict.fromkeys(current_member_name(name, state) for name in names)
         told = (
             told
             if len(told) > 1
-            else told | dict.fromkeys(others_treating(state, known.member) or MEMBER_NAMES.get(state))
+            else told | dict.fromkeys(other_treating_members(state, known.member) or MEMBER_NAMES.get(state))
         )
         members = [entry for name in told if (entry := MEMBERS.get(state, name)) is not None]
         readers = [known.sealing_key, *(entry.encryption_key for entry in members)][:WORDS_READERS_MAX]
@@ -137,4 +153,4 @@ class Emergencies:
         try:
             return tuple(SealedWords(reader, seal_words(reader, words, about)) for reader in readers)
         except SealError as error:
-            raise LoginError(Failure.INVALID, "request.invalid", str(error), field="words") from None
+            raise SsoRequestError(FailureKind.INVALID, "request.invalid", str(error), field="words") from None

@@ -13,14 +13,20 @@ from urllib.parse import quote, urlencode
 import msgspec
 import trio
 
-from node.config import is_private_address
-from node.hospital.sso.provider import Proof, ProviderError, ProviderRefusedError, fetch, oauth_error
+from node.config import is_https_or_loopback
+from node.hospital.sso.provider import (
+    LoginCredential,
+    ProviderError,
+    ProviderRefusedError,
+    format_oauth_error,
+    request_provider,
+)
 from node.hospital.sso.schemas import PagesSettings
-from node.hospital.sso.tokens import LEEWAY_S, Claims, TokenError, decode_claims, is_audience, read_signed
+from node.hospital.sso.tokens import LEEWAY_S, Claims, TokenError, decode_claims, is_audience, parse_unverified_jwt
 
 log = logging.getLogger("caretrace.gateway")
 
-BACK = "/login/back"
+REDIRECT_PATH = "/login/back"
 """The path to which the provider sends the browser after a login."""
 SIGNED_OUT = "/?out"
 """The page that says that nobody is logged in."""
@@ -30,7 +36,7 @@ _IN_HEADER, _IN_BODY = "client_secret_basic", "client_secret_post"
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class LoginAttempt:
     """A login that has begun. The browser keeps it in a cookie, so that strangers cannot fill the gateway's memory.
 
     ``replaces`` is the id of the session that ends if the login succeeds.
@@ -64,7 +70,7 @@ class Attempt:
         return _base64_digest(f"{name} {self.secret}")
 
 
-class Tokens(msgspec.Struct, frozen=True):
+class OpenIdTokens(msgspec.Struct, frozen=True):
     """The provider's response to an authorization code or a refresh token."""
 
     access_token: str = ""
@@ -84,7 +90,7 @@ class OpenIdClient:
     pages: PagesSettings
     secret: str
 
-    def login_address(self, attempt: Attempt, state_prefix: str = "") -> str:
+    def login_address(self, attempt: LoginAttempt, state_prefix: str = "") -> str:
         """Return the provider's address at which a person logs in.
 
         Raises:
@@ -93,7 +99,7 @@ class OpenIdClient:
         query = {
             "response_type": "code",
             "client_id": self.pages.client_id,
-            "redirect_uri": self.pages.url + BACK,
+            "redirect_uri": self.pages.url + REDIRECT_PATH,
             "scope": self.pages.scope,
             "state": state_prefix + attempt.value("state"),
             "nonce": attempt.value("nonce"),
@@ -102,7 +108,7 @@ class OpenIdClient:
         }
         return _with_query(self._address("authorization_endpoint"), self._parameters | query)
 
-    def logout_address(self, tokens: Tokens) -> str:
+    def logout_address(self, tokens: OpenIdTokens) -> str:
         """Return the address at which a person's session at the provider ends (OpenID Connect RP-Initiated Logout).
 
         Providers want the ID token in it. It grants no access there, and the gateway accepts none from outside.
@@ -114,7 +120,7 @@ class OpenIdClient:
         hint = {"id_token_hint": tokens.id_token} if tokens.id_token else {}
         return _with_query(self._address("end_session_endpoint"), query | hint)
 
-    async def redeem(self, attempt: Attempt, answer: Mapping[str, str], now_s: int) -> Tokens:
+    async def redeem(self, attempt: LoginAttempt, answer: Mapping[str, str], now_s: int) -> OpenIdTokens:
         """Return the tokens of a login. ``answer`` is the query with which the provider has sent the browser back.
 
         Attack: at a shared PC, the provider still knows the previous person. So the login must be a new one.
@@ -124,16 +130,18 @@ class OpenIdClient:
             ProviderError: it does not answer.
         """
         if "code" not in answer:
-            raise TokenError("login.refused", f"the provider sent no code, but the error {oauth_error(answer)!r}")
+            raise TokenError(
+                "login.refused", f"the provider sent no code, but the error {format_oauth_error(answer)!r}"
+            )
         form = {
             "code": answer["code"],
             "code_verifier": attempt.value("verifier"),
-            "redirect_uri": self.pages.url + BACK,
+            "redirect_uri": self.pages.url + REDIRECT_PATH,
         }
         tokens = await self._tokens({"grant_type": "authorization_code", **form})
         # It comes straight from the provider, so its signature needs no check (OpenID Connect Core, 3.1.3.7).
         try:
-            claims = decode_claims(read_signed(tokens.id_token or "").payload, Claims)
+            claims = decode_claims(parse_unverified_jwt(tokens.id_token or "").payload, Claims)
             logged_in_s = claims.logged_in_s
         except TokenError as error:
             raise TokenError("login.id_token", f"the provider sent no usable ID token: {error}") from None
@@ -148,15 +156,15 @@ class OpenIdClient:
                 raise TokenError("login.id_token", f"the ID token does not belong to this login ({claim})")
         return tokens
 
-    def proof(self, tokens: Tokens) -> Proof:
+    def proof(self, tokens: OpenIdTokens) -> LoginCredential:
         """Return the token for the node: the access token if it is a JWT for the gateway, and else the ID token."""
         with suppress(TokenError):
-            stated = decode_claims(read_signed(tokens.access_token).payload, Claims).aud
+            stated = decode_claims(parse_unverified_jwt(tokens.access_token).payload, Claims).aud
             if is_audience(self.pages.audiences or (f"{self.pages.url}/fhir",), stated):
-                return Proof(tokens.access_token)
-        return Proof(tokens.id_token or "", is_id_token=True, access_token=tokens.access_token)
+                return LoginCredential(tokens.access_token)
+        return LoginCredential(tokens.id_token or "", is_id_token=True, access_token=tokens.access_token)
 
-    async def refresh(self, refresh_token: str) -> Tokens:
+    async def refresh(self, refresh_token: str) -> OpenIdTokens:
         """Return new tokens, with the refresh token that is valid from now on.
 
         Raises:
@@ -166,7 +174,7 @@ class OpenIdClient:
         new = await self._tokens({"grant_type": "refresh_token", "refresh_token": refresh_token})
         if not self.proof(new).token:
             raise TokenError("login.id_token", "the provider renews neither the ID token nor a token for the gateway")
-        return Tokens(new.access_token, new.refresh_token or refresh_token, new.id_token)
+        return OpenIdTokens(new.access_token, new.refresh_token or refresh_token, new.id_token)
 
     @property
     def _parameters(self) -> dict[str, str]:
@@ -181,11 +189,11 @@ class OpenIdClient:
             except (TokenError, ProviderError) as error:
                 log.warning("a refresh token was not revoked: %s", error)
 
-    async def _tokens(self, form: dict[str, str]) -> Tokens:
+    async def _tokens(self, form: dict[str, str]) -> OpenIdTokens:
         # RFC 8707 names the resource in both requests.
         resource = {name: value for name, value in self._parameters.items() if name == "resource"}
         try:
-            tokens = msgspec.json.decode(await self._post("token_endpoint", form | resource), type=Tokens)
+            tokens = msgspec.json.decode(await self._post("token_endpoint", form | resource), type=OpenIdTokens)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise ProviderError(f"the provider did not answer with tokens: {error}") from None
         if not (tokens.access_token or tokens.id_token):
@@ -201,7 +209,9 @@ class OpenIdClient:
         else:
             form, headers = form | {"client_id": client} | ({"client_secret": self.secret} if self.secret else {}), {}
         try:
-            return await trio.to_thread.run_sync(fetch, address, self.pages.ca, urlencode(form).encode(), headers)
+            return await trio.to_thread.run_sync(
+                request_provider, address, self.pages.ca, urlencode(form).encode(), headers
+            )
         except ProviderRefusedError as error:
             raise TokenError("login.refused", str(error)) from None
 
@@ -214,7 +224,7 @@ class OpenIdClient:
 
     def _address(self, endpoint: str) -> str:
         address = str(self.document.get(endpoint, ""))
-        if not is_private_address(address):
+        if not is_https_or_loopback(address):
             raise ProviderError(f"{self.issuer} publishes no {endpoint} with https://")
         return address
 

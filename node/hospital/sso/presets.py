@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from node.config import GatewaySettings
-from node.hospital.sso.schemas import PagesSettings, is_scope
-from node.hospital.sso.tokens import PAGES_SCOPES, PeopleRules
+from node.hospital.sso.schemas import PagesSettings, is_smart_scope
+from node.hospital.sso.tokens import PAGES_SCOPES, UserTokenRules
 
 _ENTRA_ISSUER = re.compile(r"https://login\.microsoftonline\.com/([0-9a-f-]{36})/v2\.0")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Preset:
+class ProviderPreset:
     """The defaults for one kind of provider. ``{audience}`` and ``{client_id}`` stand for these settings.
 
     ``advice`` says, by claim, how that provider's administrator adds it.
@@ -30,8 +30,8 @@ class Preset:
     advice: Mapping[str, str] = field(default_factory=dict)
 
 
-PRESETS: Mapping[str, Preset] = {
-    "": Preset(
+PRESETS: Mapping[str, ProviderPreset] = {
+    "": ProviderPreset(
         scope=f"openid profile fhirUser {' '.join(PAGES_SCOPES)}",
         parameters={"aud": "{audience}", "prompt": "login", "max_age": "0"},
         role_claims=(),
@@ -39,7 +39,7 @@ PRESETS: Mapping[str, Preset] = {
         token_minutes=15,
     ),
     # Its ``sub`` differs between applications. Access tokens last 60 to 90 minutes, and ``iat`` may be 5 minutes early.
-    "entra": Preset(
+    "entra": ProviderPreset(
         scope="openid profile offline_access",
         parameters={"prompt": "login", "max_age": "0"},
         role_claims=("roles", "groups"),
@@ -52,7 +52,7 @@ PRESETS: Mapping[str, Preset] = {
         },
     ),
     # Claim rules apply only to the access token for a named resource. That token has no ``sub``.
-    "adfs": Preset(
+    "adfs": ProviderPreset(
         scope="openid",
         parameters={"resource": "{audience}", "prompt": "login"},
         role_claims=("role", "group"),
@@ -64,7 +64,7 @@ PRESETS: Mapping[str, Preset] = {
             "name": "add an issuance transform rule to the web API that sends Display-Name as the claim type name",
         },
     ),
-    "keycloak": Preset(
+    "keycloak": ProviderPreset(
         scope="openid profile",
         parameters={"prompt": "login", "max_age": "0"},
         role_claims=("realm_access.roles", "resource_access.{client_id}.roles", "groups"),
@@ -78,12 +78,12 @@ PRESETS: Mapping[str, Preset] = {
 }
 
 
-def people_rules(settings: GatewaySettings) -> PeopleRules:
+def user_token_rules(settings: GatewaySettings) -> UserTokenRules:
     """Return what the node requires of people's tokens."""
     preset = PRESETS[settings.preset]
     role_claims = _several(settings.role_claim) or preset.role_claims
     tenant = _ENTRA_ISSUER.fullmatch(settings.issuer)
-    return PeopleRules(
+    return UserTokenRules(
         issuer=settings.issuer,
         # Entra ID gives an API tokens of version 1 unless its manifest asks for version 2.
         other_issuers=(f"https://sts.windows.net/{tenant[1]}/",) if tenant else (),
@@ -96,11 +96,11 @@ def people_rules(settings: GatewaySettings) -> PeopleRules:
         scopes={**preset.scopes, **settings.scopes},
         requires_practitioner=not settings.preset,
         pages_client=settings.client_id,
-        pages_ask_for_scopes=any(map(is_scope, _scope(settings).split())),
+        pages_ask_for_scopes=any(map(is_smart_scope, _scope(settings).split())),
     )
 
 
-def pages_settings(settings: GatewaySettings, ca: str) -> PagesSettings:
+def staff_pages_settings(settings: GatewaySettings, ca: str) -> PagesSettings:
     """Return what the gateway needs to log people in. ``ca`` is the provider's private CA, as PEM."""
     audiences = _audiences(settings)
     usual = {name: value.format(audience=audiences[0]) for name, value in PRESETS[settings.preset].parameters.items()}

@@ -18,17 +18,17 @@ from joserfc.jwk import KeySet
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from node import http_client
-from node.config import GatewaySettings, is_private_address
+from node.config import GatewaySettings, is_https_or_loopback
 from node.home import Home
 from node.hospital.sso.tokens import (
     BY_PERSON,
     Login,
-    PeopleRules,
     TokenError,
-    UnconfirmedError,
+    UserinfoRequiredError,
+    UserTokenRules,
     check_token,
-    one_line,
-    read_keys,
+    parse_jwks,
+    sanitise_line,
 )
 
 log = logging.getLogger("caretrace.logins")
@@ -54,7 +54,7 @@ class ProviderRefusedError(ProviderError):
     """The provider has refused a grant or the client (RFC 6749, 5.2)."""
 
 
-class OtherIssuerError(ProviderError):
+class IssuerMismatchError(ProviderError):
     """The provider calls itself ``stated``, and the settings name another issuer."""
 
     def __init__(self, issuer: str, stated: object) -> None:
@@ -64,7 +64,7 @@ class OtherIssuerError(ProviderError):
 
 
 @dataclass(frozen=True, slots=True)
-class Provider:
+class ProviderMetadata:
     """What a provider publishes: its discovery document and its keys. ``ca`` is its private CA, as PEM.
 
     ``secret`` is that of the pages' client, if the provider signs ID tokens with it.
@@ -76,7 +76,7 @@ class Provider:
     secret: str = field(default="", repr=False)
 
 
-class Proof(NamedTuple):
+class LoginCredential(NamedTuple):
     """The token that proves a login. With an ID token comes the ``access_token`` for the provider's userinfo."""
 
     token: str
@@ -84,13 +84,15 @@ class Proof(NamedTuple):
     access_token: str = ""
 
 
-def check_login(proof: Proof, provider: Provider, rules: PeopleRules, now_s: float, userinfo: bytes = b"") -> Login:
+def check_login(
+    proof: LoginCredential, provider: ProviderMetadata, rules: UserTokenRules, now_s: float, userinfo: bytes = b""
+) -> Login:
     """Return the login that a token of this provider proves.
 
     Raises:
         TokenError: as for ``check_token``.
     """
-    rules = rules_for(provider, rules)
+    rules = add_access_token_issuer(provider, rules)
     return check_token(
         proof.token,
         provider.keys,
@@ -102,7 +104,7 @@ def check_login(proof: Proof, provider: Provider, rules: PeopleRules, now_s: flo
     )
 
 
-def fetch_userinfo(provider: Provider, proof: Proof) -> bytes:
+def fetch_userinfo(provider: ProviderMetadata, proof: LoginCredential) -> bytes:
     """Return what the provider says about the person of an ID token; empty if it has no userinfo endpoint.
 
     Raises:
@@ -110,23 +112,23 @@ def fetch_userinfo(provider: Provider, proof: Proof) -> bytes:
         ProviderError: it does not answer.
     """
     address = str(provider.document.get("userinfo_endpoint", ""))
-    if not (_BEARER.fullmatch(proof.access_token) and is_private_address(address)):
+    if not (_BEARER.fullmatch(proof.access_token) and is_https_or_loopback(address)):
         return b""
     try:
-        return fetch(address, provider.ca, headers={"Authorization": f"Bearer {proof.access_token}"})
+        return request_provider(address, provider.ca, headers={"Authorization": f"Bearer {proof.access_token}"})
     except ProviderRefusedError as error:
         raise TokenError("token.role", f"the ID token proves no role, and {error}") from None
     except ProviderError as error:
         raise ProviderError(f"the ID token proves no role, and {error}") from None
 
 
-def rules_for(provider: Provider, rules: PeopleRules) -> PeopleRules:
+def add_access_token_issuer(provider: ProviderMetadata, rules: UserTokenRules) -> UserTokenRules:
     """Add the issuer that AD FS names for its access tokens."""
     other = provider.document.get("access_token_issuer")
     return replace(rules, other_issuers=(*rules.other_issuers, other)) if other and isinstance(other, str) else rules
 
 
-def authority(ca: Path | None) -> str:
+def read_provider_ca(ca: Path | None) -> str:
     """Return the certificates of the provider's private CA as PEM; empty if it has none.
 
     Raises:
@@ -138,19 +140,19 @@ def authority(ca: Path | None) -> str:
         raise ProviderError(f"gateway.ca: {error}") from None
 
 
-def provider_of(home: Home, settings: GatewaySettings, *, needs_keys: bool = True) -> Provider:
+def fetch_provider_metadata(home: Home, settings: GatewaySettings, *, needs_keys: bool = True) -> ProviderMetadata:
     """Fetch the discovery document and the keys of the provider that the settings name.
 
     Raises:
         ProviderError: it does not answer in time, or its answer cannot be used.
     """
-    ca = authority(home.resolve(settings.ca) if settings.ca else None)
+    ca = read_provider_ca(home.resolve(settings.ca) if settings.ca else None)
     secret = _read_secret(home.resolve(settings.id_token_secret)) if settings.id_token_secret else ""
-    provider = replace(discover(settings.issuer, ca, needs_keys=needs_keys and not secret), secret=secret)
+    provider = replace(discover_provider(settings.issuer, ca, needs_keys=needs_keys and not secret), secret=secret)
     if settings.preset != "entra" or not settings.client_id:
         return provider
     # Entra ID publishes an application's own signing key only to those who name the application.
-    own = discover(settings.issuer, ca, f"?{urlencode({'appid': settings.client_id})}")
+    own = discover_provider(settings.issuer, ca, f"?{urlencode({'appid': settings.client_id})}")
     return replace(provider, keys=KeySet([*provider.keys, *own.keys]))
 
 
@@ -161,30 +163,30 @@ def _read_secret(file: Path) -> str:
         raise ProviderError(f"gateway.id_token_secret: cannot read {file}: {error.strerror}") from None
 
 
-def discover(issuer: str, ca: str = "", query: str = "", *, needs_keys: bool = True) -> Provider:
+def discover_provider(issuer: str, ca: str = "", query: str = "", *, needs_keys: bool = True) -> ProviderMetadata:
     """Fetch a provider's discovery document, and the keys at the address in it.
 
     Raises:
         ProviderError: it does not answer in time, or its answer cannot be used.
     """
-    document = fetch(f"{issuer.rstrip('/')}/.well-known/openid-configuration{query}", ca)
+    document = request_provider(f"{issuer.rstrip('/')}/.well-known/openid-configuration{query}", ca)
     try:
         found = msgspec.json.decode(document, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ProviderError(f"{issuer} has no discovery document: {error}") from None
     # Attack: a provider poses as another one (OpenID Connect Discovery, 4.3).
     if found.get("issuer") != issuer:
-        raise OtherIssuerError(issuer, found.get("issuer"))
+        raise IssuerMismatchError(issuer, found.get("issuer"))
     address = str(found.get("jwks_uri"))
-    if not is_private_address(address) or urlsplit(address).scheme != urlsplit(issuer).scheme:
+    if not is_https_or_loopback(address) or urlsplit(address).scheme != urlsplit(issuer).scheme:
         raise ProviderError(f"{issuer} publishes no https:// URL for its keys (jwks_uri)")
     try:
-        return Provider(found, read_keys(fetch(address, ca), needs_keys=needs_keys), ca)
+        return ProviderMetadata(found, parse_jwks(request_provider(address, ca), needs_keys=needs_keys), ca)
     except ValueError as error:
         raise ProviderError(f"the keys of {issuer}: {error}") from None
 
 
-def fetch(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
+def request_provider(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
     """Return the provider's response to a GET, or to a POST of ``form``. ``ca`` is a private CA as PEM, or empty.
 
     Raises:
@@ -194,10 +196,10 @@ def fetch(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, st
         tls = http_client.tls_context(ca) if url.startswith("https:") else None
         with http_client.send("GET" if form is None else "POST", url, headers or {}, form, tls, TIMEOUT_S) as answer:
             if answer.status < 300:
-                return http_client.body_of(answer, ANSWER_BYTES_MAX, TIMEOUT_S)
+                return http_client.read_body(answer, ANSWER_BYTES_MAX, TIMEOUT_S)
             kind = ProviderRefusedError if answer.status in (400, 401) else ProviderError
             raise kind(f"{url} answers with status {answer.status}{_reason_in(answer)}")
-    except http_client.TooLargeError as error:
+    except http_client.ResponseTooLargeError as error:
         raise ProviderError(f"{url} answers with {error}") from None
     except (OSError, HTTPException, ValueError) as error:
         if isinstance(cause := getattr(error, "reason", None), ssl.SSLCertVerificationError):
@@ -209,15 +211,15 @@ def fetch(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, st
 def _reason_in(answer: HTTPResponse) -> str:
     """Return what an error response says about its cause, after a colon; empty if it is no OAuth error."""
     try:
-        reason = oauth_error(msgspec.json.decode(answer.read(_ERROR_BYTES_MAX), type=dict[str, Any]))
+        reason = format_oauth_error(msgspec.json.decode(answer.read(_ERROR_BYTES_MAX), type=dict[str, Any]))
     except (OSError, HTTPException, ValueError, msgspec.DecodeError, RecursionError):
         return ""
     return reason and f": {reason}"
 
 
-def oauth_error(fields: Mapping[str, Any]) -> str:
+def format_oauth_error(fields: Mapping[str, Any]) -> str:
     """Return a provider's ``error`` and ``error_description`` (RFC 6749, 5.2) as one line for the log."""
-    texts = (one_line(fields.get(name), _REASON_LENGTH_MAX) for name in ("error", "error_description"))
+    texts = (sanitise_line(fields.get(name), _REASON_LENGTH_MAX) for name in ("error", "error_description"))
     return ": ".join(filter(None, texts))
 
 
@@ -235,15 +237,17 @@ _BY_OLD_KEYS = ("token.unknown_key", "token.signature")
 """Refusals that outdated keys can cause."""
 
 
-class KnownProvider:
+class CachedProvider:
     """Caches the provider's keys, and fetches them again when they may have changed."""
 
-    def __init__(self, fetch: Callable[[], Provider], rules: PeopleRules, wall_s: Callable[[], float]) -> None:
+    def __init__(
+        self, fetch: Callable[[], ProviderMetadata], rules: UserTokenRules, wall_s: Callable[[], float]
+    ) -> None:
         """Use ``fetch`` to ask the provider; it may block. ``wall_s`` is this machine's clock."""
         self._fetch = fetch
         self._rules = rules
         self._wall_s = wall_s
-        self._known: Provider | None = None
+        self._known: ProviderMetadata | None = None
         self._known_s = self._tried_s = -float("inf")
         self._problem = ""
         self._fetching = trio.Lock()
@@ -252,7 +256,7 @@ class KnownProvider:
         self._userinfo_threads = trio.CapacityLimiter(8)
         self._userinfos: dict[str, bytes] = {}
 
-    async def check(self, proof: Proof) -> Login:
+    async def check(self, proof: LoginCredential) -> Login:
         """Return the login that an access token proves, or an ID token of the pages.
 
         The provider's userinfo is asked once for each ID token that has no role, or is signed with the client's secret.
@@ -261,7 +265,7 @@ class KnownProvider:
             TokenError: the token is not valid.
             ProviderError: the provider's keys are not known, or its userinfo does not answer.
         """
-        with suppress(UnconfirmedError):
+        with suppress(UserinfoRequiredError):
             login = await self._check_token(proof)
             if not proof.is_id_token or (login.roles and self._rules.role_claims != (BY_PERSON,)):
                 return login
@@ -276,7 +280,7 @@ class KnownProvider:
             del self._userinfos[next(iter(self._userinfos))]
         return login
 
-    async def _check_token(self, proof: Proof) -> Login:
+    async def _check_token(self, proof: LoginCredential) -> Login:
         began_s = trio.current_time()
         known = await self.get()
         try:
@@ -295,7 +299,7 @@ class KnownProvider:
             detail = f"{error}; if the provider has new keys, the node can fetch them in {wait_s} s"
             raise TokenError(error.code, detail, wait_s) from None
 
-    async def get(self) -> Provider:
+    async def get(self) -> ProviderMetadata:
         """Return the provider's document and keys.
 
         Raises:
@@ -307,7 +311,7 @@ class KnownProvider:
             return await self._refreshed(self._known)
         return self._known
 
-    async def _refreshed(self, before: Provider | None) -> Provider:
+    async def _refreshed(self, before: ProviderMetadata | None) -> ProviderMetadata:
         async with self._fetching:
             if self._known is before and trio.current_time() - self._tried_s >= AGAIN_S:
                 self._tried_s = trio.current_time()

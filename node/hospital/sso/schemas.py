@@ -79,13 +79,13 @@ _SCOPE = re.compile(r"(patient|user|system)/(\*|[A-Z][A-Za-z]*)\.(read|write|\*|
 _ACTS = {"read": "rs", "write": "cud", "*": "cruds"}
 
 
-def is_scope(text: str) -> bool:
+def is_smart_scope(text: str) -> bool:
     """Tell whether a text is a SMART scope of version 1 or 2, without a filter."""
     found = _SCOPE.fullmatch(text)
     return found is not None and found[3] != ""
 
 
-def grants(scope: str, context: str, resource_type: str, act: str) -> bool:
+def scope_grants(scope: str, context: str, resource_type: str, act: str) -> bool:
     """Tell whether a SMART scope grants an interaction (one of ``cruds``) on a FHIR resource type.
 
     ``context`` is ``user`` for people and ``system`` for service clients. A scope with a filter, such as
@@ -196,7 +196,7 @@ class Who(msgspec.Struct, frozen=True, kw_only=True):
     def may(self, resource_type: str, act: str) -> bool:
         """Tell whether the scopes grant an interaction (one of ``cruds``) on a FHIR resource type."""
         context = "user" if self.is_person else "system"
-        return any(grants(scope, context, resource_type, act) for scope in self.scopes)
+        return any(scope_grants(scope, context, resource_type, act) for scope in self.scopes)
 
 
 class StaffLogin(msgspec.Struct, frozen=True, kw_only=True):
@@ -445,7 +445,7 @@ USUAL_HINT = None
 """Stands for the hint that the table of refusals has for a code, if it has one."""
 
 
-class Failure(Enum):
+class FailureKind(Enum):
     """The category of a failed request, which decides its HTTP status."""
 
     INVALID = auto()
@@ -460,7 +460,7 @@ class Failure(Enum):
     TIMED_OUT = auto()
 
 
-class LoginError(Exception):
+class SsoRequestError(Exception):
     """A request with a valid token has failed.
 
     ``code`` is stable, and ``detail`` gives the reason without any secret. ``field`` names the wrong argument, ``hint``
@@ -469,7 +469,7 @@ class LoginError(Exception):
 
     def __init__(
         self,
-        failure: Failure,
+        failure: FailureKind,
         code: str,
         detail: str,
         *,
@@ -490,25 +490,25 @@ class LoginError(Exception):
         self.facts = facts
 
 
-class Unread(NamedTuple):
+class FailedRead(NamedTuple):
     """Why one of several records is not read. ``transaction`` (hex) contains its refusal on the ledger."""
 
     record: str
-    error: LoginError
+    error: SsoRequestError
     transaction: str | None = None
 
 
-def typed(thing: IdKind, text: str, field: str) -> bytes:
+def parse_id_field(thing: IdKind, text: str, field: str) -> bytes:
     """Parse a complete id of one kind from a request's field."""
     try:
         return thing.parse(text)
     except DecodeError as error:
-        raise LoginError(Failure.INVALID, error.code, str(error), field=field) from None
+        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=field) from None
 
 
-def person(text: str, field: str) -> bytes:
+def parse_did_field(text: str, field: str) -> bytes:
     """Parse a DID from a request's field."""
     try:
         return parse_did(text)
     except DidError as error:
-        raise LoginError(Failure.INVALID, error.code, str(error), field=field) from None
+        raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=field) from None

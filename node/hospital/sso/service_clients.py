@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 
-from node.config import ConfigError, ProgramSettings
+from node.config import ConfigError, ServiceClientSettings
 from node.home import Home
-from node.hospital.sso.provider import KnownProvider, Proof
-from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, grants, is_scope
+from node.hospital.sso.provider import CachedProvider, LoginCredential
+from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, is_smart_scope, scope_grants
 from node.hospital.sso.tokens import (
     LEEWAY_S,
     Login,
@@ -26,8 +26,8 @@ from node.hospital.sso.tokens import (
     TokenError,
     decode_claims,
     is_audience,
-    read_keys,
-    read_signed,
+    parse_jwks,
+    parse_unverified_jwt,
     verify_signature,
 )
 
@@ -52,7 +52,7 @@ class TokenRequestError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
+class ServiceClient:
     """A service client in the settings: its public keys, and the scopes that its tokens may have."""
 
     keys: KeySet
@@ -60,7 +60,7 @@ class Program:
 
 
 @dataclass(frozen=True, slots=True)
-class ProgramLogin:
+class ServiceClientLogin:
     """A service client with a valid token."""
 
     client: str
@@ -69,19 +69,19 @@ class ProgramLogin:
     expires_s: int
 
 
-class Programs:
+class ServiceTokenIssuer:
     """Issues tokens to service clients, and finds the client for a token."""
 
-    def __init__(self, programs: Mapping[str, Program], token_url: str, wall_s: Callable[[], float]) -> None:
+    def __init__(self, programs: Mapping[str, ServiceClient], token_url: str, wall_s: Callable[[], float]) -> None:
         """Accept assertions with the audience ``token_url``; ``wall_s`` is this machine's clock."""
         self._programs = programs
         self._token_url = token_url
         self._wall_s = wall_s
         self._since_s = int(wall_s())
         self._used: dict[tuple[str, str], float] = {}
-        self._issued: dict[str, ProgramLogin] = {}
+        self._issued: dict[str, ServiceClientLogin] = {}
 
-    def find(self, token: str) -> ProgramLogin | None:
+    def find(self, token: str) -> ServiceClientLogin | None:
         """Return the service client that a token belongs to; None for any other kind of token.
 
         Raises:
@@ -115,48 +115,48 @@ class Programs:
         now_s = int(self._wall_s())
         self._issued = {token: login for token, login in self._issued.items() if login.expires_s > now_s}
         token = _ISSUED + secrets.token_urlsafe(_TOKEN_BYTES)
-        self._issued[token] = ProgramLogin(name, secrets.token_hex(16), scopes, now_s + TOKEN_S)
+        self._issued[token] = ServiceClientLogin(name, secrets.token_hex(16), scopes, now_s + TOKEN_S)
         return IssuedToken(access_token=token, token_type="bearer", expires_in=TOKEN_S, scope=" ".join(scopes))  # noqa: S106 - a type
 
     def _check(self, assertion: str) -> str:
         """Return the client that has signed an assertion. Each assertion can be used once."""
-        signed = read_signed(assertion)
+        signed = parse_unverified_jwt(assertion)
         claims = decode_claims(signed.payload, RegisteredClaims)
         program = self._programs.get(claims.iss)
         if program is None or claims.sub != claims.iss:
-            raise _no_client("iss and sub must both be the name of a client in gateway.programs")
+            raise _invalid_client("iss and sub must both be the name of a client in gateway.programs")
         verify_signature(signed, program.keys)
         if not is_audience((self._token_url,), claims.aud):
-            raise _no_client(f"aud must be {self._token_url}")
+            raise _invalid_client(f"aud must be {self._token_url}")
         now_s = self._wall_s()
         if claims.exp is None or claims.exp > now_s + ASSERTION_S_MAX + LEEWAY_S:
-            raise _no_client(f"exp must be at most {ASSERTION_S_MAX} s ahead")
+            raise _invalid_client(f"exp must be at most {ASSERTION_S_MAX} s ahead")
         if now_s > claims.exp + LEEWAY_S:
-            raise _no_client("it has expired; compare the clocks")
+            raise _invalid_client("it has expired; compare the clocks")
         if max(claims.iat or 0, claims.nbf or 0) > now_s + LEEWAY_S:
-            raise _no_client("it is not valid yet; compare the clocks")
-        self._take(claims.iss, claims.jti, claims.exp, claims.iat)
+            raise _invalid_client("it is not valid yet; compare the clocks")
+        self._mark_used(claims.iss, claims.jti, claims.exp, claims.iat)
         return claims.iss
 
-    def _take(self, name: str, jti: str, expires_s: float, made_s: float | None) -> None:
+    def _mark_used(self, name: str, jti: str, expires_s: float, made_s: float | None) -> None:
         """Mark an assertion as used. Attack: somebody who has seen it sends it again."""
         earliest_s = expires_s - ASSERTION_S_MAX - LEEWAY_S if made_s is None else made_s
         if earliest_s < self._since_s:
             # This node does not know which assertions were used before it started.
-            raise _no_client("it may be from before this node started: sign a new one, with iat")
+            raise _invalid_client("it may be from before this node started: sign a new one, with iat")
         if not jti:
-            raise _no_client("it has no jti")
+            raise _invalid_client("it has no jti")
         now_s = self._wall_s()
         self._used = {used: until_s for used, until_s in self._used.items() if until_s >= now_s}
         if (name, jti) in self._used:
-            raise _no_client("it was used before: sign a new one, with another jti")
+            raise _invalid_client("it was used before: sign a new one, with another jti")
         if sum(used[0] == name for used in self._used) >= TOKENS_EACH_MAX:
             detail = f"{name} has asked for {TOKENS_EACH_MAX} tokens within minutes; use those that are valid"
             raise TokenRequestError("temporarily_unavailable", detail)
         self._used[name, jti] = expires_s + LEEWAY_S
 
 
-def _no_client(detail: str) -> TokenRequestError:
+def _invalid_client(detail: str) -> TokenRequestError:
     return TokenRequestError("invalid_client", f"client_assertion: {detail}")
 
 
@@ -184,42 +184,42 @@ def _is_covered(scope: str, registered: tuple[str, ...]) -> bool:
     # Attack: a laboratory that may store records asks for more, and opens other hospitals' records or forges accesses.
     if scope in NAMED_SCOPES:
         return scope in registered
-    if not is_scope(scope):
+    if not is_smart_scope(scope):
         return False
     kind = scope.partition("/")[2].partition(".")[0]
-    acts = [act for act in _ACTS if grants(scope, "system", kind, act)]
-    return bool(acts) and all(any(grants(each, "system", kind, act) for each in registered) for act in acts)
+    acts = [act for act in _ACTS if scope_grants(scope, "system", kind, act)]
+    return bool(acts) and all(any(scope_grants(each, "system", kind, act) for each in registered) for act in acts)
 
 
-def load_programs(home: Home, settings: Mapping[str, ProgramSettings]) -> dict[str, Program]:
+def load_service_clients(home: Home, settings: Mapping[str, ServiceClientSettings]) -> dict[str, ServiceClient]:
     """Read the keys of the service clients in the settings.
 
     Raises:
         ConfigError: a file cannot be read or is not a public key, or a scope is not valid for service clients.
     """
-    return {name: _load_program(home, name, each) for name, each in settings.items()}
+    return {name: _load_client(home, name, each) for name, each in settings.items()}
 
 
-def _load_program(home: Home, name: str, settings: ProgramSettings) -> Program:
+def _load_client(home: Home, name: str, settings: ServiceClientSettings) -> ServiceClient:
     field = f"gateway.programs.{name}"
     for scope in settings.scopes:
-        if scope not in NAMED_SCOPES and not (is_scope(scope) and scope.startswith("system/")):
+        if scope not in NAMED_SCOPES and not (is_smart_scope(scope) and scope.startswith("system/")):
             detail = f"{field}.scopes: {scope!r} is not a SMART scope for service clients, such as system/*.c"
             raise ConfigError("config.invalid", detail, f"{field}.scopes")
     path = home.resolve(settings.keys)
     try:
         with path.open("rb") as file:
-            return Program(_read_public(file.read(KEY_FILE_BYTES_MAX)), settings.scopes)
+            return ServiceClient(_read_public(file.read(KEY_FILE_BYTES_MAX)), settings.scopes)
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise ConfigError("config.invalid", f"{field}.keys: {path}: {reason}", f"{field}.keys") from None
 
 
 def _read_public(data: bytes) -> KeySet:
-    if b"PRIVATE KEY" in data or any(key.is_private for key in (read_keys(data) if data.lstrip()[:1] == b"{" else ())):
+    if b"PRIVATE KEY" in data or any(key.is_private for key in (parse_jwks(data) if data.lstrip()[:1] == b"{" else ())):
         raise ValueError("this is a private key, which only the service client may have; use its public key")
     if data.lstrip()[:1] == b"{":
-        return read_keys(data)
+        return parse_jwks(data)
     try:
         key = load_pem_public_key(data)
     except (ValueError, JoseError):
@@ -232,15 +232,15 @@ def _read_public(data: bytes) -> KeySet:
 
 
 @dataclass(frozen=True, slots=True)
-class Authentication:
+class BearerAuthenticator:
     """Checks tokens. Without a ``provider``, only service clients can have one."""
 
-    provider: KnownProvider | None
-    programs: Programs
+    provider: CachedProvider | None
+    programs: ServiceTokenIssuer
 
     async def find_login(
         self, header: str, *, is_id_token: bool = False, access_token: str = ""
-    ) -> Login | ProgramLogin:
+    ) -> Login | ServiceClientLogin:
         """Return the person or service client whose token is in a request's ``Authorization`` header.
 
         ``is_id_token``: the pages for staff say that they send the ID token of their client. The
@@ -259,14 +259,14 @@ class Authentication:
             raise TokenError(
                 "token.issuer", "people cannot log in here: config.toml names no provider (gateway.issuer)"
             )
-        return await self.provider.check(Proof(token.strip(), is_id_token, access_token))
+        return await self.provider.check(LoginCredential(token.strip(), is_id_token, access_token))
 
 
-def may(login: Login | ProgramLogin, resource_type: str, acts: str) -> bool:
+def has_scope_for(login: Login | ServiceClientLogin, resource_type: str, acts: str) -> bool:
     """Tell whether a login's scopes grant one of these interactions on a FHIR type; without a type, on any."""
     context = "user" if isinstance(login, Login) else "system"
     return any(
-        grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
+        scope_grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
         for scope in login.scopes
         if scope not in NAMED_SCOPES
         for act in acts

@@ -15,26 +15,26 @@ from caretrace.protocol.emergency import ReviewCase, Vouch
 from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_envelope
 from node.config import GatewaySettings
-from node.hospital.access_log.login_journal import Signature, signatures_since
+from node.hospital.access_log.login_journal import StaffSigningEntry, signatures_since
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
-from node.hospital.sso.people import (
-    DAY_S,
-    LoginJournal,
-    People,
-    file_name,
-    why_no_role,
-)
+from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import (
-    Failure,
-    LoginError,
+    FailureKind,
+    SsoRequestError,
     StaffLogin,
 )
 from node.hospital.sso.tokens import (
     FRESH_LOGIN_S,
     Login,
     ScopeError,
-    require_fresh,
+    require_recent_login,
+)
+from node.hospital.sso.users import (
+    DAY_S,
+    LoginJournal,
+    UserEnrolment,
+    staff_key_file_name,
+    why_no_role,
 )
 from node.ledger.contracts.emergency import CASES
 from node.ledger.contracts.protocol import version_in_force
@@ -56,11 +56,16 @@ SIGNED_FOR: Mapping[str, tuple[str, ...]] = {
 _SIGNATURE_BYTES = 64
 
 
-class Offices:
+class StaffRoleAuthoriser:
     """Checks the requests that staff send to the operator's routes."""
 
     def __init__(
-        self, services: Services, settings: GatewaySettings, people: People, journal: LoginJournal, metrics: Metrics
+        self,
+        services: NodeServices,
+        settings: GatewaySettings,
+        people: UserEnrolment,
+        journal: LoginJournal,
+        metrics: Metrics,
     ) -> None:
         """Count the signatures of the last day in the journal, so that a restart does not reset the limit."""
         self._services = services
@@ -72,12 +77,12 @@ class Offices:
         self._signed = signatures_since(services.logins_folder, self._now_s() - DAY_S, secrets)
         self._signing = trio.Lock()
 
-    def of(self, login: Login) -> tuple[str, ...]:
+    def roles_of(self, login: Login) -> tuple[str, ...]:
         """Return a person's staff roles.
 
         Attack: an app that a clerk has logged in to uses its token to register patients. Only the pages' tokens count.
         """
-        if not self.is_of_pages(login):
+        if not self.is_staff_pages_token(login):
             return ()
         return tuple(sorted({office for role, office in self._settings.offices.items() if role in login.roles}))
 
@@ -86,22 +91,22 @@ class Offices:
 
         Raises:
             ScopeError: the token is not for the pages, or the person has neither a ledger role nor a staff role.
-            LoginError: they cannot be enrolled, or were revoked.
+            SsoRequestError: they cannot be enrolled, or were revoked.
         """
-        if not self.is_of_pages(login):
+        if not self.is_staff_pages_token(login):
             detail = f"the token is for the client {login.client!r}, which is not gateway.client_id in config.toml"
             raise ScopeError("token.client", detail)
-        offices = self.of(login)
+        offices = self.roles_of(login)
         if not (offices or login.role):
             raise ScopeError("token.role", f"{why_no_role(login)}, and neither has [gateway.offices]")
         reads = login.role in CLINICAL_ROLES or not offices
-        person, custodian = file_name(login.issuer, login.subject), self._services.custodian
+        person, custodian = staff_key_file_name(login.issuer, login.subject), self._services.custodian
         has_vouches = version_in_force(self._services.ledger.state) >= DECLARED[Vouch].since
         return StaffLogin(
             person=person,
             name=login.name or login.subject,
             member=custodian.member,
-            did=encode_did((await self._people.act(login)).did) if reads else None,
+            did=encode_did((await self._people.identify_with_keys(login)).did) if reads else None,
             role=login.role or None,
             offices=offices,
             may_open_emergency=login.role in EMERGENCY_ROLES,
@@ -110,16 +115,18 @@ class Offices:
             draft_key=hmac.digest(custodian.service_seed, f"CARETRACE/draft/1 {person}".encode(), "sha256").hex(),
         )
 
-    async def have_signed(self, login: Login, office: str, request: bytes, sign: Callable[[], Awaitable[bool]]) -> None:
+    async def authorise_signature(
+        self, login: Login, office: str, request: bytes, sign: Callable[[], Awaitable[bool]]
+    ) -> None:
         """Authorise the transaction in a ``/v1/sponsor`` request, run ``sign``, and on success record who asked.
 
         The signature must not leave the node before this has returned.
 
         Raises:
             ScopeError: the staff role may not have this transaction signed now.
-            LoginError: the request is malformed, the role has reached its limit, or the journal cannot be written.
+            SsoRequestError: the request is malformed, the role has reached its limit, or the journal cannot be written.
         """
-        call = _call_in(request)
+        call = _parse_transaction(request)
         if isinstance(call.arguments, ReviewCase):
             case = CASES.get(self._services.ledger.state, call.arguments.case)
             if case and (did := await self._people.find(login)) and did in (case.practitioner, case.second):
@@ -129,7 +136,7 @@ class Offices:
         async with self._signing:
             self._require_permitted(login, office, call)
             if await sign():
-                await self._note(login, office, call)
+                await self._record_signature(login, office, call)
 
     def _require_permitted(self, login: Login, office: str, call: Transaction) -> None:
         # The desk appoints only the parent of a child without a key. A court's guardian needs two hospitals' operators.
@@ -137,7 +144,7 @@ class Offices:
         if call.method.name not in SIGNED_FOR.get(office, ()) or is_of_court:
             raise ScopeError("office.not_permitted", f"the hospital does not sign {call.method.name} for the {office}")
         age_max_s = 60 * self._settings.desk_minutes if office == "desk" else FRESH_LOGIN_S
-        require_fresh(login, self._now_s(), "a signature in the hospital's name", age_max_s)
+        require_recent_login(login, self._now_s(), "a signature in the hospital's name", age_max_s)
         self._signed = [each for each in self._signed if each.time_s > self._now_s() - DAY_S]
         # A transaction that is signed twice counts once.
         others = {each.transaction: each.sub for each in self._signed if each.office == office}
@@ -154,23 +161,23 @@ class Offices:
         self._metrics.office_signatures_refused.inc()
         log.warning("refused a signature for %r at the %s: %s", login.subject, office, code)
         hint = "ask the node's operator to raise gateway.signatures_per_day, or to sign with caretrace web"
-        raise LoginError(Failure.NOT_PERMITTED, code, f"{detail} within 24 hours", hint=hint)
+        raise SsoRequestError(FailureKind.NOT_PERMITTED, code, f"{detail} within 24 hours", hint=hint)
 
-    async def _note(self, login: Login, office: str, call: Transaction) -> None:
+    async def _record_signature(self, login: Login, office: str, call: Transaction) -> None:
         now_s = self._now_s()
-        signature = Signature(
+        signature = StaffSigningEntry(
             time_s=now_s,
             office=office,
             sub=login.subject,
             name=login.name,
-            login=(await in_thread(self._journal.note, login, now_s)).hex(),
+            login=(await in_thread(self._journal.record_login, login, now_s)).hex(),
             method=call.method.name,
             transaction=call.id.hex(),
         )
-        await in_thread(self._journal.note_signature, signature)
+        await in_thread(self._journal.record_signature, signature)
         self._signed.append(signature)
 
-    def is_of_pages(self, login: Login) -> bool:
+    def is_staff_pages_token(self, login: Login) -> bool:
         """Tell whether a token is one of the pages for staff."""
         return bool(self._settings.client_id) and login.client == self._settings.client_id
 
@@ -178,12 +185,12 @@ class Offices:
         return self._services.wall_ms() // 1000
 
 
-def _call_in(request: bytes) -> Transaction:
+def _parse_transaction(request: bytes) -> Transaction:
     """Read the transaction in the body of ``POST /v1/sponsor``, with an empty signature in the member's place."""
     try:
         body, signatures = msgspec.msgpack.decode(request, type=tuple[bytes, list[bytes]])
         return decode_transaction(encode_envelope(body, (*signatures, bytes(_SIGNATURE_BYTES))))
     except (msgspec.DecodeError, DecodeError, RecursionError) as error:
-        raise LoginError(
-            Failure.INVALID, "bytes.malformed", f"the request has no valid transaction to sign: {error}"
+        raise SsoRequestError(
+            FailureKind.INVALID, "bytes.malformed", f"the request has no valid transaction to sign: {error}"
         ) from None

@@ -60,12 +60,12 @@ class ScopeError(TokenError):
     """A valid token that does not permit the request."""
 
 
-class UnconfirmedError(TokenError):
+class UserinfoRequiredError(TokenError):
     """An ID token that counts only together with the provider's userinfo."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PeopleRules:
+class UserTokenRules:
     """What people's tokens must say. ``presets`` makes these rules from the settings.
 
     Access tokens may name one of ``other_issuers``. ``roles`` maps the provider's roles to the ledger's, and ``scopes``
@@ -179,7 +179,7 @@ _SECRET_REGISTRY = JWSRegistry(algorithms=list(_SECRET_BYTES_MIN), strict_check_
 def check_token(
     token: str,
     keys: KeySet,
-    rules: PeopleRules,
+    rules: UserTokenRules,
     now_s: float,
     *,
     is_id_token: bool = False,
@@ -225,9 +225,9 @@ class PersonToken:
     Only ``check_token`` applies all of them.
     """
 
-    def __init__(self, token: str, rules: PeopleRules, *, is_id_token: bool, userinfo: bytes = b"") -> None:
+    def __init__(self, token: str, rules: UserTokenRules, *, is_id_token: bool, userinfo: bytes = b"") -> None:
         """Parse a token, and the provider's ``userinfo`` about its person."""
-        self.signed = read_signed(token)
+        self.signed = parse_unverified_jwt(token)
         self.claims = decode_claims(self.signed.payload, Claims)
         self.fields = decode_claims(self.signed.payload, dict[str, Any])
         self.client = self.claims.client or (rules.pages_client if is_id_token else "")
@@ -236,9 +236,9 @@ class PersonToken:
         if self.uses_secret:
             # Attack: the gateway knows that secret too, and invents a person or a role. So only userinfo states them.
             self._profile = self._profile if userinfo else {}
-            practitioner, extensions = one_line(self._profile.get("fhirUser")), self._profile.get("extensions")
+            practitioner, extensions = sanitise_line(self._profile.get("fhirUser")), self._profile.get("extensions")
             self.claims = replace(self.claims, name=None, fhir_user=practitioner, extensions=extensions)
-        self.name = one_line(self.claims.name) or one_line(self._profile.get("name"))
+        self.name = sanitise_line(self.claims.name) or sanitise_line(self._profile.get("name"))
         self._rules = rules
         self._is_id_token = is_id_token
         self._is_of_pages = bool(self.client) and self.client == rules.pages_client
@@ -319,7 +319,7 @@ class PersonToken:
         It includes the name of any claim but ``sub``. So a changed setting never gives somebody a colleague's key.
         """
         if self.uses_secret and not self._profile:
-            raise UnconfirmedError("token.subject", "the provider's userinfo has not confirmed who is logged in")
+            raise UserinfoRequiredError("token.subject", "the provider's userinfo has not confirmed who is logged in")
         name = self._rules.person_claim
         value = _claim(self._profile if self.uses_secret else self.fields, name)
         if type(value) not in (str, int) or not str(value).strip():
@@ -390,7 +390,7 @@ def _listed(claim: str | Sequence[str]) -> Sequence[str]:
     return (claim,) if isinstance(claim, str) else claim
 
 
-def require_fresh(login: Login, now_s: int, what: str, age_max_s: int = FRESH_LOGIN_S) -> None:
+def require_recent_login(login: Login, now_s: int, what: str, age_max_s: int = FRESH_LOGIN_S) -> None:
     """Check that a person has logged in just now. Attack: somebody uses an unlocked screen.
 
     Raises:
@@ -404,13 +404,13 @@ def require_fresh(login: Login, now_s: int, what: str, age_max_s: int = FRESH_LO
         raise ScopeError("token.old_login", detail)
 
 
-def one_line(claim: Any, length_max: int = NAME_LENGTH_MAX) -> str:
+def sanitise_line(claim: Any, length_max: int = NAME_LENGTH_MAX) -> str:
     """Return a provider's text on one line, as a staff list and a log accept it; empty if it is no text."""
     text = re.sub(r"[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]", " ", claim) if isinstance(claim, str) else ""
     return " ".join(text.split())[:length_max]
 
 
-def read_signed(token: str) -> CompactSignature:
+def parse_unverified_jwt(token: str) -> CompactSignature:
     """Parse a signed JWT without verifying its signature.
 
     Raises:
@@ -463,7 +463,7 @@ def _has_signed(key: Key, signed: CompactSignature, registry: JWSRegistry = _REG
         return False
 
 
-def read_keys(data: bytes, *, needs_keys: bool = True) -> KeySet:
+def parse_jwks(data: bytes, *, needs_keys: bool = True) -> KeySet:
     """Read a JWK set. Leave out keys that are too weak or do not fit ``ALGORITHMS``.
 
     Raises:

@@ -5,25 +5,25 @@ from collections.abc import Iterable
 
 from caretrace.answers import product as answers
 from caretrace.protocol.product_state import HOLDINGS, HoldingEntry, LotEntry, Runs, unit_count
-from node.hospital.supply_chain.serials import Serials, Unit
-from node.hospital.supply_chain.stock import Stock, StockStore
-from node.ledger.views.rendering import show_id, show_time_ms, show_time_s
+from node.hospital.supply_chain.serials import SerialListStore, Unit
+from node.hospital.supply_chain.stock import StockLocator, StockStore
+from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
 
 SERIALS_LISTED_MAX = 200
 
 
-class Arrivals:
+class IncomingGoods:
     """The goods that are in transit to this member, or here in closed containers. Prices are left out."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, serials: Serials, stock: Stock) -> None:
+    def __init__(self, ledger: Ledger, book: StockStore, serials: SerialListStore, stock: StockLocator) -> None:
         """Read only."""
         self._ledger = ledger
         self._book = book
         self._serials = serials
         self._stock = stock
 
-    def on_their_way(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
+    def shipments_in_transit(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
         """Return the shipments to this member that it can still receive, or else those from it, the oldest first."""
         state, time_ms, found = self._ledger.state, self._ledger.head.header.time_ms, []
         for shipment in self._book.shipments():
@@ -42,7 +42,7 @@ class Arrivals:
             for holding, entry in holdings
             if entry and entry.is_closed and self._stock.key_of(state, entry) and not self._stock.closed_around(entry)
         ]
-        shipments = [self._shipment(*each) for each in self.on_their_way() if each[1].stock or each[1].holdings]
+        shipments = [self._shipment(*each) for each in self.shipments_in_transit() if each[1].stock or each[1].holdings]
         return answers.Arrivals(shipments=shipments, containers=sorted(containers, key=lambda each: each.sscc or ""))
 
     def _shipment(self, shipment: bytes, entry: HoldingEntry) -> answers.ArrivingShipment:
@@ -50,10 +50,10 @@ class Arrivals:
         assert terms is not None, "the book lists the shipments whose terms it has"
         assert entry.transfer is not None, "it is on its way"
         return answers.ArrivingShipment(
-            shipment=show_id("holding", shipment),
+            shipment=format_id("holding", shipment),
             sender=terms.parties.sender,
-            time=show_time_s(terms.parties.time_s),
-            until=show_time_ms(entry.transfer.until_ms),
+            time=format_time_s(terms.parties.time_s),
+            until=format_time_ms(entry.transfer.until_ms),
             documents=list(terms.parties.documents),
             lines=self._lines([entry], SERIALS_LISTED_MAX),
             containers=[self._container(holding) for holding in entry.holdings],
@@ -83,7 +83,7 @@ class Arrivals:
             gtin=lot.gtin,
             product=self._book.product(lot.gtin),
             lot=lot.lot,
-            expires=show_time_s(lot.expiry_s),
+            expires=format_time_s(lot.expiry_s),
             packs=count,
             recalled_packs=sum(unit_count(self._stock.recalled(*each)) for each in parts),
             serials=sorted(filter(None, map(self._serials.printed, units))) if has_serials else None,

@@ -25,11 +25,18 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.transaction import calls_of, derived_id
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import RAW, PeerService, handlers_of
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.supply_chain.serials import Lists
-from node.hospital.supply_chain.stock import DELIVERY, Delivery, EarlierShipment, OutboxMessage, Stock, StockStore
-from node.ledger.contracts.entries import acts_for, present_name
+from node.hospital.member.peer_service import RAW, PeerService, collect_peer_handlers
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.supply_chain.serials import SerialListWorker
+from node.hospital.supply_chain.stock import (
+    DELIVERY,
+    EarlierShipment,
+    OutboxMessage,
+    ShipmentNotice,
+    StockLocator,
+    StockStore,
+)
+from node.ledger.contracts.entries import acts_for, current_member_name
 
 LEDGER_LAG_S = 10.0
 REPORT_SERIES_MAX = 4096
@@ -38,7 +45,7 @@ DONE = b"ok"
 log = logging.getLogger("caretrace.trade")
 
 
-class Share(Value, frozen=True):
+class RecalledUnitCounts(Value, frozen=True):
     """How many recalled units of a series a member holds, and how many it has dispensed."""
 
     series: Bytes32
@@ -46,27 +53,27 @@ class Share(Value, frozen=True):
     dispensed: Uint
 
 
-class Report(Value, frozen=True):
+class RecallStockReport(Value, frozen=True):
     """What a member has of a recalled lot."""
 
     lot: Bytes32
-    shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=REPORT_SERIES_MAX)]
+    shares: Annotated[tuple[RecalledUnitCounts, ...], msgspec.Meta(max_length=REPORT_SERIES_MAX)]
 
 
-REPORT: Form[Report] = Form(Report, 512 * 1024)
+REPORT: Form[RecallStockReport] = Form(RecallStockReport, 512 * 1024)
 KEY_SERVICE = PeerService("trade.key", RAW, RAW, timeout_s=10.0, logger=log.name)
 DELIVERY_SERVICE = PeerService("trade.delivery", DELIVERY, RAW, timeout_s=15.0, logger=log.name)
 REPORT_SERVICE = PeerService("trade.report", REPORT, RAW, timeout_s=15.0, logger=log.name)
 
 
-class Deliveries(Follower[bytes]):
+class PartnerMessageWorker(Worker[bytes]):
     """Sends messages to trading partners, and handles theirs. A job is the id of a shipment or of a lot."""
 
     name = "deliveries"
     retry_s = 5.0
     ends_node = True
 
-    def __init__(self, context: MemberContext, book: StockStore, stock: Stock, lists: Lists) -> None:
+    def __init__(self, context: MemberContext, book: StockStore, stock: StockLocator, lists: SerialListWorker) -> None:
         """Send and receive messages as the member."""
         super().__init__(context)
         self._book = book
@@ -80,7 +87,7 @@ class Deliveries(Follower[bytes]):
         return await trio.to_thread.run_sync(self._book.new_key)
 
     @DELIVERY_SERVICE.handler
-    async def on_delivery(self, peer: str, delivery: Delivery) -> bytes:
+    async def on_delivery(self, peer: str, delivery: ShipmentNotice) -> bytes:
         """Record a sender's message about a shipment to this member, if the ledger confirms it."""
         entry = await self._arrived(delivery.shipment)
         parties, state = delivery.terms.parties, self._context.state
@@ -93,7 +100,7 @@ class Deliveries(Follower[bytes]):
             log.warning("%s announced a shipment that does not match the ledger", peer)
             return b""
         inside = await trio.to_thread.run_sync(lambda: list(self._stock.inside([delivery.shipment])))
-        await self._lists.learn_from(peer, {stock.series for _, holding in inside for stock in holding.stock})
+        await self._lists.fetch_from_sender(peer, {stock.series for _, holding in inside for stock in holding.stock})
         await trio.to_thread.run_sync(self._note, delivery, inside)
         return DONE
 
@@ -106,26 +113,26 @@ class Deliveries(Follower[bytes]):
                     break
         return HOLDINGS.get(self._context.state, shipment)
 
-    def _note(self, delivery: Delivery, inside: Iterable[tuple[bytes, HoldingEntry]]) -> None:
+    def _note(self, delivery: ShipmentNotice, inside: Iterable[tuple[bytes, HoldingEntry]]) -> None:
         lineage = [delivery.shipment, *(each.shipment for each in delivery.lineage)]
         labels = {label.holding: label.sscc for label in delivery.labels}
         for holding, entry in inside:
             series = [stock.series for stock in entry.stock]
-            self._book.note_holding(holding, series, lineage, labels.get(holding))
+            self._book.record_holding(holding, series, lineage, labels.get(holding))
         # Record the terms last: from then on the shipment can be received, and receiving needs the holdings.
         state = self._context.state
         earlier = [
             each for each in delivery.lineage if not acts_for(self._context.member, each.terms.parties.receiver, state)
         ]
-        self._book.note_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
+        self._book.record_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
 
     @override
-    def keys_in(self, block: CommittedBlock) -> list[bytes]:
+    def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
         """Return the new shipments. The ledger does not say which of them are this member's."""
         return [derived_id(each.id) for each in calls_of(block.transactions, Ship, SendBack)]
 
     @override
-    async def keys_due(self) -> list[bytes]:
+    async def pending_jobs(self) -> list[bytes]:
         """Return the subjects of all stored messages."""
         return [each.subject for each in self._book.outgoing()]
 
@@ -136,7 +143,7 @@ class Deliveries(Follower[bytes]):
         for each in self._book.outgoing():
             if each.subject in subjects:
                 if await self._is_finished(each):
-                    self._book.note_sent(each.number)
+                    self._book.remove_from_outbox(each.number)
                 else:
                     unfinished.append(each.subject)
         return unfinished
@@ -155,13 +162,13 @@ class Deliveries(Follower[bytes]):
         return answer == DONE or (answer is not None and is_late)
 
     async def _send(self, service: PeerService[Any, bytes], member: str, payload: bytes) -> bytes | None:
-        member = present_name(member, self._context.state)
+        member = current_member_name(member, self._context.state)
         if member == self._context.member:
-            return await handlers_of(self)[service.name](member, payload)
-        return await service.ask(self._context.peers, member, service.request_form.decode(payload))
+            return await collect_peer_handlers(self)[service.name](member, payload)
+        return await service.try_request(self._context.peers, member, service.request_form.decode(payload))
 
     @REPORT_SERVICE.handler
-    async def on_report(self, peer: str, report: Report) -> bytes:
+    async def on_report(self, peer: str, report: RecallStockReport) -> bytes:
         """Record how much a member has of a lot that this member has recalled or oversees."""
         lot = LOTS.get(self._context.state, report.lot)
         state = self._context.state
@@ -169,5 +176,5 @@ class Deliveries(Follower[bytes]):
             acts_for(self._context.member, lot.member, state) or self._context.member in REGULATORS.get(state)
         ):
             return b""
-        await trio.to_thread.run_sync(self._book.note_report, report.lot, peer, encode(report))
+        await trio.to_thread.run_sync(self._book.record_report, report.lot, peer, encode(report))
         return DONE

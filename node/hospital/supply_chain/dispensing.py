@@ -30,25 +30,25 @@ from caretrace.protocol.product_state import LOTS, REGULATORS, SERIES, UNITS, Ru
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import Follower
-from node.hospital.supply_chain.operations import Mistakes
-from node.hospital.supply_chain.sending import Sending, Settlement, Submission
+from node.hospital.member.workers import Worker
+from node.hospital.supply_chain.operations import UndoService
+from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import Unit, is_placeholder
 from node.hospital.supply_chain.stock import (
     SALT_BYTES,
-    Handover,
     Pack,
-    Recipient,
-    Stock,
+    PackRecipient,
+    PharmacyHandover,
+    StockLocator,
     StockStore,
     TradeError,
-    in_calls,
+    chunk_runs,
+    consecutive_runs,
     runs_by_series,
-    runs_of,
 )
 from node.ledger.contracts.entries import acts_for
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.views.product import show_verdict
+from node.ledger.views.product import show_unit_verdict
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.trade")
@@ -72,10 +72,12 @@ def patient_commitment(patient: bytes, salt: bytes) -> bytes:
     return tagged_digest(b"CARETRACE/patient/1", patient, salt)
 
 
-class Counter:
+class DispensingService:
     """Dispenses, takes back, decommissions, quarantines and recalls packs for one member."""
 
-    def __init__(self, member: str, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending) -> None:
+    def __init__(
+        self, member: str, ledger: Ledger, book: StockStore, stock: StockLocator, sending: TransactionSubmitter
+    ) -> None:
         """Act for ``member``: find packs with ``stock``, and submit transactions with ``sending``."""
         self._member = member
         self._ledger = ledger
@@ -100,18 +102,22 @@ class Counter:
         commitment = patient_commitment(patient, salt)
 
         async def note(_tx_id: bytes) -> None:
-            if self._book.given(commitment) is None:
-                given = Recipient(patient, salt, *unit)
-                self._book.note_patient(commitment, given)
+            if self._book.recipient_of(commitment) is None:
+                given = PackRecipient(patient, salt, *unit)
+                self._book.record_recipient(commitment, given)
                 if implanted_by is not None:
-                    self._book.note_implants(implanted_by, [(commitment, given)])
-                    self._book.note_scanned([] if is_placeholder(pack.serial) else [commitment])
+                    self._book.record_implants(implanted_by, [(commitment, given)])
+                    self._book.mark_scanned([] if is_placeholder(pack.serial) else [commitment])
 
         call = Dispense(held.holding, unit.series, unit.number, commitment)
         if given_s is not None and version_in_force(self._ledger.state) >= 3:
             late = DispenseLate(held.holding, unit.series, unit.number, commitment, given_s)
-            return Submission(await self._sending.as_holder("product.dispense/2", late, [held.key], note), held.holding)
-        return Submission(await self._sending.as_holder("product.dispense", call, [held.key], note), held.holding)
+            return Submission(
+                await self._sending.submit_as_holder("product.dispense/2", late, [held.key], note), held.holding
+            )
+        return Submission(
+            await self._sending.submit_as_holder("product.dispense", call, [held.key], note), held.holding
+        )
 
     async def issue(self, packs: Sequence[Pack], ward: str) -> list[Submission]:
         """Dispense packs to a ward. All are checked first, so that one unusable pack stops the others too.
@@ -138,14 +144,14 @@ class Counter:
             raise refused[0]
         return done
 
-    def give_part(self, pack: Pack, patient: bytes) -> None:
+    def dispense_partially(self, pack: Pack, patient: bytes) -> None:
         """Record that a patient got a part of a pack, so that a recall finds them. The pack stays here.
 
         Raises:
             TradeError: this member does not hold the pack, or it may not be dispensed.
         """
         self.check_usable(pack)
-        self._book.note_part(*self._stock.unit(pack), patient)
+        self._book.record_partial_dispensing(*self._stock.unit(pack), patient)
 
     def check_usable(self, pack: Pack) -> None:
         """Check a pack as the ledger does before it is dispensed.
@@ -157,7 +163,7 @@ class Counter:
         held = self._stock.holding_of(unit)
         if held.entry.is_closed:
             raise TradeError("product.in_container", f"take {pack} out of its container first", "serial")
-        shown = show_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
+        shown = show_unit_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
         if (code := _REFUSALS.get(shown.verdict)) is not None:
             raise TradeError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
 
@@ -170,9 +176,9 @@ class Counter:
         unit, holder = self._stock.unit(pack), self.dispensed_by(pack)
 
         async def note(tx_id: bytes) -> None:
-            self._book.note_holding(derived_id(tx_id), [unit.series])
+            self._book.record_holding(derived_id(tx_id), [unit.series])
 
-        tx_id = await self._sending.as_holder("product.take_back", TakeBack(*unit), [holder], note)
+        tx_id = await self._sending.submit_as_holder("product.take_back", TakeBack(*unit), [holder], note)
         return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
 
     def dispensed_by(self, pack: Pack) -> bytes:
@@ -194,13 +200,15 @@ class Counter:
         """
         done = []
         found = await trio.to_thread.run_sync(self._stock.parts, packs)
-        parts = [(replace(each, runs=some), key) for each, key in found for some in in_calls(each.runs)]
+        parts = [(replace(each, runs=some), key) for each, key in found for some in chunk_runs(each.runs)]
         for part, key in parts:
 
             async def note(tx_id: bytes, part: Part = part) -> None:
-                self._book.note_ending(derived_id(tx_id), part.series, part.runs)
+                self._book.record_decommissioning(derived_id(tx_id), part.series, part.runs)
 
-            tx_id = await self._sending.as_holder("product.decommission", Decommission(part, ending), [key], note)
+            tx_id = await self._sending.submit_as_holder(
+                "product.decommission", Decommission(part, ending), [key], note
+            )
             done.append(Submission(tx_id, part.holding))
         return done
 
@@ -220,11 +228,11 @@ class Counter:
             raise TradeError("product.not_holder", "this member has shipped it, and nobody has received it", "serial")
         held = self._stock.find(unit, arriving=True)
         if held is None:
-            return Submission(await self._sending.in_own_name("product.scan", Scan(None, *unit)))
+            return Submission(await self._sending.submit_as_member("product.scan", Scan(None, *unit)))
         call = Scan(held.holding, *unit)
-        return Submission(await self._sending.as_holder("product.scan", call, [held.key]), held.holding)
+        return Submission(await self._sending.submit_as_holder("product.scan", call, [held.key]), held.holding)
 
-    async def put_aside(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
+    async def quarantine(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
         """Put packs into quarantine: those that are held here, or any of a lot that this member makes or oversees.
 
         Raises:
@@ -237,12 +245,12 @@ class Counter:
         new = [(place, series, without(runs, self._series(series).quarantined)) for place, series, runs in named]
         done = []
         for place, series, runs in new if any(runs for *_, runs in new) else named:
-            for some in in_calls(runs):
+            for some in chunk_runs(runs):
                 call = Quarantine(None if place is None else place[0], series, some, reason)
                 if place is None:
-                    tx_id = await self._sending.in_own_name("product.quarantine", call)
+                    tx_id = await self._sending.submit_as_member("product.quarantine", call)
                 else:
-                    tx_id = await self._sending.as_holder("product.quarantine", call, [place[1]])
+                    tx_id = await self._sending.submit_as_holder("product.quarantine", call, [place[1]])
                 done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
@@ -251,7 +259,7 @@ class Counter:
         places: dict[tuple[tuple[bytes, bytes] | None, bytes], list[int]] = defaultdict(list)
         for unit in map(self._stock.unit, packs):
             places[self._place_to_put_aside(unit), unit.series].append(unit.number)
-        return [(place, series, runs_of(numbers)) for (place, series), numbers in places.items()]
+        return [(place, series, consecutive_runs(numbers)) for (place, series), numbers in places.items()]
 
     def _place_to_put_aside(self, unit: Unit) -> tuple[bytes, bytes] | None:
         """Return the holding of a unit and its key; None if this member has to act in its own name.
@@ -280,7 +288,7 @@ class Counter:
         Raises:
             TradeError: this node rejects the transaction.
         """
-        return Submission(await self._sending.in_own_name("product.resolve", Resolve(quarantine, finding)))
+        return Submission(await self._sending.submit_as_member("product.resolve", Resolve(quarantine, finding)))
 
     async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Submission]:
         """Recall a lot, or only some packs of it, as its maker or a regulator.
@@ -291,13 +299,15 @@ class Counter:
             TradeError: one of the packs was never commissioned.
         """
         if not packs or is_placeholder(packs[0].serial):
-            return [Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, None, (), level)))]
+            return [
+                Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, None, (), level)))
+            ]
         named = await trio.to_thread.run_sync(lambda: runs_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
         return [
-            Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, series, some, level)))
+            Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, series, some, level)))
             for series, runs in (new if any(new.values()) else named).items()
-            for some in in_calls(runs)
+            for some in chunk_runs(runs)
         ]
 
 
@@ -310,7 +320,7 @@ WARD = "Counter"
 REPORT_EVERY_S = 10
 
 
-class Handovers(Follower[Unit]):
+class PharmacyHandoverWorker(Worker[Unit]):
     """Records what pharmacists dispense and undo. Their DIDs stay in the stock store, off the ledger.
 
     Attributes:
@@ -325,10 +335,10 @@ class Handovers(Follower[Unit]):
         self,
         context: MemberContext,
         book: StockStore,
-        stock: Stock,
-        counter: Counter,
-        mistakes: Mistakes,
-        settlement: Settlement,
+        stock: StockLocator,
+        counter: DispensingService,
+        mistakes: UndoService,
+        settlement: CommitWaiter,
     ) -> None:
         """Dispense with ``counter``, and undo with ``mistakes``."""
         super().__init__(context)
@@ -347,7 +357,7 @@ class Handovers(Follower[Unit]):
             TradeError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
         unit, recipient = self._stock.unit(pack), patient or self._book.ward(WARD)
-        noted = Handover(
+        noted = PharmacyHandover(
             gtin=pack.gtin,
             serial=pack.serial,
             series=unit.series,
@@ -358,11 +368,11 @@ class Handovers(Follower[Unit]):
             recipient=recipient,
         )
         if later:
-            self._book.note_handover(noted)
-            self.want(unit)
+            self._book.record_handover(noted)
+            self.enqueue(unit)
             return
         done = await self._counter.dispense(pack, recipient)
-        self._book.note_handover(replace(noted, tx_id=done.transaction))
+        self._book.record_handover(replace(noted, tx_id=done.transaction))
         await self._settlement.wait_for(done.transaction)
 
     async def undo(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
@@ -372,7 +382,7 @@ class Handovers(Follower[Unit]):
             TradeError: this member has not dispensed it, or the ledger refused it or did not answer in time.
         """
         unit = self._stock.unit(pack)
-        noted = Handover(
+        noted = PharmacyHandover(
             gtin=pack.gtin,
             serial=pack.serial,
             series=unit.series,
@@ -388,13 +398,13 @@ class Handovers(Follower[Unit]):
                 dispensing = self._own_dispensing(unit)
                 self._book.close_handover(unit, dispensing or b"")
                 if dispensing is None:
-                    self._book.note_handover(noted)
+                    self._book.record_handover(noted)
                     return
         for done in await self._mistakes.undo([pack]):
-            self._book.note_handover(replace(noted, tx_id=done.transaction))
+            self._book.record_handover(replace(noted, tx_id=done.transaction))
             await self._settlement.wait_for(done.transaction)
 
-    def current(self, unit: Unit) -> Handover | None:
+    def current(self, unit: Unit) -> PharmacyHandover | None:
         """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
         return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
@@ -404,7 +414,7 @@ class Handovers(Follower[Unit]):
         return dispensed.transaction if dispensed is not None and self._book.is_own(dispensed.holder) else None
 
     @override
-    async def keys_due(self) -> list[Unit]:
+    async def pending_jobs(self) -> list[Unit]:
         """Return the packs that were dispensed while offline, and that the ledger has neither accepted nor refused."""
         return [Unit(each.series, each.number) for each in self._book.unreported() if each.refusal is None]
 
@@ -416,9 +426,9 @@ class Handovers(Follower[Unit]):
                 for each in self._book.unreported(unit):  # It may have been undone meanwhile.
                     if each.refusal is None and self.is_connected():
                         await self._report(each, unit)
-        return {*await self.keys_due()}
+        return {*await self.pending_jobs()}
 
-    async def _report(self, handover: Handover, unit: Unit) -> None:
+    async def _report(self, handover: PharmacyHandover, unit: Unit) -> None:
         pack = Pack(handover.gtin, handover.serial)
         try:
             # An earlier attempt may have been committed after its time limit.
@@ -431,11 +441,11 @@ class Handovers(Follower[Unit]):
             )
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
                 self._book.close_handover(unit, None, error.code)
-                self._book.note_part(*unit, handover.recipient)  # A recall must still find the patient.
+                self._book.record_partial_dispensing(*unit, handover.recipient)  # A recall must still find the patient.
         if dispensing := self._own_dispensing(unit):
             booked = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-            given = booked and self._book.given(booked.patient)
+            given = booked and self._book.recipient_of(booked.patient)
             if not given or given.patient != handover.recipient:
                 # Somebody else has booked the pack out meanwhile. A recall must still find who really got it.
-                self._book.note_part(*unit, handover.recipient)
+                self._book.record_partial_dispensing(*unit, handover.recipient)
             self._book.close_handover(unit, dispensing)

@@ -25,18 +25,18 @@ from caretrace.protocol.product import Gtin, LotNumber, LotRecalled, lot_id, uni
 from caretrace.protocol.product_state import LOTS, SERIES, UNITS, Dispensing, holds
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService, or_empty
-from node.hospital.records.record_search import Listings, wait_until_noted
-from node.hospital.supply_chain.dispensing import Counter, patient_commitment
+from node.hospital.member.peer_service import RAW, PeerService, optional_codec
+from node.hospital.records.record_search import ListingLogger, wait_until_listing_logged
+from node.hospital.supply_chain.dispensing import DispensingService, patient_commitment
 from node.hospital.supply_chain.lot_stock import LotStock
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import Serials, Unit
-from node.hospital.supply_chain.stock import LotImplant, Pack, Recipient, StockStore, TradeError, check_expiry
-from node.ledger.contracts.access_decisions import standing_consents
+from node.hospital.supply_chain.serials import SerialListStore, Unit
+from node.hospital.supply_chain.stock import LotImplant, Pack, PackRecipient, StockStore, TradeError, check_expiry
+from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import MEMBERS, acts_for
-from node.ledger.contracts.policy import Request, decide
+from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 
 IMPLANTS_TIMEOUT_S = 15.0
 IMPLANTS_MAX = 1024
@@ -46,7 +46,7 @@ _AT_MOST = msgspec.Meta(max_length=IMPLANTS_MAX)
 log = logging.getLogger("caretrace.trade")
 
 
-class Opening(Value, frozen=True):
+class ImplantCommitmentOpening(Value, frozen=True):
     """A patient's device, and the salt of the commitment to this patient on the ledger."""
 
     series: Bytes32
@@ -54,7 +54,7 @@ class Opening(Value, frozen=True):
     salt: Bytes16
 
 
-class LotNote(Value, frozen=True):
+class LotOnlyImplant(Value, frozen=True):
     """A device of which only the lot is known, and when that was recorded."""
 
     gtin: Gtin
@@ -62,23 +62,25 @@ class LotNote(Value, frozen=True):
     time_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 47)]
 
 
-class ImplantNotes(Value, frozen=True):
+class ImplantDetails(Value, frozen=True):
     """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot."""
 
     scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
-    by_lot: Annotated[tuple[LotNote, ...], _AT_MOST]
+    by_lot: Annotated[tuple[LotOnlyImplant, ...], _AT_MOST]
 
 
-OPENINGS: Form[tuple[Opening, ...]] = Form(Annotated[tuple[Opening, ...], _AT_MOST], 80 * IMPLANTS_MAX)
-NOTES: Form[ImplantNotes] = Form(ImplantNotes, 100 * IMPLANTS_MAX)
-IMPLANTS_SERVICE = PeerService("trade.implants", RAW, or_empty(OPENINGS), IMPLANTS_TIMEOUT_S, logger=log.name)
-NOTES_SERVICE = PeerService("trade.implant_notes", RAW, or_empty(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
+OPENINGS: Form[tuple[ImplantCommitmentOpening, ...]] = Form(
+    Annotated[tuple[ImplantCommitmentOpening, ...], _AT_MOST], 80 * IMPLANTS_MAX
+)
+NOTES: Form[ImplantDetails] = Form(ImplantDetails, 100 * IMPLANTS_MAX)
+IMPLANTS_SERVICE = PeerService("trade.implants", RAW, optional_codec(OPENINGS), IMPLANTS_TIMEOUT_S, logger=log.name)
+NOTES_SERVICE = PeerService("trade.implant_notes", RAW, optional_codec(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
 
 
 def _may_follow(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
     """Tell whether a patient's consents let a member keep a list of their devices: ``share`` for patient safety."""
-    wish = replace(Request.of_member(member, action="share", purpose="PATSFTY", time_s=time_s), category="device")
-    return decide(standing_consents(state, patient, wish), wish).is_permitted
+    wish = replace(PolicyRequest.of_member(member, action="share", purpose="PATSFTY", time_s=time_s), category="device")
+    return evaluate_consents(applicable_consents(state, patient, wish), wish).is_permitted
 
 
 class Implant(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,17 +100,17 @@ class Implant(msgspec.Struct, frozen=True, kw_only=True):
     is_named_by_recall: bool = False
 
 
-class Implants:
+class ImplantRegistry:
     """The implants that a member tracks."""
 
     def __init__(
         self,
         context: MemberContext,
         book: StockStore,
-        serials: Serials,
+        serials: SerialListStore,
         lots: LotStock,
-        counter: Counter,
-        listings: Listings,
+        counter: DispensingService,
+        listings: ListingLogger,
     ) -> None:
         """Track implants for the member."""
         self._context = context
@@ -127,7 +129,7 @@ class Implants:
         self._check_consent(patient)
         return await self._counter.dispense(pack, patient, implanted_by=self._context.member)
 
-    def note_by_lot(self, gtin: str, lot: str, expiry: str | None, patient: bytes) -> None:
+    def record_by_lot(self, gtin: str, lot: str, expiry: str | None, patient: bytes) -> None:
         """Record that a patient has one device of a lot, whose serial number is unknown. Nothing is dispensed.
 
         Raises:
@@ -148,13 +150,13 @@ class Implants:
         return bool(noted)
 
     def _check_consent(self, patient: bytes) -> None:
-        if not self.is_named(patient):
+        if not self.has_tracking_consent(patient):
             raise TradeError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
 
     def _may_know(self, patient: bytes, member: str) -> bool:
         return _may_follow(self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000)
 
-    async def follow(self, patient: bytes, hospital: str) -> bool:
+    async def import_from_hospital(self, patient: bytes, hospital: str) -> bool:
         """Ask another hospital which devices it has implanted in a patient, and track them.
 
         Return whether it also sent its ``ImplantDetails``. Releases up to 0.5.0 have none.
@@ -163,7 +165,7 @@ class Implants:
             TradeError: the patient does not permit it, the hospital does not answer, or the ledger contradicts it.
         """
         self._check_consent(patient)
-        await self._listings.note(patient, None)
+        await self._listings.log_listing(patient, None)
         try:
             openings = await IMPLANTS_SERVICE.request(self._context.peers, hospital, patient)
         except (PeerUnreachableError, DecodeError) as error:
@@ -172,51 +174,51 @@ class Implants:
             why = "its ledger lacks the consent, or the audit entry for this request. Try again in a minute"
             raise TradeError("product.not_told", f"{hospital}: {why}", "from")
         found = {
-            patient_commitment(patient, each.salt): Recipient(patient, each.salt, each.series, each.number)
+            patient_commitment(patient, each.salt): PackRecipient(patient, each.salt, each.series, each.number)
             for each in openings
         }
         # Check each device on the ledger, because the hospital may be wrong or lie.
         if not all(self._dispensing(commitment, given) for commitment, given in found.items()):
             raise TradeError("product.not_told", f"{hospital} reported implants that do not match the ledger", "from")
-        self._book.note_implants(hospital, found.items())
-        notes = await NOTES_SERVICE.ask(self._context.peers, hospital, patient)
+        self._book.record_implants(hospital, found.items())
+        notes = await NOTES_SERVICE.try_request(self._context.peers, hospital, patient)
         if notes is None:
             return False
-        self._book.note_scanned(found.keys() & set(notes.scanned))
+        self._book.mark_scanned(found.keys() & set(notes.scanned))
         self._book.change_lot_implants(
             remove=[each for each in self._book.lot_implants(patient) if each.hospital == hospital],
             add=[LotImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in notes.by_lot],
         )
         return True
 
-    def _dispensing(self, commitment: bytes, given: Recipient) -> Dispensing | None:
+    def _dispensing(self, commitment: bytes, given: PackRecipient) -> Dispensing | None:
         """Return how a device was dispensed to a patient; None if this patient does not have it (any more)."""
         dispensed = UNITS.get(self._context.state, unit_id(given.series, given.number)).dispensed
         return dispensed if dispensed is not None and dispensed.patient == commitment else None
 
     @IMPLANTS_SERVICE.handler
-    async def on_request(self, peer: str, patient: bytes) -> tuple[Opening, ...] | None:
+    async def on_request(self, peer: str, patient: bytes) -> tuple[ImplantCommitmentOpening, ...] | None:
         """Tell another hospital which devices a patient got here. Without the patient's permission, tell it nothing."""
         if not await self._may_tell(peer, patient):
             return None
-        return tuple(Opening(each.series, each.number, each.salt) for each in self._own(patient).values())[
-            :IMPLANTS_MAX
-        ]
+        return tuple(
+            ImplantCommitmentOpening(each.series, each.number, each.salt) for each in self._own(patient).values()
+        )[:IMPLANTS_MAX]
 
     @NOTES_SERVICE.handler
-    async def on_notes_request(self, peer: str, patient: bytes) -> ImplantNotes | None:
+    async def on_notes_request(self, peer: str, patient: bytes) -> ImplantDetails | None:
         """Tell another hospital which serial numbers were scanned, and which devices are known only by lot."""
         if not await self._may_tell(peer, patient):
             return None
         scanned = tuple(filter(self._book.is_scanned, self._own(patient)))
         by_lot = tuple(
-            LotNote(each.gtin, each.lot, each.time_ms)
+            LotOnlyImplant(each.gtin, each.lot, each.time_ms)
             for each in self._book.lot_implants(patient)
             if self._is_own(each.hospital)
         )
-        return ImplantNotes(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
+        return ImplantDetails(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
 
-    def _own(self, patient: bytes) -> dict[bytes, Recipient]:
+    def _own(self, patient: bytes) -> dict[bytes, PackRecipient]:
         return {
             commitment: given
             for series in self._book.implanted_series(patient)
@@ -244,7 +246,7 @@ class Implants:
             return await self._context.commits.wait_above(height - 1) >= height
 
         member = MEMBERS.get(self._context.state, peer)
-        is_noted = member is not None and await wait_until_noted(
+        is_noted = member is not None and await wait_until_listing_logged(
             self._context.ledger, patient, member.organisation_key, self._context.wall_ms, reach, IMPLANTS_TIMEOUT_S / 2
         )
         return is_noted and self._may_know(patient, peer)
@@ -262,7 +264,7 @@ class Implants:
             is_certain = level is not None or (each.is_scanned and each.is_named_by_recall)
             is_possible = not is_certain and not each.is_scanned and (each.is_named_by_recall or has_recalled_packs)
             if is_certain or is_possible or not recalled:
-                named = encode_did(each.patient) if self.is_named(each.patient) else None
+                named = encode_did(each.patient) if self.has_tracking_consent(each.patient) else None
                 lines.append(
                     answers.ImplantedDevice(
                         patient=named,
@@ -274,7 +276,7 @@ class Implants:
                         possibly=is_possible,
                         level=level,
                         hospital=each.hospital,
-                        implanted=show_time_ms(each.time_ms),
+                        implanted=format_time_ms(each.time_ms),
                     )
                 )
         return lines
@@ -313,7 +315,7 @@ class Implants:
             return False
         return any(commitment == dispensed.patient for commitment, *_ in self._book.implants(unit.series))
 
-    def is_named(self, patient: bytes) -> bool:
+    def has_tracking_consent(self, patient: bytes) -> bool:
         """Tell whether a patient permits this member to know which devices they have."""
         return self._may_know(patient, self._context.member)
 

@@ -11,19 +11,19 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.product import Run, UnitsQuarantined, UnusableDispensed, lot_id
 from caretrace.protocol.product_state import HOLDINGS, LOTS, QUARANTINES, SERIES, holds, unit_count
 from node.hospital.supply_chain.deliveries import REPORT
-from node.hospital.supply_chain.implants import Implants
-from node.hospital.supply_chain.recalls import RecallReports
-from node.hospital.supply_chain.serials import Serials, Unit
-from node.hospital.supply_chain.stock import Price, Stock, StockStore, Terms
+from node.hospital.supply_chain.implants import ImplantRegistry
+from node.hospital.supply_chain.recalls import RecallReportWorker
+from node.hospital.supply_chain.serials import SerialListStore, Unit
+from node.hospital.supply_chain.stock import ShipmentPrice, ShipmentTerms, StockLocator, StockStore
 from node.ledger.contracts.entries import acts_for
 from node.ledger.views.product import show_quarantine
-from node.ledger.views.rendering import show_id, show_time_ms, show_time_s
+from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
 
 SERIALS_SHOWN_MAX = 100
 
 
-class LotSpread(msgspec.Struct):
+class LotDistribution(msgspec.Struct):
     """Where the packs of a lot are: by the reports of the members, and at this one."""
 
     holders: list[answers.RecallReport]
@@ -38,10 +38,10 @@ class Inventory:
         member: str,
         ledger: Ledger,
         book: StockStore,
-        serials: Serials,
-        stock: Stock,
-        reports: RecallReports,
-        implants: Implants,
+        serials: SerialListStore,
+        stock: StockLocator,
+        reports: RecallReportWorker,
+        implants: ImplantRegistry,
     ) -> None:
         """Read only."""
         self._member = member
@@ -78,7 +78,7 @@ class Inventory:
         return answers.LotInStock(
             gtin=entry.gtin,
             lot=entry.lot,
-            expiry=show_time_s(entry.expiry_s),
+            expiry=format_time_s(entry.expiry_s),
             recalled=entry.level is not None,
             packs=packs,
             recalled_packs=recalled_packs,
@@ -90,9 +90,9 @@ class Inventory:
         shown = (self._shipment(shipment, terms) for shipment, terms in found if terms is not None)
         return sorted(filter(None, shown), key=lambda each: each.time, reverse=True)
 
-    def _shipment(self, shipment: bytes, terms: Terms) -> answers.Shipment | None:
+    def _shipment(self, shipment: bytes, terms: ShipmentTerms) -> answers.Shipment | None:
         entry = HOLDINGS.get(self._ledger.state, shipment)
-        if entry is None or not isinstance(terms.price, Price):
+        if entry is None or not isinstance(terms.price, ShipmentPrice):
             return None
         parties = terms.parties
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
@@ -100,24 +100,24 @@ class Inventory:
         is_taken = self._book.is_own(entry.holder) == acts_for(self._member, parties.receiver, self._ledger.state)
         answer = "received" if is_taken else "refused"
         status = "on-its-way" if transfer else "returned" if entry.transfer else answer
-        until = None if transfer is None else show_time_ms(transfer.until_ms)
+        until = None if transfer is None else format_time_ms(transfer.until_ms)
         inside = [self._book.label_of(holding) for holding in entry.holdings]
         arriving = self._stock.inside([shipment]) if transfer else ()
         stocks = (stock for _, each in arriving for stock in each.stock)
         return answers.Shipment(
-            shipment=show_id("holding", shipment),
+            shipment=format_id("holding", shipment),
             status=status,
             until=until,
             containers=inside,
             recalled_packs=sum(unit_count(self._stock.recalled(stock.series, stock.runs)) for stock in stocks),
             from_=parties.sender,
             to=parties.receiver,
-            time=show_time_s(parties.time_s),
+            time=format_time_s(parties.time_s),
             documents=list(parties.documents),
             price=terms.price.price or None,
         )
 
-    def of_lot(self, lot: bytes) -> LotSpread:
+    def of_lot(self, lot: bytes) -> LotDistribution:
         """Return what each member has reported of a recalled lot, and who got packs of it here.
 
         If only some packs of the lot are recalled, nobody is named who got other serial numbers. ``possibly`` has
@@ -158,7 +158,7 @@ class Inventory:
             possibly=sorted({patient for patient, is_possible in unscanned if is_possible}),
             wards=sorted(wards.values()),
         )
-        return LotSpread(holders=holders, here=here)
+        return LotDistribution(holders=holders, here=here)
 
     def given_unusable(self, lot: bytes) -> list[answers.UnusablePack]:
         """Return the packs of a lot that were reported as dispensed when they were already unusable.
@@ -169,8 +169,8 @@ class Inventory:
             answers.UnusablePack(
                 serial=self._serials.printed(Unit(event.series, event.number)),
                 reason=event.reason,
-                given=show_time_s(event.given_s),
-                reported=show_time_ms(self._ledger.header(height).time_ms),
+                given=format_time_s(event.given_s),
+                reported=format_time_ms(self._ledger.header(height).time_ms),
             )
             for height, index in self._ledger.trail(lot)
             for event in self._ledger.outcome(height, index).events
@@ -211,14 +211,14 @@ class Inventory:
         yield from self._book.parts_of(series)
         implanted = {given.number for _, given, _ in self._book.implants(series)}
         for number, patient in self._reports.patients(self._ledger.state, series).items():
-            if number not in implanted or self._implants.is_named(patient):
+            if number not in implanted or self._implants.has_tracking_consent(patient):
                 yield number, patient
 
 
-class Quarantines:
+class QuarantineQueries:
     """Finds quarantines by the series whose lists this node has, which are those of all makers."""
 
-    def __init__(self, ledger: Ledger, serials: Serials) -> None:
+    def __init__(self, ledger: Ledger, serials: SerialListStore) -> None:
         """Read only."""
         self._ledger = ledger
         self._serials = serials

@@ -8,9 +8,9 @@ from collections.abc import Container
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product_state import HOLDINGS, SERIES
 from caretrace.protocol.transaction import derived_id
-from node.hospital.supply_chain.serials import Serials
+from node.hospital.supply_chain.serials import SerialListStore
 from node.hospital.supply_chain.stock import StockStore
-from node.hospital.vault.inventory import ACCEPTED, MISSING, Loss
+from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
 from node.ledger.contracts.product import lot_of
 
 _ADVICE = "they cannot be shipped or dispensed without their key: restore a newer trade/book.db, if you have one"
@@ -20,17 +20,17 @@ _ADVICE_FOR_REST = (
 )
 
 
-class LostGoods:
+class LostStockRecovery:
     """Compares one member's stock store with the ledger."""
 
-    def __init__(self, member: str, book: StockStore, serials: Serials) -> None:
+    def __init__(self, member: str, book: StockStore, serials: SerialListStore) -> None:
         """Compare nothing yet."""
         self._member = member
         self._book = book
         self._serials = serials
         self._settled: set[bytes] = set()
 
-    def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[Loss]:
+    def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[DataLoss]:
         """Put lost commissions back into the stock store, and return those that stay lost. This blocks on the disk.
 
         If some packs have left a commission, the others return once that loss is ``accepted``. Until then it is
@@ -47,9 +47,9 @@ class LostGoods:
             held, advice = HOLDINGS.get(state, holding), _ADVICE
             if held and self._book.regain_key(series, held.holder):
                 if held.transaction == entry.transaction or line in accepted:
-                    self._book.note_holding(holding, [series])
+                    self._book.record_holding(holding, [series])
                     continue
                 advice = _ADVICE_FOR_REST
             what = f"trade/book.db lacks {entry.count} packs of {lot.gtin}, lot {lot.lot}, that were commissioned here"
-            found.append(Loss(line, what, advice))
+            found.append(DataLoss(line, what, advice))
         return found

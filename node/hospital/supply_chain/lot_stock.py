@@ -25,8 +25,8 @@ from caretrace.protocol.product_state import (
     without,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.supply_chain.serials import Serials, Unit, is_placeholder
-from node.hospital.supply_chain.stock import Pack, Stock, StockStore, TradeError, runs_of
+from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder
+from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, TradeError, consecutive_runs
 from node.ledger.contracts.product import UNDO_DAYS
 
 CHOSEN_MS = 10 * 60_000
@@ -40,7 +40,7 @@ Preference = Literal["usable only", "usable first", "quarantined first"]
 class LotStock:
     """Finds the series of a lot, and this member's units of it."""
 
-    def __init__(self, context: MemberContext, book: StockStore, serials: Serials, stock: Stock) -> None:
+    def __init__(self, context: MemberContext, book: StockStore, serials: SerialListStore, stock: StockLocator) -> None:
         """Read only."""
         self._context = context
         self._book = book
@@ -65,7 +65,7 @@ class LotStock:
         entries = ((series, SERIES.get(state, series)) for series in self._serials.series(gtin))
         return {series: entry for series, entry in entries if entry is not None and entry.lot == name}
 
-    def numbers(self, gtin: str) -> set[str]:
+    def lot_numbers(self, gtin: str) -> set[str]:
         """Return the lot numbers of a product whose lists this node has."""
         state = self._context.state
         lots = {entry.lot for series in self._serials.series(gtin) if (entry := SERIES.get(state, series))}
@@ -105,7 +105,7 @@ class LotStock:
         """Tell whether single packs of a lot are recalled."""
         return any(each.recalled for each in self.series(gtin, lot).values())
 
-    def to_give(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
+    def choose_for_dispensing(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
         """Return packs for a patient or a ward.
 
         Raises:
@@ -172,7 +172,7 @@ class LotStock:
         for each in self._book.unreported():
             if each.refusal is None:
                 numbers[each.series].append(each.number)
-        return defaultdict(tuple, {series: runs_of(found) for series, found in numbers.items()})
+        return defaultdict(tuple, {series: consecutive_runs(found) for series, found in numbers.items()})
 
     def samples(self, gtin: str, lot: str) -> list[Pack]:
         """Return one pack for each route by which a lot came here, or is coming. This reserves no pack.
@@ -214,7 +214,7 @@ class LotStock:
         """
         found: list[tuple[int, Unit]] = []
         for series in self._unnumbered(gtin, lot):
-            for commitment, given in self._book.given_of(series):
+            for commitment, given in self._book.recipients_of_series(series):
                 if given.patient == recipient:
                     dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
                     if dispensed is not None and dispensed.patient == commitment:

@@ -61,32 +61,32 @@ from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import RAW, PeerService
 from node.hospital.supply_chain.deliveries import DELIVERY_SERVICE, KEY_SERVICE
 from node.hospital.supply_chain.lot_stock import LotStock
-from node.hospital.supply_chain.sending import Sending, Settlement, Submission
-from node.hospital.supply_chain.serials import SERIALS, Serials, Unit, is_placeholder, root_of
+from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
+from node.hospital.supply_chain.serials import SERIALS, SerialListStore, Unit, is_placeholder, serials_merkle_root
 from node.hospital.supply_chain.stock import (
     DELIVERY_BYTES_MAX,
     LINEAGE_MAX,
-    Delivery,
     EarlierShipment,
     OwnHolding,
     Pack,
-    Price,
-    Selection,
-    Stock,
+    SelectedGoods,
+    ShipmentNotice,
+    ShipmentPrice,
+    StockLocator,
     StockStore,
     TradeError,
-    check_keys,
-    goods_of,
-    in_calls,
-    new_terms,
+    check_signer_count,
+    chunk_runs,
+    consecutive_runs,
+    goods_in_holding,
+    new_shipment_terms,
     runs_by_series,
-    runs_of,
 )
-from node.ledger.contracts.entries import MEMBER_NAMES, acts_for, present_name
-from node.ledger.contracts.product import known_series, unusable_lots
+from node.ledger.contracts.entries import MEMBER_NAMES, acts_for, current_member_name
+from node.ledger.contracts.product import require_series, unusable_lots
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError
-from node.ledger.views.rendering import show_time_s
+from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.trade")
@@ -95,7 +95,7 @@ log = logging.getLogger("caretrace.trade")
 # --- Making, packing and shipping -------------------------------------------------------------------------------------
 
 
-class Agreement(NamedTuple):
+class ShippingAgreement(NamedTuple):
     """The agreement with a shipment's receiver: order or despatch numbers, the price, and the time to receive it."""
 
     documents: tuple[str, ...]
@@ -103,7 +103,7 @@ class Agreement(NamedTuple):
     until_s: int
 
 
-class Shipping:
+class ShippingService:
     """Commissions, packs, ships and receives the goods of one member.
 
     Each operation submits one transaction and returns its id at once. The receipt shows whether the ledger accepted it.
@@ -112,7 +112,13 @@ class Shipping:
     """
 
     def __init__(
-        self, context: MemberContext, book: StockStore, serials: Serials, stock: Stock, lots: LotStock, sending: Sending
+        self,
+        context: MemberContext,
+        book: StockStore,
+        serials: SerialListStore,
+        stock: StockLocator,
+        lots: LotStock,
+        sending: TransactionSubmitter,
     ) -> None:
         """Act for the member."""
         self._context = context
@@ -134,10 +140,10 @@ class Shipping:
         key = await trio.to_thread.run_sync(self._book.key_for, series)
 
         async def note(tx_id: bytes) -> None:
-            await trio.to_thread.run_sync(self._book.note_holding, derived_id(tx_id), [series])
+            await trio.to_thread.run_sync(self._book.record_holding, derived_id(tx_id), [series])
             await trio.to_thread.run_sync(self._serials.keep, series, gtin, listed)
 
-        tx_id = await self._sending.in_own_name(
+        tx_id = await self._sending.submit_as_member(
             "product.commission", Commission(gtin, lot, expiry_s, root, len(listed), key), note
         )
         self._commissioned[series] = (tx_id, self._sending.not_after_s)
@@ -155,7 +161,7 @@ class Shipping:
             raise TradeError("product.already_commissioned", detail, "serials")
         entry = LOTS.get(self._context.state, lot_id(gtin, lot))
         if entry is not None and entry.expiry_s != expiry_s:
-            detail = f"lot {lot} of {gtin} expires on {show_time_s(entry.expiry_s)[:10]}"
+            detail = f"lot {lot} of {gtin} expires on {format_time_s(entry.expiry_s)[:10]}"
             raise TradeError("product.other_expiry", detail, "expiry_s")
 
     async def _read(self, gtin: str, lot: str, serials: Sequence[str]) -> tuple[tuple[str, ...], bytes]:
@@ -169,7 +175,7 @@ class Shipping:
         except DecodeError as error:
             raise TradeError("product.serials", str(error), "serials") from None
         self._lots.check_new(gtin, lot, has_serials=not is_placeholder(listed[0]))
-        root = await trio.to_thread.run_sync(root_of, listed)
+        root = await trio.to_thread.run_sync(serials_merkle_root, listed)
         await self._check_new(gtin, listed, series_id(gtin, root))
         return listed, root
 
@@ -199,28 +205,28 @@ class Shipping:
         """
         return await self.close(await self._select(packs, containers), sscc)
 
-    async def _select(self, packs: Sequence[Pack], containers: Sequence[str]) -> Selection:
+    async def _select(self, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         if not packs and not containers:
             raise TradeError("product.nothing", "name the packs or containers", "goods")
         return await trio.to_thread.run_sync(self._stock.select, packs, containers)
 
-    async def close(self, selection: Selection, sscc: str) -> Submission:
+    async def close(self, selection: SelectedGoods, sscc: str) -> Submission:
         """Pack selected goods into a new closed container with a label.
 
         Raises:
             TradeError: this node rejects the transaction.
         """
         note = partial(self._note_made, selection, sscc)
-        tx_id = await self._sending.as_holder("product.pack", PackCall(selection.goods), selection.keys, note)
+        tx_id = await self._sending.submit_as_holder("product.pack", PackCall(selection.goods), selection.keys, note)
         return Submission(tx_id, derived_id(tx_id))
 
-    async def _note_made(self, selection: Selection, sscc: str | None, tx_id: bytes) -> None:
+    async def _note_made(self, selection: SelectedGoods, sscc: str | None, tx_id: bytes) -> None:
         lineage = self._lineage_of(selection)
         series = {part.series for part in selection.goods.parts}
-        note = partial(self._book.note_holding, derived_id(tx_id), series, lineage, sscc)
+        note = partial(self._book.record_holding, derived_id(tx_id), series, lineage, sscc)
         await trio.to_thread.run_sync(note)
 
-    def _lineage_of(self, selection: Selection) -> set[bytes]:
+    def _lineage_of(self, selection: SelectedGoods) -> set[bytes]:
         sources = {*(part.holding for part in selection.goods.parts), *selection.goods.holdings}
         return {shipment for source in sources for shipment in self._book.lineage_of(source)}
 
@@ -232,10 +238,12 @@ class Shipping:
         """
         held = self._stock.container(sscc)
         return Submission(
-            await self._sending.as_holder("product.unpack", Unpack(held.holding), [held.key]), held.holding
+            await self._sending.submit_as_holder("product.unpack", Unpack(held.holding), [held.key]), held.holding
         )
 
-    async def ship(self, packs: Sequence[Pack], containers: Sequence[str], to: str, agreed: Agreement) -> Submission:
+    async def ship(
+        self, packs: Sequence[Pack], containers: Sequence[str], to: str, agreed: ShippingAgreement
+    ) -> Submission:
         """Ship goods to another member. Its node provides the key that will hold them.
 
         Raises:
@@ -249,7 +257,7 @@ class Shipping:
             selection, to, agreed, key, back=is_return and version_in_force(self._context.state) >= 3
         )
 
-    def _is_return(self, selection: Selection, to: str) -> bool:
+    def _is_return(self, selection: SelectedGoods, to: str) -> bool:
         """Tell whether some goods are recalled, expired or in quarantine.
 
         Raises:
@@ -263,12 +271,12 @@ class Shipping:
         for lot in lots:
             if not acts_for(to, lot.member, state) and to not in REGULATORS.get(state):
                 detail = f"packs of lot {lot.lot} of {lot.gtin} are recalled, expired or in quarantine"
-                maker = present_name(lot.member, state)
+                maker = current_member_name(lot.member, state)
                 raise TradeError("product.only_back", f"{detail}: they may only go back to {maker}", "to")
         return bool(lots)
 
     async def send(
-        self, selection: Selection, to: str, agreed: Agreement, receiver: bytes, *, back: bool = False
+        self, selection: SelectedGoods, to: str, agreed: ShippingAgreement, receiver: bytes, *, back: bool = False
     ) -> Submission:
         """Ship selected goods to another member, whose key ``receiver`` will hold them.
 
@@ -278,22 +286,24 @@ class Shipping:
             TradeError: the shipment is too large, or this node rejects the transaction.
         """
         now_s = self._context.ledger.head.header.time_ms // 1000
-        terms = new_terms(self._context.member, to, now_s, agreed.documents, agreed.price)
+        terms = new_shipment_terms(self._context.member, to, now_s, agreed.documents, agreed.price)
         call = (SendBack if back else Ship)(selection.goods, receiver, agreed.until_s, terms.commitment())
 
         async def note(tx_id: bytes) -> None:
             await self._note_made(selection, None, tx_id)
             shipment = derived_id(tx_id)
-            self._book.note_terms([EarlierShipment(shipment, terms)])
+            self._book.record_terms([EarlierShipment(shipment, terms)])
             inside = [holding for holding, _ in self._stock.inside(selection.goods.holdings)]
-            delivery = Delivery(shipment, terms, self._book.labels(inside), self._earlier(self._lineage_of(selection)))
+            delivery = ShipmentNotice(
+                shipment, terms, self._book.labels(inside), self._earlier(self._lineage_of(selection))
+            )
             payload = encode(delivery)
             if len(payload) > DELIVERY_BYTES_MAX:
                 raise TradeError("product.too_large", "send it as several shipments")
             self._book.send_later(to, DELIVERY_SERVICE.name, shipment, payload, self._sending.not_after_s)
 
         method, payer = ("product.send_back", to) if back else ("product.ship", None)
-        tx_id = await self._sending.as_holder(method, call, selection.keys, note, paid_by=payer)
+        tx_id = await self._sending.submit_as_holder(method, call, selection.keys, note, paid_by=payer)
         return Submission(tx_id, derived_id(tx_id))
 
     async def key_from(self, member: str) -> bytes:
@@ -329,7 +339,9 @@ class Shipping:
         if entry is None or entry.transfer is None or not self._book.is_own(entry.transfer.receiver):
             raise TradeError("product.not_receiver", "no such shipment is on its way to this member", "shipment")
         key = entry.transfer.receiver
-        return Submission(await self._sending.as_holder("product.receive", Receive(shipment, accept), [key]), shipment)
+        return Submission(
+            await self._sending.submit_as_holder("product.receive", Receive(shipment, accept), [key]), shipment
+        )
 
 
 # --- Receiving or cancelling a part of a shipment ---------------------------------------------------------------------
@@ -339,24 +351,24 @@ CANCEL_SERVICE = PeerService("trade.cancel", RAW, RAW, timeout_s=15.0, logger=lo
 TX_ID_BYTES = 32
 
 
-class Things(NamedTuple):
+class ShipmentItems(NamedTuple):
     """The goods directly in a shipment, as the ledger knows them."""
 
     units: list[Unit]
     holdings: list[bytes]
 
 
-class PartialReceipts:
+class PartialShipmentService:
     """Receives or cancels a part of a shipment, or reports it as lost."""
 
     def __init__(
         self,
         context: MemberContext,
         book: StockStore,
-        stock: Stock,
-        desk: Shipping,
-        sending: Sending,
-        settlement: Settlement,
+        stock: StockLocator,
+        desk: ShippingService,
+        sending: TransactionSubmitter,
+        settlement: CommitWaiter,
     ) -> None:
         """Act for the member."""
         self._context = context
@@ -366,7 +378,7 @@ class PartialReceipts:
         self._sending = sending
         self._settlement = settlement
 
-    def inside(self, shipment: bytes, packs: Sequence[Pack], containers: Sequence[str]) -> Things:
+    def inside(self, shipment: bytes, packs: Sequence[Pack], containers: Sequence[str]) -> ShipmentItems:
         """Return packs and containers of a shipment as the ledger knows them.
 
         Raises:
@@ -378,15 +390,15 @@ class PartialReceipts:
         if missing:
             detail = f"the shipment does not contain the container {missing[0]}"
             raise TradeError("product.not_holder", detail, "containers")
-        return Things([self._stock.unit(pack) for pack in packs], [labels[label] for label in containers])
+        return ShipmentItems([self._stock.unit(pack) for pack in packs], [labels[label] for label in containers])
 
-    def shipments(self, packs: Sequence[Pack], containers: Sequence[str]) -> dict[bytes, Things]:
+    def shipments(self, packs: Sequence[Pack], containers: Sequence[str]) -> dict[bytes, ShipmentItems]:
         """Return the shipments that bring these goods to or from this member.
 
         Raises:
             TradeError: some goods are not in transit, or only some packs of a closed container are named.
         """
-        found: dict[bytes, Things] = defaultdict(lambda: Things([], []))
+        found: dict[bytes, ShipmentItems] = defaultdict(lambda: ShipmentItems([], []))
         named = Counter[bytes]()
         for pack in packs:
             unit = self._stock.unit(pack)
@@ -409,7 +421,9 @@ class PartialReceipts:
             held = self._stock.container(sscc, arriving=True, leaving=True)
             shipment, inner = self._around(held.holding)
             found[shipment].holdings.extend([] if inner is None else [inner])
-        return {shipment: Things(each.units, list(dict.fromkeys(each.holdings))) for shipment, each in found.items()}
+        return {
+            shipment: ShipmentItems(each.units, list(dict.fromkeys(each.holdings))) for shipment, each in found.items()
+        }
 
     def _around(self, holding: bytes) -> tuple[bytes, bytes | None]:
         """Return the outermost holding that contains this one, and the holding directly inside it on the way there."""
@@ -418,7 +432,7 @@ class PartialReceipts:
             inner, holding = holding, entry.inside
         return holding, inner
 
-    async def receive(self, shipment: bytes, things: Things) -> list[Submission]:
+    async def receive(self, shipment: bytes, things: ShipmentItems) -> list[Submission]:
         """Accept a part of a shipment. The rest stays in transit; under protocol version 0 it goes back to its sender.
 
         Raises:
@@ -439,11 +453,11 @@ class PartialReceipts:
         back = await self._desk.key_from(sender)
         accepted = await self._desk.receive(shipment, accept=True)
         await self._settlement.wait_for(accepted.transaction)
-        agreed = Agreement(terms.parties.documents, "", transfer.until_ms // 1000)
-        returned = await self._desk.send(Selection(rest, (transfer.receiver,)), sender, agreed, back)
+        agreed = ShippingAgreement(terms.parties.documents, "", transfer.until_ms // 1000)
+        returned = await self._desk.send(SelectedGoods(rest, (transfer.receiver,)), sender, agreed, back)
         return [returned, accepted]
 
-    async def cancel(self, shipment: bytes, things: Things) -> list[Submission]:
+    async def cancel(self, shipment: bytes, things: ShipmentItems) -> list[Submission]:
         """Take back goods of a shipment that never left: the named ones, or all.
 
         Under protocol version 0 only the receiver can send a shipment back. So this node asks the receiver's node, and
@@ -461,7 +475,7 @@ class PartialReceipts:
             goods, rest = rest, goods
         if version_in_force(self._context.state) > 0:
             return [await self._split(shipment, goods, entry.holder)]
-        return await self._ship_again(shipment, entry, Selection(rest, (entry.holder,)))
+        return await self._ship_again(shipment, entry, SelectedGoods(rest, (entry.holder,)))
 
     async def report_loss(self, shipment: bytes) -> list[Submission]:
         """Put all packs that are still in transit in a shipment into quarantine, as its sender or its receiver.
@@ -480,14 +494,14 @@ class PartialReceipts:
             Quarantine(holding, stock.series, runs, "missing")
             for holding, inside in self._stock.inside([shipment])
             for stock in inside.stock
-            for runs in in_calls(without(stock.runs, known_series(state, stock.series).quarantined))
+            for runs in chunk_runs(without(stock.runs, require_series(state, stock.series).quarantined))
         ]
         if not calls:
             raise TradeError("product.quarantined", "all packs of this shipment are already in quarantine", "shipment")
-        ids = [await self._sending.as_holder("product.quarantine", call, [key]) for call in calls]
+        ids = [await self._sending.submit_as_holder("product.quarantine", call, [key]) for call in calls]
         return [Submission(tx_id, shipment, derived_id(tx_id)) for tx_id in ids]
 
-    async def _ship_again(self, shipment: bytes, entry: HoldingEntry, rest: Selection) -> list[Submission]:
+    async def _ship_again(self, shipment: bytes, entry: HoldingEntry, rest: SelectedGoods) -> list[Submission]:
         """Ask the receiver to send a shipment back, and ship the rest of it again on the same terms."""
         terms = self._book.terms_of(shipment)
         assert terms is not None, "the sender has noted the terms"
@@ -496,8 +510,8 @@ class PartialReceipts:
         key = await self._desk.key_from(receiver)
         done = [Submission(await self._sent_back_by(receiver, shipment), shipment)]
         if rest.goods.parts or rest.goods.holdings:
-            text = price.price if isinstance(price, Price) else ""
-            agreed = Agreement(terms.parties.documents, text, entry.transfer.until_ms // 1000)
+            text = price.price if isinstance(price, ShipmentPrice) else ""
+            agreed = ShippingAgreement(terms.parties.documents, text, entry.transfer.until_ms // 1000)
             done.append(await self._desk.send(rest, receiver, agreed, key))
         return done
 
@@ -534,9 +548,9 @@ class PartialReceipts:
     async def _split(self, shipment: bytes, goods: Goods, key: bytes) -> Submission:
         async def note(tx_id: bytes) -> None:
             series = {part.series for part in goods.parts}
-            self._book.note_holding(derived_id(tx_id), series, self._book.lineage_of(shipment))
+            self._book.record_holding(derived_id(tx_id), series, self._book.lineage_of(shipment))
 
-        tx_id = await self._sending.as_holder("product.split", Split(shipment, goods), [key], note)
+        tx_id = await self._sending.submit_as_holder("product.split", Split(shipment, goods), [key], note)
         return Submission(tx_id, shipment)
 
     def _entry(self, shipment: bytes) -> HoldingEntry:
@@ -546,7 +560,7 @@ class PartialReceipts:
         return entry
 
 
-def _divided(shipment: bytes, entry: HoldingEntry, things: Things) -> tuple[Goods, Goods]:
+def _divided(shipment: bytes, entry: HoldingEntry, things: ShipmentItems) -> tuple[Goods, Goods]:
     """Return the goods that are named, and the rest of a shipment."""
     named = runs_by_series(things.units)
     if not all(contain(entry.runs_of(series), runs) for series, runs in named.items()):
@@ -555,20 +569,20 @@ def _divided(shipment: bytes, entry: HoldingEntry, things: Things) -> tuple[Good
         )
     left = {stock.series: without(stock.runs, named.get(stock.series, ())) for stock in entry.stock}
     others = tuple(holding for holding in entry.holdings if holding not in things.holdings)
-    return goods_of(shipment, named, tuple(things.holdings)), goods_of(shipment, left, others)
+    return goods_in_holding(shipment, named, tuple(things.holdings)), goods_in_holding(shipment, left, others)
 
 
 # --- Changing what a container holds ----------------------------------------------------------------------------------
 
 
-class Contents:
+class RepackingService:
     """Changes the contents of one member's closed containers.
 
     The ledger only opens and closes whole containers. So the container is opened, and closed again under the same
     label.
     """
 
-    def __init__(self, book: StockStore, stock: Stock, desk: Shipping, settlement: Settlement) -> None:
+    def __init__(self, book: StockStore, stock: StockLocator, desk: ShippingService, settlement: CommitWaiter) -> None:
         """Open and close containers with ``desk``, the shipping service."""
         self._book = book
         self._stock = stock
@@ -589,16 +603,16 @@ class Contents:
         # Looking up a long list takes a second. Use a thread, so that the node can vote meanwhile.
         return await self._refill(await trio.to_thread.run_sync(self._with, held, packs, containers), sscc)
 
-    def _with(self, held: OwnHolding, packs: Sequence[Pack], containers: Sequence[str]) -> Selection:
+    def _with(self, held: OwnHolding, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         """Return the contents of a container together with more goods."""
         new = [pack for pack in packs if not _lies_in(held, self._stock.unit(pack))]
         inside_now = {self._book.label_of(holding) for holding in held.entry.holdings}
         added = self._stock.select(new, [label for label in containers if label not in inside_now])
         self._stock.require_open(added.goods)
         runs = {stock.series: stock.runs for stock in held.entry.stock}
-        inside = goods_of(held.holding, runs, held.entry.holdings)
+        inside = goods_in_holding(held.holding, runs, held.entry.holdings)
         goods = Goods(inside.parts + added.goods.parts, inside.holdings + added.goods.holdings)
-        return Selection(goods, tuple(dict.fromkeys((held.key, *added.keys))))
+        return SelectedGoods(goods, tuple(dict.fromkeys((held.key, *added.keys))))
 
     async def take_out(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> list[Submission]:
         """Take goods out of a closed container, and close it again unless it is empty.
@@ -609,7 +623,7 @@ class Contents:
         """
         return await self._refill(await trio.to_thread.run_sync(self._without, packs, containers, sscc), sscc)
 
-    def _without(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> Selection:
+    def _without(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> SelectedGoods:
         """Return the contents of a container without some goods."""
         held = self._stock.container(sscc)
         left = {stock.series: stock.runs for stock in held.entry.stock}
@@ -623,13 +637,13 @@ class Contents:
                 detail = f"the container {label} is not in the container {sscc}"
                 raise TradeError("product.not_holder", detail, "containers")
         taken = {inside[label] for label in containers}
-        goods = goods_of(held.holding, left, tuple(each for each in held.entry.holdings if each not in taken))
-        return Selection(goods, (held.key,))
+        goods = goods_in_holding(held.holding, left, tuple(each for each in held.entry.holdings if each not in taken))
+        return SelectedGoods(goods, (held.key,))
 
-    async def _refill(self, selection: Selection, sscc: str) -> list[Submission]:
+    async def _refill(self, selection: SelectedGoods, sscc: str) -> list[Submission]:
         if not selection.goods.parts and not selection.goods.holdings:
             return [await self._desk.unpack(sscc)]
-        check_keys(selection.keys)
+        check_signer_count(selection.keys)
         try:
             # Do not open the container if its contents are too large for the transaction that closes it again.
             METHODS["product.pack"].form.decode(encode(PackCall(selection.goods)))
@@ -648,7 +662,7 @@ def _lies_in(held: OwnHolding, unit: Unit) -> bool:
 # --- Operations on all packs in a container ---------------------------------------------------------------------------
 
 
-class Containers:
+class ContainerService:
     """Recalls, quarantines or destroys all packs in a closed container.
 
     The ledger recalls, quarantines and ends units, not containers. So each operation first looks up the contents of the
@@ -656,7 +670,13 @@ class Containers:
     """
 
     def __init__(
-        self, member: str, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending, settlement: Settlement
+        self,
+        member: str,
+        ledger: Ledger,
+        book: StockStore,
+        stock: StockLocator,
+        sending: TransactionSubmitter,
+        settlement: CommitWaiter,
     ) -> None:
         """Act for ``member``."""
         self._member = member
@@ -714,13 +734,15 @@ class Containers:
             entry, lot = self._stock.series_and_lot(series)
             if self._stock.has_serials(series):
                 calls += [
-                    Recall(lot.gtin, lot.lot, series, some, level) for some in in_calls(without(runs, entry.recalled))
+                    Recall(lot.gtin, lot.lot, series, some, level) for some in chunk_runs(without(runs, entry.recalled))
                 ]
             elif lot.level is None:
                 calls.append(Recall(lot.gtin, lot.lot, None, (), level))
-        return [Submission(await self._sending.in_own_name("product.recall", call)) for call in dict.fromkeys(calls)]
+        return [
+            Submission(await self._sending.submit_as_member("product.recall", call)) for call in dict.fromkeys(calls)
+        ]
 
-    async def put_aside(self, sscc: str, reason: Reason) -> list[Submission]:
+    async def quarantine(self, sscc: str, reason: Reason) -> list[Submission]:
         """Put all packs in a container into quarantine. From protocol version 3 on, it may be in transit.
 
         Raises:
@@ -733,13 +755,13 @@ class Containers:
                 if runs := without(stock.runs, series.quarantined):
                     key = self._key_for(sscc, entry, lot)
                     place = None if key is None else holding
-                    calls += [(key, Quarantine(place, stock.series, some, reason)) for some in in_calls(runs)]
+                    calls += [(key, Quarantine(place, stock.series, some, reason)) for some in chunk_runs(runs)]
         done = []
         for key, call in calls:
             if key is None:
-                tx_id = await self._sending.in_own_name("product.quarantine", call)
+                tx_id = await self._sending.submit_as_member("product.quarantine", call)
             else:
-                tx_id = await self._sending.as_holder("product.quarantine", call, [key])
+                tx_id = await self._sending.submit_as_holder("product.quarantine", call, [key])
             done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
@@ -773,18 +795,20 @@ class Containers:
         inside, done = self.closed(sscc), list[Submission]()
         for holding, entry in inside:
             if entry.is_closed:
-                tx_id = await self._sending.as_holder("product.unpack", Unpack(holding), [key])
+                tx_id = await self._sending.submit_as_holder("product.unpack", Unpack(holding), [key])
                 await self._settlement.wait_for(tx_id)
                 done.append(Submission(tx_id, holding))
         for holding, entry in inside:
             for part in _parts_in(holding, entry):
-                tx_id = await self._sending.as_holder("product.decommission", Decommission(part, "destroyed"), [key])
+                tx_id = await self._sending.submit_as_holder(
+                    "product.decommission", Decommission(part, "destroyed"), [key]
+                )
                 done.append(Submission(tx_id, holding))
         return done
 
 
 def _parts_in(holding: bytes, entry: HoldingEntry) -> Iterator[Part]:
-    return (Part(holding, stock.series, some) for stock in entry.stock for some in in_calls(stock.runs))
+    return (Part(holding, stock.series, some) for stock in entry.stock for some in chunk_runs(stock.runs))
 
 
 # --- A maker's statements about its lots ------------------------------------------------------------------------------
@@ -794,10 +818,10 @@ Lot = tuple[str, str]
 """A GTIN and a lot number."""
 
 
-class Lots:
+class LotService:
     """Corrects and connects the lots of one member. Requires protocol version 3."""
 
-    def __init__(self, ledger: Ledger, stock: Stock, sending: Sending) -> None:
+    def __init__(self, ledger: Ledger, stock: StockLocator, sending: TransactionSubmitter) -> None:
         """Find packs with ``stock``, and submit transactions with ``sending``."""
         self._ledger = ledger
         self._stock = stock
@@ -818,7 +842,7 @@ class Lots:
         name = self._stock.unit(pack).series
         _, old = self._stock.series_and_lot(name)
         call = CorrectLot(name, lot, old.expiry_s if expiry_s is None else expiry_s)
-        return Submission(await self._sending.in_own_name("product.correct_lot", call))
+        return Submission(await self._sending.submit_as_member("product.correct_lot", call))
 
     async def derive(self, lot: Lot, sources: Iterable[Lot]) -> list[Submission]:
         """State that a lot was made from others.
@@ -833,7 +857,7 @@ class Lots:
                 raise TradeError("product.no_lot", f"the ledger has no lot {number} of {gtin}", "lot")
         names = tuple(lot_id(*source) for source in named)
         calls = (Derive(lot_id(*lot), names[at : at + SOURCES_MAX]) for at in range(0, len(names), SOURCES_MAX))
-        return [Submission(await self._sending.in_own_name("product.derive", call)) for call in calls]
+        return [Submission(await self._sending.submit_as_member("product.derive", call)) for call in calls]
 
     def new_sources(self, lot: Lot, sources: Iterable[Lot]) -> list[Lot]:
         """Return those sources that are on the ledger, and not yet connected with a lot."""
@@ -849,10 +873,10 @@ class Lots:
 # --- Undoing mistakes -------------------------------------------------------------------------------------------------
 
 
-class Mistakes:
+class UndoService:
     """Undoes dispensings, decommissionings and commissions of one member, while it still has the goods."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending) -> None:
+    def __init__(self, ledger: Ledger, book: StockStore, stock: StockLocator, sending: TransactionSubmitter) -> None:
         """Find packs with ``stock``, and submit transactions with ``sending``."""
         self._ledger = ledger
         self._book = book
@@ -875,10 +899,10 @@ class Mistakes:
         for (series, holder, ending), numbers in calls.items():
 
             async def note(tx_id: bytes, series: bytes = series) -> None:
-                self._book.note_holding(derived_id(tx_id), [series])
+                self._book.record_holding(derived_id(tx_id), [series])
 
-            call = Undo(series, runs_of(numbers), ending)
-            tx_id = await self._sending.as_holder("product.undo", call, [holder], note)
+            call = Undo(series, consecutive_runs(numbers), ending)
+            tx_id = await self._sending.submit_as_holder("product.undo", call, [holder], note)
             done.append(Submission(tx_id, derived_id(tx_id)))
         return done
 
@@ -915,4 +939,4 @@ class Mistakes:
         parts = tuple(Part(holding, series, each) for holding, each in runs if each)
         if not parts:
             raise TradeError("product.not_holder", "this member has none of these packs", "serial")
-        return Submission(await self._sending.in_own_name("product.uncommission", Uncommission(parts)))
+        return Submission(await self._sending.submit_as_member("product.uncommission", Uncommission(parts)))

@@ -8,19 +8,21 @@ from caretrace.protocol.product_state import SERIES, unit_count
 from node.hospital.supply_chain.inventory import Inventory
 from node.hospital.supply_chain.lot_stock import LotStock
 from node.hospital.supply_chain.serials import Unit
-from node.hospital.supply_chain.stock import Handover, Stock, StockStore
-from node.ledger.views.rendering import show_time_s
+from node.hospital.supply_chain.stock import PharmacyHandover, StockLocator, StockStore
+from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
 
-class RecallWork:
+class RecallTaskList:
     """The recalls that concern this member, each with its tasks.
 
     A task's id is a digest of what it is about. So it opens again if its recall gets more serious or names more
     packs, and the shelf's task also if the number of packs in stock changes.
     """
 
-    def __init__(self, ledger: Ledger, book: StockStore, stock: Stock, lots: LotStock, inventory: Inventory) -> None:
+    def __init__(
+        self, ledger: Ledger, book: StockStore, stock: StockLocator, lots: LotStock, inventory: Inventory
+    ) -> None:
         """Read only."""
         self._ledger = ledger
         self._book = book
@@ -37,7 +39,7 @@ class RecallWork:
             recall.product, recall.tasks = self._book.product(recall.gtin), self._tasks(recall)
         return recalls
 
-    def _move(self, handover: Handover, recall: RecallNotice) -> None:
+    def _move(self, handover: PharmacyHandover, recall: RecallNotice) -> None:
         """Move an unreported pack from a recall's shelf to its recipient. The ledger still has it in stock."""
         series = SERIES.get(self._ledger.state, handover.series)
         is_of_lot = series is not None and series.lot == lot_id(recall.gtin, recall.lot)
@@ -62,7 +64,7 @@ class RecallWork:
                 task=name.hex(),
                 kind=kind,
                 who=who,
-                done=None if time_s is None else show_time_s(time_s),
+                done=None if time_s is None else format_time_s(time_s),
                 done_by=encode_did(pharmacist) if pharmacist else None,
             )
 

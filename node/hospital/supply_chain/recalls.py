@@ -33,10 +33,17 @@ from caretrace.protocol.product_state import (
     unit_count,
 )
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.hospital.supply_chain.deliveries import REPORT, REPORT_SERIES_MAX, REPORT_SERVICE, Deliveries, Report, Share
-from node.hospital.supply_chain.stock import MissedPeriod, Stock, StockStore, runs_of
-from node.ledger.contracts.entries import present_name
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.supply_chain.deliveries import (
+    REPORT,
+    REPORT_SERIES_MAX,
+    REPORT_SERVICE,
+    PartnerMessageWorker,
+    RecalledUnitCounts,
+    RecallStockReport,
+)
+from node.hospital.supply_chain.stock import MissedRecallPeriod, StockLocator, StockStore, consecutive_runs
+from node.ledger.contracts.entries import current_member_name
 
 REPORT_LIFETIME_S = 90 * 86_400
 HISTORY_WAIT_MS = 30 * 86_400_000
@@ -53,13 +60,15 @@ def _own_series(book: StockStore, state: StateReader) -> Iterator[tuple[bytes, S
 # --- Reports ----------------------------------------------------------------------------------------------------------
 
 
-class RecallReports(Follower[bytes | Event]):
+class RecallReportWorker(Worker[bytes | Event]):
     """Keeps this member's reports about recalled lots current. A job is an event of a new block, or a lot id."""
 
     name = "recall_reports"
     ends_node = True
 
-    def __init__(self, context: MemberContext, book: StockStore, stock: Stock, deliveries: Deliveries) -> None:
+    def __init__(
+        self, context: MemberContext, book: StockStore, stock: StockLocator, deliveries: PartnerMessageWorker
+    ) -> None:
         """Send the reports through ``deliveries``."""
         super().__init__(context)
         self._book = book
@@ -67,7 +76,7 @@ class RecallReports(Follower[bytes | Event]):
         self._deliveries = deliveries
 
     @override
-    def keys_in(self, block: CommittedBlock) -> Iterator[Event]:
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[Event]:
         """Yield the recalls, and the events that may have moved recalled packs."""
         for call, event in block.events("product."):
             # A pack that was dispensed during an outage may be recalled by now.
@@ -76,14 +85,14 @@ class RecallReports(Follower[bytes | Event]):
                 yield event
 
     @override
-    async def keys_due(self) -> list[bytes]:
+    async def pending_jobs(self) -> list[bytes]:
         """Return the lots that this member has packs of, or has reported about."""
         return list(await trio.to_thread.run_sync(self._series_by_lot))
 
     @override
     async def work(self, keys: Sequence[bytes | Event]) -> tuple[()]:
         """Store the reports that have changed, for ``deliveries``."""
-        self._deliveries.want(*await trio.to_thread.run_sync(lambda: list(self._renew(keys))))
+        self._deliveries.enqueue(*await trio.to_thread.run_sync(lambda: list(self._renew(keys))))
         return ()
 
     def _renew(self, keys: Sequence[bytes | Event]) -> Iterator[bytes]:
@@ -151,24 +160,24 @@ class RecallReports(Follower[bytes | Event]):
             log.warning(words, entry.lot, entry.gtin, held, dispensed)
         state = self._context.state
         regulators = REGULATORS.get(state)
-        is_overseen = entry.recaller is not None and present_name(entry.recaller, state) in regulators
-        members = sorted(regulators if is_overseen else {present_name(entry.member, state), *regulators})
+        is_overseen = entry.recaller is not None and current_member_name(entry.recaller, state) in regulators
+        members = sorted(regulators if is_overseen else {current_member_name(entry.member, state), *regulators})
         not_after_s = self._context.ledger.head.header.time_ms // 1000 + REPORT_LIFETIME_S
-        self._book.renew_report(lot, encode(Report(lot, shares)), members, REPORT_SERVICE.name, not_after_s)
+        self._book.renew_report(lot, encode(RecallStockReport(lot, shares)), members, REPORT_SERVICE.name, not_after_s)
         yield lot
 
-    def _shares(self, lot: bytes, series: Iterable[bytes]) -> tuple[Share, ...]:
+    def _shares(self, lot: bytes, series: Iterable[bytes]) -> tuple[RecalledUnitCounts, ...]:
         """Return how many recalled units of a lot this member has, by series."""
-        state, shares = self._context.state, list[Share]()
+        state, shares = self._context.state, list[RecalledUnitCounts]()
         recall = LOTS.get(state, lot)
         for each in sorted(series):
             entry = SERIES.get(state, each)
             if entry is None or recall is None or entry.lot != lot or (recall.level is None and not entry.recalled):
                 continue
-            found = (self.held(each), runs_of(self.patients(state, each)))
+            found = (self.held(each), consecutive_runs(self.patients(state, each)))
             held, dispensed = (unit_count(self._stock.recalled(each, runs)) for runs in found)
             if held or dispensed:
-                shares.append(Share(each, held, dispensed))
+                shares.append(RecalledUnitCounts(each, held, dispensed))
         return tuple(shares[:REPORT_SERIES_MAX])
 
     def held(self, series: bytes) -> Runs:
@@ -185,7 +194,7 @@ class RecallReports(Follower[bytes | Event]):
         """Return who got units of a series from this member and has not returned them, by number."""
         return {
             given.number: given.patient
-            for commitment, given in self._book.given_of(series)
+            for commitment, given in self._book.recipients_of_series(series)
             if (dispensed := UNITS.get(state, unit_id(series, given.number)).dispensed) is not None
             and dispensed.patient == commitment
         }
@@ -196,14 +205,14 @@ class RecallReports(Follower[bytes | Event]):
 # time up to which recalls are handled, and the earlier periods that this node has missed.
 
 
-class Recall(NamedTuple):
+class CommittedRecall(NamedTuple):
     """A recall, and the time of its block."""
 
     event: LotRecalled
     time_ms: int
 
 
-class RecallAnswers(Follower[Recall | MissedPeriod]):
+class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
     """Passes each recall to the listeners once.
 
     Attributes:
@@ -225,33 +234,33 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
         self._answered_before_ms = book.answered_ms or 0
 
     @override
-    def keys_in(self, block: CommittedBlock) -> list[Recall]:
+    def jobs_in_block(self, block: CommittedBlock) -> list[CommittedRecall]:
         """Return the recalls of a block, unless a node with a new or older ledger executes it again."""
         time_ms = block.header.time_ms
         events = block.events("product.") if time_ms > self._answered_before_ms else ()
-        return [Recall(event, time_ms) for _, event in events if isinstance(event, LotRecalled)]
+        return [CommittedRecall(event, time_ms) for _, event in events if isinstance(event, LotRecalled)]
 
     @override
-    async def keys_due(self) -> list[MissedPeriod]:
+    async def pending_jobs(self) -> list[MissedRecallPeriod]:
         """Return the periods that this node or a predecessor has missed."""
         return await trio.to_thread.run_sync(self._book.missed_periods, self._context.ledger.head.header.time_ms)
 
     @override
-    async def work(self, keys: Sequence[Recall | MissedPeriod]) -> list[MissedPeriod]:
+    async def work(self, keys: Sequence[CommittedRecall | MissedRecallPeriod]) -> list[MissedRecallPeriod]:
         """Handle the recalls. A period is unfinished while its blocks are missing."""
-        unfinished = [key for key in keys if isinstance(key, MissedPeriod) and not await self._search(key)]
-        recalls = [key for key in keys if isinstance(key, Recall)]
+        unfinished = [key for key in keys if isinstance(key, MissedRecallPeriod) and not await self._search(key)]
+        recalls = [key for key in keys if isinstance(key, CommittedRecall)]
         await self._answer(recalls)
         if recalls:
-            await trio.to_thread.run_sync(self._book.note_answered, max(each.time_ms for each in recalls))
+            await trio.to_thread.run_sync(self._book.mark_recalls_handled, max(each.time_ms for each in recalls))
         return unfinished
 
-    async def _answer(self, recalls: Iterable[Recall]) -> None:
+    async def _answer(self, recalls: Iterable[CommittedRecall]) -> None:
         for recall in recalls:
             for listener in self.listeners:
                 await listener(recall.event)
 
-    async def _search(self, period: MissedPeriod) -> bool:
+    async def _search(self, period: MissedRecallPeriod) -> bool:
         """Handle the recalls of a period that this node can find. Queue the part whose blocks it lacks."""
         head_ms, stored_from_ms = self._context.ledger.head.header.time_ms, self._stored_from_ms()
         is_overdue = head_ms > period.until_ms + HISTORY_WAIT_MS
@@ -264,12 +273,12 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
             if is_overdue and period.only_packs:
                 log.error("blocks that this node has missed never arrived. Check your packs: caretrace product stock")
             else:
-                rest = MissedPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
-                self.want(rest)
+                rest = MissedRecallPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
+                self.enqueue(rest)
         await trio.to_thread.run_sync(self._book.replace_period, period, rest)
         return True
 
-    def _own_recalls(self, only_packs: bool) -> tuple[list[Recall], bool]:
+    def _own_recalls(self, only_packs: bool) -> tuple[list[CommittedRecall], bool]:
         """Return the recalls of this member's lots, and whether single packs of them are recalled.
 
         The state has the recalls of whole lots. Only the blocks have those of single packs.
@@ -277,7 +286,7 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
         ledger, entries = self._context.ledger, [entry for _, entry in _own_series(self._book, self._context.state)]
         with_packs = sorted({entry.lot for entry in entries if entry.recalled})
         recalls = [
-            Recall(event, ledger.header(height).time_ms)
+            CommittedRecall(event, ledger.header(height).time_ms)
             for lot in with_packs
             for height, index in ledger.trail(lot, from_height=ledger.history_from)
             for event in ledger.outcome(height, index).events
@@ -286,7 +295,9 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
         for name in () if only_packs else sorted({entry.lot for entry in entries}):
             lot = LOTS.get(ledger.state, name)
             if lot is not None and lot.recalled_ms is not None and lot.recaller is not None and lot.level is not None:
-                recalls.append(Recall(LotRecalled(lot.recaller, lot.gtin, lot.lot, None, lot.level), lot.recalled_ms))
+                recalls.append(
+                    CommittedRecall(LotRecalled(lot.recaller, lot.gtin, lot.lot, None, lot.level), lot.recalled_ms)
+                )
         return recalls, bool(with_packs)
 
     def _stored_from_ms(self) -> int:

@@ -34,10 +34,10 @@ from node.hospital.member.custodian import (
     NONCE_BYTES,
     CommitFeed,
     PeerUnreachableError,
-    why_refused,
+    wait_for_refusal,
 )
 from node.hospital.member.peer_service import RAW, PeerService
-from node.hospital.member.transaction_outbox import OwedCalls
+from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.supply_chain.stock import StockStore, TradeError
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS
 from storage.ledger import Ledger
@@ -49,7 +49,7 @@ PAYER_TIMEOUT_S = 5.0
 PAYERS_ASKED_MAX = 2
 LIFETIME_S = 600
 
-Note = Callable[[bytes], Awaitable[None]]
+BeforeSubmit = Callable[[bytes], Awaitable[None]]
 """Records the result of a transaction, given its id, before the transaction is submitted."""
 
 
@@ -61,23 +61,23 @@ class Submission(NamedTuple):
     quarantine: bytes | None = None
 
 
-class UnpaidCall(Value, frozen=True):
+class UnpaidTransaction(Value, frozen=True):
     """A transaction that the payer has not signed yet. The payer is its last signer; all others have signed."""
 
     body: Annotated[bytes, msgspec.Meta(max_length=BODY_BYTES_MAX)]
     signatures: Annotated[tuple[Bytes64, ...], msgspec.Meta(min_length=1, max_length=3)]
 
 
-PAY_SERVICE: PeerService[UnpaidCall, bytes] = PeerService(
-    "trade.pay", Form(UnpaidCall, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
+PAY_SERVICE: PeerService[UnpaidTransaction, bytes] = PeerService(
+    "trade.pay", Form(UnpaidTransaction, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
 )
 HAND_IN_SERVICE = PeerService("trade.hand-in", RAW, RAW, PAYER_TIMEOUT_S, logger=log.name)
 
 
-class Sending:
+class TransactionSubmitter:
     """Submits this member's transactions, and signs as payer for other members."""
 
-    def __init__(self, context: MemberContext, book: StockStore, owed: OwedCalls) -> None:
+    def __init__(self, context: MemberContext, book: StockStore, owed: TransactionOutbox) -> None:
         """Sign with the keys of ``book``. ``owed`` signs recalls again until they are committed."""
         self._context = context
         self._owed = owed
@@ -93,7 +93,7 @@ class Sending:
         """When a transaction that is made now expires, in seconds since 1970."""
         return self.now_s + LIFETIME_S
 
-    async def in_own_name(self, method: str, arguments: Value, note: Note | None = None) -> bytes:
+    async def submit_as_member(self, method: str, arguments: Value, note: BeforeSubmit | None = None) -> bytes:
         """Submit a transaction that only the member's service key signs. Return its id.
 
         Raises:
@@ -111,12 +111,12 @@ class Sending:
         await self._submit_here(envelope)
         return transaction_id(body)
 
-    async def as_holder(
+    async def submit_as_holder(
         self,
         method: str,
         arguments: Value,
         keys: Sequence[bytes],
-        note: Note | None = None,
+        note: BeforeSubmit | None = None,
         *,
         paid_by: str | None = None,
     ) -> bytes:
@@ -142,15 +142,15 @@ class Sending:
         others = [name for name in MEMBER_NAMES.get(self._context.state) if name != own]
         return [*SystemRandom().sample(others, min(PAYERS_ASKED_MAX, len(others))), own]
 
-    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> UnpaidCall:
+    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> UnpaidTransaction:
         member = MEMBERS.get(self._context.state, payer)
         assert member is not None, "the payer was taken from the members"
         signers = (*keys, member.service_key)
         nonce = random(NONCE_BYTES)
         body = encode_body(self._context.custodian.chain_id, nonce, self.not_after_s, payer, signers, method, arguments)
-        return UnpaidCall(body, tuple(sign_body(body, self._book.seed_of(key)) for key in keys))
+        return UnpaidTransaction(body, tuple(sign_body(body, self._book.seed_of(key)) for key in keys))
 
-    async def _paid_by(self, payer: str, unpaid: UnpaidCall) -> bytes | None:
+    async def _paid_by(self, payer: str, unpaid: UnpaidTransaction) -> bytes | None:
         """Return the payer's signature; None if it does not answer or refuses."""
         if payer == self._context.member:
             return sign_body(unpaid.body, self._context.custodian.service_seed)
@@ -166,7 +166,10 @@ class Sending:
 
     async def _submit_through(self, payer: str, envelope: bytes, tx_id: bytes) -> None:
         """Ask the payer to submit a transaction. If it does not confirm, submit the same one here: it counts once."""
-        if payer == self._context.member or await HAND_IN_SERVICE.ask(self._context.peers, payer, envelope) != tx_id:
+        if (
+            payer == self._context.member
+            or await HAND_IN_SERVICE.try_request(self._context.peers, payer, envelope) != tx_id
+        ):
             await self._submit_here(envelope)
 
     async def _submit_here(self, envelope: bytes) -> None:
@@ -175,7 +178,7 @@ class Sending:
             raise TradeError(answer.code, answer.detail, answer.field)
 
     @PAY_SERVICE.handler
-    async def on_pay_request(self, peer: str, unpaid: UnpaidCall) -> bytes:
+    async def on_pay_request(self, peer: str, unpaid: UnpaidTransaction) -> bytes:
         """Sign as payer of a member's transaction about goods. Answer other requests with nothing."""
         try:
             signature = sign_body(unpaid.body, self._context.custodian.service_seed)
@@ -216,7 +219,7 @@ class Sending:
         return answer if isinstance(answer, bytes) else b""
 
 
-class Settlement:
+class CommitWaiter:
     """Waits until the ledger has accepted submitted transactions."""
 
     def __init__(self, ledger: Ledger, commits: CommitFeed) -> None:
@@ -230,5 +233,5 @@ class Settlement:
         Raises:
             TradeError: the ledger refused it, or it is in no block in time.
         """
-        if refused := await why_refused(self._ledger, self._commits, tx_id):
+        if refused := await wait_for_refusal(self._ledger, self._commits, tx_id):
             raise TradeError(*refused)

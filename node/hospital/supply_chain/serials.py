@@ -29,11 +29,11 @@ from caretrace.protocol.product import (
 )
 from caretrace.protocol.product_state import SERIES, LotEntry, SeriesEntry, holds
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import RAW, PeerService, or_empty
-from node.hospital.member.workers import CommittedBlock, Follower
-from node.ledger.contracts.entries import MEMBER_NAMES, present_name
+from node.hospital.member.peer_service import RAW, PeerService, optional_codec
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.ledger.contracts.entries import MEMBER_NAMES, current_member_name
 from node.ledger.contracts.product import lot_of
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 from storage.sqlite import FileSchema
 
 log = logging.getLogger("caretrace.trade")
@@ -67,7 +67,7 @@ class Unit(NamedTuple):
     number: int
 
 
-class Double(NamedTuple):
+class DuplicateSerial(NamedTuple):
     """A serial number that two units of a product have."""
 
     serial: str
@@ -75,7 +75,7 @@ class Double(NamedTuple):
     second: Unit
 
 
-def placeholders(count: int) -> list[str]:
+def placeholder_serials(count: int) -> list[str]:
     """Return a new list for packs without serial numbers. It is random, because each list must have its own root."""
     start = f"!LOT!{secrets.token_hex(5)}"
     return [f"{start}{number:05}" for number in range(count)]
@@ -86,12 +86,12 @@ def is_placeholder(serial: str) -> bool:
     return re.fullmatch(r"!LOT![0-9a-f]{10}[0-9]{5}", serial) is not None
 
 
-def root_of(serials: Sequence[str]) -> bytes:
+def serials_merkle_root(serials: Sequence[str]) -> bytes:
     """Return the Merkle root of a list, as it is on the ledger."""
     return list_tree.root([list_tree.leaf_hash(serial.encode()) for serial in serials])
 
 
-class Serials:
+class SerialListStore:
     """Stores the serial number lists of commissioned series in SQLite."""
 
     def __init__(self, path: Path) -> None:
@@ -108,7 +108,7 @@ class Serials:
         self._file.close()
         self._reading.close()
 
-    def keep(self, series: bytes, gtin: str, serials: Sequence[str]) -> list[Double]:
+    def keep(self, series: bytes, gtin: str, serials: Sequence[str]) -> list[DuplicateSerial]:
         """Store a list whose root was checked. Return its serial numbers that other units have too."""
         hashes = list_tree.levels([list_tree.leaf_hash(serial.encode()) for serial in serials])
         kept = hashes[min(NEIGHBOURS.bit_length() - 1, len(hashes) - 1)]
@@ -128,9 +128,9 @@ class Serials:
         for serial, unit in found:
             first = Unit(series, numbers[serial])
             if unit.series != series:
-                doubles.append(Double(serial, unit, first))
+                doubles.append(DuplicateSerial(serial, unit, first))
             elif unit != first:
-                doubles.append(Double(serial, first, unit))
+                doubles.append(DuplicateSerial(serial, first, unit))
         return doubles
 
     def has(self, series: bytes) -> bool:
@@ -212,12 +212,12 @@ class Serials:
         with self._reading_lock:
             return [row[0] for row in self._reading.execute("SELECT gtin FROM products UNION SELECT gtin FROM lists")]
 
-    def note_products(self, gtins: Iterable[str]) -> None:
+    def track_products(self, gtins: Iterable[str]) -> None:
         """Record that this node wants the lists of some products."""
         with self._lock, self._file:
             self._file.executemany("INSERT OR IGNORE INTO products VALUES (?, 0)", [(gtin,) for gtin in gtins])
 
-    def note_known(self, gtin: str, height: int) -> None:
+    def mark_complete(self, gtin: str, height: int) -> None:
         """Record that all lists of a product up to a height are here."""
         with self._lock, self._file:
             self._file.execute("INSERT OR REPLACE INTO products VALUES (?, ?)", (gtin, height))
@@ -243,12 +243,12 @@ def _units_with(file: Connection, gtin: str, serials: Iterable[str]) -> Iterator
 # --- Fetching the lists -----------------------------------------------------------------------------------------------
 
 
-LIST_SERVICE = PeerService("trade.list", RAW, or_empty(SERIALS), timeout_s=20.0, logger=log.name)
+LIST_SERVICE = PeerService("trade.list", RAW, optional_codec(SERIALS), timeout_s=20.0, logger=log.name)
 REPORT_LIFETIME_S = 600
 COMMISSIONS_MAX = 1 << 30
 
 
-class Lists(Follower[str]):
+class SerialListWorker(Worker[str]):
     """Fetches lists, sends them to other members, and reports serial numbers that were used twice.
 
     A node asks the maker first, then the others. It accepts a list only if its Merkle root is the one on the ledger.
@@ -258,7 +258,7 @@ class Lists(Follower[str]):
     rescan_s = 3600.0  # After a start from a snapshot, older blocks arrive later.
     ends_node = True
 
-    def __init__(self, context: MemberContext, serials: Serials) -> None:
+    def __init__(self, context: MemberContext, serials: SerialListStore) -> None:
         """Store fetched lists in ``serials``."""
         super().__init__(context)
         self._serials = serials
@@ -272,12 +272,12 @@ class Lists(Follower[str]):
         return serials or None
 
     @override
-    def keys_in(self, block: CommittedBlock) -> list[str]:
+    def jobs_in_block(self, block: CommittedBlock) -> list[str]:
         """Return the GTINs of the products that have new packs."""
         return [event.gtin for _, event in block.events("product.commission") if isinstance(event, UnitsCommissioned)]
 
     @override
-    async def keys_due(self) -> list[str]:
+    async def pending_jobs(self) -> list[str]:
         """Return the known products that have unread transactions in the stored blocks.
 
         The state has no list of products. One that is new in a missed block is learned by its first delivery or scan.
@@ -289,14 +289,14 @@ class Lists(Follower[str]):
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Fetch the missing lists that the stored blocks name."""
-        await trio.to_thread.run_sync(self._serials.note_products, keys)
+        await trio.to_thread.run_sync(self._serials.track_products, keys)
         return [gtin for gtin in keys if not await self._fetch_unread(gtin)]
 
-    async def learn(self, gtin: str) -> bool:
+    async def fetch_missing(self, gtin: str) -> bool:
         """Fetch all missing lists of a product; False if nobody can send one of them now, or blocks are missing."""
         try:
             self._context.ledger.check_history(self._serials.known_until(gtin) + 1)
-        except HistoryError:
+        except HistoryIncompleteError:
             return False  # This node started from a snapshot, and now fetches the older blocks sooner.
         return await self._fetch_unread(gtin)
 
@@ -314,7 +314,7 @@ class Lists(Follower[str]):
                 if not self._serials.has(event.series) and not await self._fetch(event):
                     return False
             if places and has_blocks:
-                await trio.to_thread.run_sync(self._serials.note_known, gtin, head)
+                await trio.to_thread.run_sync(self._serials.mark_complete, gtin, head)
             return True
 
     def _commissions(self, place: tuple[int, int]) -> list[UnitsCommissioned]:
@@ -328,13 +328,13 @@ class Lists(Follower[str]):
         others = [
             name for name in MEMBER_NAMES.get(self._context.state) if name not in (event.member, self._context.member)
         ]
-        for member in dict.fromkeys((present_name(event.member, self._context.state), *others)):
+        for member in dict.fromkeys((current_member_name(event.member, self._context.state), *others)):
             if member != self._context.member and await self._fetch_from(member, event.series, series, lot):
                 return True
         log.warning("no member could send the serial numbers of %s, lot %s", event.gtin, event.lot)
         return False
 
-    async def learn_from(self, member: str, shipped: Iterable[bytes]) -> None:
+    async def fetch_from_sender(self, member: str, shipped: Iterable[bytes]) -> None:
         """Fetch the missing lists of some series from the member that has shipped their packs.
 
         This node may have been stopped before it had them, or may lack the blocks that commissioned them.
@@ -345,13 +345,13 @@ class Lists(Follower[str]):
                 continue
             lot = lot_of(series, self._context.state)
             if member == self._context.member or not await self._fetch_from(member, each, series, lot):
-                self.want(lot.gtin)
+                self.enqueue(lot.gtin)
 
     async def _fetch_from(self, member: str, series_id: bytes, series: SeriesEntry, lot: LotEntry) -> bool:
-        serials = await LIST_SERVICE.ask(self._context.peers, member, series_id)
+        serials = await LIST_SERVICE.try_request(self._context.peers, member, series_id)
         if serials is None:
             return False
-        if len(serials) != series.count or await trio.to_thread.run_sync(root_of, serials) != series.root:
+        if len(serials) != series.count or await trio.to_thread.run_sync(serials_merkle_root, serials) != series.root:
             log.warning(
                 "%s sent serial numbers that do not match the ledger for lot %s of %s", member, lot.lot, lot.gtin
             )
@@ -365,7 +365,7 @@ class Lists(Follower[str]):
         for double in doubles:
             await self._report(double)
 
-    async def _report(self, double: Double) -> None:
+    async def _report(self, double: DuplicateSerial) -> None:
         units = (double.first, double.second)
         # Ignore lists whose commission was refused or undone: their serial numbers are on no pack.
         is_moot = any(SERIES.get(self._context.state, unit.series) is None for unit in units)

@@ -36,9 +36,9 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.signatures import public_key_of
 from node.hospital.member.custodian import Custodian
-from node.hospital.supply_chain.serials import Serials, Unit, is_placeholder
+from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder
 from node.ledger.contracts.product import lot_of
-from node.ledger.views.rendering import show_time_ms, show_time_s
+from node.ledger.views.rendering import format_time_ms, format_time_s
 from storage.ledger import Ledger
 from storage.sqlite import FileSchema
 
@@ -56,7 +56,7 @@ DELIVERY_BYTES_MAX = 1 << 20
 _Text = Annotated[str, msgspec.Meta(max_length=128)]
 
 
-class Parties(Value, frozen=True):
+class ShipmentParties(Value, frozen=True):
     """Sender, receiver and time (seconds since 1970) of a shipment, and its order, invoice or despatch numbers."""
 
     sender: MemberName
@@ -70,7 +70,7 @@ class Parties(Value, frozen=True):
         return tagged_digest(b"CARETRACE/parties/1", encode(self))
 
 
-class Price(Value, frozen=True):
+class ShipmentPrice(Value, frozen=True):
     """The agreed price as text; empty if none was given."""
 
     price: _Text
@@ -81,53 +81,55 @@ class Price(Value, frozen=True):
         return tagged_digest(b"CARETRACE/price/1", encode(self))
 
 
-class Terms(Value, frozen=True):
+class ShipmentTerms(Value, frozen=True):
     """The opening of a shipment's commitment. For earlier shipments of the goods, it has only the price's digest."""
 
-    parties: Parties
-    price: Price | Bytes32
+    parties: ShipmentParties
+    price: ShipmentPrice | Bytes32
 
     def commitment(self) -> bytes:
         """Return the commitment that is on the ledger."""
-        price = self.price.digest() if isinstance(self.price, Price) else self.price
+        price = self.price.digest() if isinstance(self.price, ShipmentPrice) else self.price
         return tagged_digest(b"CARETRACE/terms/1", self.parties.digest(), price)
 
-    def without_price(self) -> "Terms":
+    def without_price(self) -> "ShipmentTerms":
         """Return the terms that later receivers of the goods may see."""
-        return Terms(self.parties, self.price.digest()) if isinstance(self.price, Price) else self
+        return ShipmentTerms(self.parties, self.price.digest()) if isinstance(self.price, ShipmentPrice) else self
 
 
 class EarlierShipment(Value, frozen=True):
     """An earlier shipment of the same goods, with its terms."""
 
     shipment: Bytes32
-    terms: Terms
+    terms: ShipmentTerms
 
 
-class Label(Value, frozen=True):
+class ContainerLabel(Value, frozen=True):
     """The SSCC of a container."""
 
     holding: Bytes32
     sscc: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{18}\Z")]
 
 
-class Delivery(Value, frozen=True):
+class ShipmentNotice(Value, frozen=True):
     """The message from the sender's node to the receiver's about a shipment on the ledger."""
 
     shipment: Bytes32
-    terms: Terms
-    labels: Annotated[tuple[Label, ...], msgspec.Meta(max_length=LABELS_MAX)]
+    terms: ShipmentTerms
+    labels: Annotated[tuple[ContainerLabel, ...], msgspec.Meta(max_length=LABELS_MAX)]
     lineage: Annotated[tuple[EarlierShipment, ...], msgspec.Meta(max_length=LINEAGE_MAX)]
 
 
-TERMS: Form[Terms] = Form(Terms, 16 * 1024)
-DELIVERY: Form[Delivery] = Form(Delivery, DELIVERY_BYTES_MAX)
+TERMS: Form[ShipmentTerms] = Form(ShipmentTerms, 16 * 1024)
+DELIVERY: Form[ShipmentNotice] = Form(ShipmentNotice, DELIVERY_BYTES_MAX)
 
 
-def new_terms(sender: str, receiver: str, time_s: int, documents: tuple[str, ...], price: str) -> Terms:
+def new_shipment_terms(
+    sender: str, receiver: str, time_s: int, documents: tuple[str, ...], price: str
+) -> ShipmentTerms:
     """Create terms with random salts, so that nobody can guess them from the commitment."""
-    parties = Parties(sender, receiver, time_s, documents, random(SALT_BYTES))
-    return Terms(parties, Price(price, random(SALT_BYTES)))
+    parties = ShipmentParties(sender, receiver, time_s, documents, random(SALT_BYTES))
+    return ShipmentTerms(parties, ShipmentPrice(price, random(SALT_BYTES)))
 
 
 # --- The stock store --------------------------------------------------------------------------------------------------
@@ -173,7 +175,7 @@ _SCHEMA = FileSchema(_TABLES, [methodcaller("execute", table) for table in _LATE
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 
 
-class MissedPeriod(NamedTuple):
+class MissedRecallPeriod(NamedTuple):
     """Block times whose recalls may be unhandled. With ``only_packs``, recalls of whole lots are handled."""
 
     after_ms: int
@@ -192,7 +194,7 @@ class OutboxMessage(NamedTuple):
     not_after_s: int
 
 
-class Recipient(NamedTuple):
+class PackRecipient(NamedTuple):
     """The DID of the person who got a unit, and the salt that hides it on the ledger."""
 
     patient: bytes
@@ -211,7 +213,7 @@ class LotImplant(NamedTuple):
     time_ms: int
 
 
-class Handover(msgspec.Struct, frozen=True, kw_only=True):
+class PharmacyHandover(msgspec.Struct, frozen=True, kw_only=True):
     """A pharmacist's operation at the counter: ``give`` or ``undo``.
 
     ``tx_id`` is None while a pack is not reported, and empty if it was undone before that.
@@ -303,7 +305,7 @@ class StockStore:
         """Return the series of which this member has, has decommissioned or has implanted packs."""
         return sorted({*self.series(), *self.ended_series(), *self.implanted_series()})
 
-    def note_holding(
+    def record_holding(
         self, holding: bytes, series: Iterable[bytes], lineage: Iterable[bytes] = (), sscc: str | None = None
     ) -> None:
         """Record a holding, with the series directly in it, the shipments that brought them, and a label."""
@@ -340,26 +342,26 @@ class StockStore:
         rows = self._rows("SELECT sscc FROM holdings WHERE holding = ?", holding)
         return rows[0][0] if rows else None
 
-    def labels(self, holdings: Iterable[bytes]) -> tuple[Label, ...]:
+    def labels(self, holdings: Iterable[bytes]) -> tuple[ContainerLabel, ...]:
         """Return the labels of these holdings, without those that have none."""
         found = ((holding, self.label_of(holding)) for holding in holdings)
-        return tuple(Label(holding, sscc) for holding, sscc in found if sscc is not None)
+        return tuple(ContainerLabel(holding, sscc) for holding, sscc in found if sscc is not None)
 
     def lineage_of(self, holding: bytes) -> list[bytes]:
         """Return the shipments that brought the contents of a holding."""
         return [row[0] for row in self._rows("SELECT shipment FROM lineage WHERE holding = ?", holding)]
 
-    def note_terms(self, shipments: Iterable[EarlierShipment]) -> None:
+    def record_terms(self, shipments: Iterable[EarlierShipment]) -> None:
         """Record the terms of shipments. Terms that are already stored stay, because they may include the price."""
         rows = [(each.shipment, encode(each.terms)) for each in shipments]
         self._write("INSERT OR IGNORE INTO shipments VALUES (?, ?)", rows)
 
-    def terms_of(self, shipment: bytes) -> Terms | None:
+    def terms_of(self, shipment: bytes) -> ShipmentTerms | None:
         """Return the terms of a shipment, if this member knows them."""
         rows = self._rows("SELECT terms FROM shipments WHERE shipment = ?", shipment)
         return TERMS.decode(rows[0][0]) if rows else None
 
-    def note_arrival(self, shipment: bytes, time_ms: int) -> None:
+    def record_arrival(self, shipment: bytes, time_ms: int) -> None:
         """Record when a shipment, or the first part of it, arrived here."""
         statement = (
             "INSERT INTO arrivals VALUES (?, ?) ON CONFLICT DO UPDATE SET time_ms = min(time_ms, excluded.time_ms)"
@@ -375,31 +377,31 @@ class StockStore:
         """Return all shipments that were recorded."""
         return [row[0] for row in self._rows("SELECT shipment FROM shipments")]
 
-    def note_patient(self, commitment: bytes, given: Recipient) -> None:
+    def record_recipient(self, commitment: bytes, given: PackRecipient) -> None:
         """Record who gets a unit. This opens the commitment on the ledger."""
         self._write("INSERT INTO patients VALUES (?, ?, ?, ?, ?)", [(commitment, *given)])
 
-    def given(self, commitment: bytes) -> Recipient | None:
+    def recipient_of(self, commitment: bytes) -> PackRecipient | None:
         """Return who got a unit here; None if nobody did."""
         rows = self._rows("SELECT patient, salt, series, number FROM patients WHERE commitment = ?", commitment)
-        return Recipient(*rows[0]) if rows else None
+        return PackRecipient(*rows[0]) if rows else None
 
-    def given_of(self, series: bytes) -> list[tuple[bytes, Recipient]]:
+    def recipients_of_series(self, series: bytes) -> list[tuple[bytes, PackRecipient]]:
         """Return who got units of a series here, by commitment. Some dispensings may be pending or refused."""
         rows = self._rows("SELECT commitment, patient, salt, series, number FROM patients WHERE series = ?", series)
-        return [(row[0], Recipient(*row[1:])) for row in rows]
+        return [(row[0], PackRecipient(*row[1:])) for row in rows]
 
-    def note_handover(self, handover: Handover) -> None:
+    def record_handover(self, handover: PharmacyHandover) -> None:
         """Record an operation at the counter. A pack waits for its report only once."""
         self._write(
             "INSERT OR IGNORE INTO handovers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", [msgspec.structs.astuple(handover)]
         )
 
-    def handovers(self, unit: Unit) -> list[Handover]:
+    def handovers(self, unit: Unit) -> list[PharmacyHandover]:
         """Return the operations at the counter about a unit."""
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE series = ? AND number = ?", *unit)]
 
-    def unreported(self, unit: Unit | None = None) -> list[Handover]:
+    def unreported(self, unit: Unit | None = None) -> list[PharmacyHandover]:
         """Return the packs that were dispensed while offline and are not on the ledger: all, or only this one."""
         if unit is not None:
             return [each for each in self.handovers(unit) if each.tx_id is None]
@@ -410,7 +412,7 @@ class StockStore:
         statement = "UPDATE OR REPLACE handovers SET tx_id = ?, refusal = ? WHERE series = ? AND number = ?"
         self._write(f"{statement} AND tx_id IS NULL", [(tx_id, refusal, *unit)])
 
-    def note_ending(self, ending: bytes, series: bytes, runs: Runs) -> None:
+    def record_decommissioning(self, ending: bytes, series: bytes, runs: Runs) -> None:
         """Record units that this member takes out of use, and the id of that transaction."""
         rows = [(series, run.first, run.count, ending) for run in runs]
         self._write("INSERT OR IGNORE INTO endings VALUES (?, ?, ?, ?)", rows)
@@ -424,7 +426,7 @@ class StockStore:
         """Return the ids of this member's decommissionings in a series."""
         return [row[0] for row in self._rows("SELECT DISTINCT ending FROM endings WHERE series = ?", series)]
 
-    def note_part(self, series: bytes, number: int, patient: bytes) -> None:
+    def record_partial_dispensing(self, series: bytes, number: int, patient: bytes) -> None:
         """Record that a patient got a part of a pack, which stays here."""
         self._write("INSERT OR IGNORE INTO parts VALUES (?, ?, ?)", [(series, number, patient)])
 
@@ -443,7 +445,7 @@ class StockStore:
         rows = self._rows("SELECT name FROM wards WHERE ward = ?", recipient)
         return rows[0][0] if rows else None
 
-    def note_implants(self, hospital: str, implants: Iterable[tuple[bytes, Recipient]]) -> None:
+    def record_implants(self, hospital: str, implants: Iterable[tuple[bytes, PackRecipient]]) -> None:
         """Record devices that a hospital has implanted, by their commitments."""
         rows = [(commitment, *given, hospital) for commitment, given in implants]
         self._write("INSERT OR IGNORE INTO implants VALUES (?, ?, ?, ?, ?, ?)", rows)
@@ -453,12 +455,12 @@ class StockStore:
         query = "SELECT DISTINCT series FROM implants WHERE patient = ifnull(?, patient) ORDER BY series"
         return [row[0] for row in self._rows(query, patient)]
 
-    def implants(self, series: bytes, patient: bytes | None = None) -> list[tuple[bytes, Recipient, str]]:
+    def implants(self, series: bytes, patient: bytes | None = None) -> list[tuple[bytes, PackRecipient, str]]:
         """Return the implants of a series that this member tracks, each with its commitment and its hospital."""
         query = "SELECT * FROM implants WHERE series = ? AND patient = ifnull(?, patient) ORDER BY number"
-        return [(row[0], Recipient(*row[1:5]), row[5]) for row in self._rows(query, series, patient)]
+        return [(row[0], PackRecipient(*row[1:5]), row[5]) for row in self._rows(query, series, patient)]
 
-    def note_scanned(self, commitments: Iterable[bytes]) -> None:
+    def mark_scanned(self, commitments: Iterable[bytes]) -> None:
         """Record that the serial numbers of implants came from the devices themselves."""
         self._write("INSERT OR IGNORE INTO scanned VALUES (?)", [(each,) for each in commitments])
 
@@ -496,7 +498,7 @@ class StockStore:
                 "INSERT OR REPLACE INTO products VALUES (?, ?, ?)", map(msgspec.structs.astuple, put)
             )
 
-    def note_task(self, task: bytes, pharmacist: bytes, time_s: int) -> None:
+    def mark_task_done(self, task: bytes, pharmacist: bytes, time_s: int) -> None:
         """Record who has done a task of a recall, and when. The first entry stays."""
         self._write("INSERT OR IGNORE INTO recall_tasks VALUES (?, ?, ?)", [(task, pharmacist, time_s)])
 
@@ -518,7 +520,7 @@ class StockStore:
         """Return each series whose units this member has taken out of use, for example to make other packs."""
         return [row[0] for row in self._rows("SELECT DISTINCT series FROM endings")]
 
-    def note_report(self, lot: bytes, member: str, report: bytes) -> None:
+    def record_report(self, lot: bytes, member: str, report: bytes) -> None:
         """Record how much of a recalled lot a member reports. The newest report counts."""
         self._write("INSERT OR REPLACE INTO reports VALUES (?, ?, ?)", [(lot, member, report)])
 
@@ -548,7 +550,7 @@ class StockStore:
         time_ms: int | None = self._rows("SELECT max(time_ms) FROM answered")[0][0]
         return time_ms
 
-    def note_answered(self, time_ms: int) -> None:
+    def mark_recalls_handled(self, time_ms: int) -> None:
         """Record that this member has handled all recalls up to this block time. A later time stays."""
         with self._lock, self._file:
             self._move_answered(time_ms)
@@ -559,15 +561,15 @@ class StockStore:
             "DELETE FROM answered WHERE rowid != (SELECT rowid FROM answered ORDER BY time_ms DESC LIMIT 1)"
         )
 
-    def missed_periods(self, head_ms: int) -> list[MissedPeriod]:
+    def missed_periods(self, head_ms: int) -> list[MissedRecallPeriod]:
         """Store the time from ``answered_ms`` to the newest block as a missed period. Return all missed periods."""
         with self._lock, self._file:
             self._file.execute("INSERT INTO missed SELECT time_ms, NULL, 0 FROM answered WHERE time_ms < ?", (head_ms,))
             self._file.execute("UPDATE missed SET until_ms = ? WHERE until_ms IS NULL", (head_ms,))
             self._move_answered(head_ms)
-            return [MissedPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
+            return [MissedRecallPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
 
-    def replace_period(self, period: MissedPeriod, rest: MissedPeriod | None) -> None:
+    def replace_period(self, period: MissedRecallPeriod, rest: MissedRecallPeriod | None) -> None:
         """Record that the recalls of a missed period are handled, except those of ``rest``."""
         with self._lock, self._file:
             self._file.execute("DELETE FROM missed WHERE (after_ms, until_ms, only_packs) = (?, ?, ?)", period)
@@ -582,7 +584,7 @@ class StockStore:
         """Return the pending messages, the oldest first."""
         return [OutboxMessage(*row) for row in self._rows("SELECT * FROM outbox ORDER BY number")]
 
-    def note_sent(self, number: int) -> None:
+    def remove_from_outbox(self, number: int) -> None:
         """Remove a message that was sent, or can no longer be sent."""
         self._write("DELETE FROM outbox WHERE number = ?", [(number,)])
 
@@ -595,8 +597,8 @@ class StockStore:
             return self._file.execute(query, keys).fetchall()
 
 
-def _handover(row: tuple[Any, ...]) -> Handover:
-    return Handover(**dict(zip(Handover.__struct_fields__, row, strict=True)))
+def _handover(row: tuple[Any, ...]) -> PharmacyHandover:
+    return PharmacyHandover(**dict(zip(PharmacyHandover.__struct_fields__, row, strict=True)))
 
 
 # --- The stock: packs and containers that this member holds -----------------------------------------------------------
@@ -645,17 +647,17 @@ class OwnHolding(NamedTuple):
     key: bytes
 
 
-class Selection(NamedTuple):
+class SelectedGoods(NamedTuple):
     """Goods that were found, and the keys that hold them."""
 
     goods: Goods
     keys: tuple[bytes, ...]
 
 
-class Stock:
+class StockLocator:
     """Finds what this member holds."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, serials: Serials) -> None:
+    def __init__(self, ledger: Ledger, book: StockStore, serials: SerialListStore) -> None:
         """Look up holdings in the stock store, and check them on the ledger."""
         self._ledger = ledger
         self._book = book
@@ -744,7 +746,7 @@ class Stock:
         if dispensed is not None:
             detail = f"{pack} was dispensed by transaction {dispensed.transaction.hex()}"
             if self._book.is_own(dispensed.holder):
-                detail = f"{detail} of this member on {show_time_ms(dispensed.time_ms)}: was it scanned twice?"
+                detail = f"{detail} of this member on {format_time_ms(dispensed.time_ms)}: was it scanned twice?"
             return TradeError("product.already_dispensed", detail, "serial")
         where = ARRIVING if self.find(unit, arriving=True) is not None else "is not here"
         return TradeError("product.not_holder", f"{pack} {where}", "serial")
@@ -825,7 +827,7 @@ class Stock:
             return None
         return transfer.receiver if arriving and self._book.is_own(transfer.receiver) else None
 
-    def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> Selection:
+    def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         """Return packs and containers in the form that a transaction needs, with the keys that must sign it.
 
         Raises:
@@ -834,8 +836,8 @@ class Stock:
         parts = self.parts(packs)
         boxes = [self.container(sscc) for sscc in dict.fromkeys(containers)]
         keys = tuple(dict.fromkeys((*(key for _, key in parts), *(box.key for box in boxes))))
-        check_keys(keys)
-        return Selection(Goods(tuple(part for part, _ in parts), tuple(box.holding for box in boxes)), keys)
+        check_signer_count(keys)
+        return SelectedGoods(Goods(tuple(part for part, _ in parts), tuple(box.holding for box in boxes)), keys)
 
     def parts(self, packs: Iterable[Pack]) -> list[tuple[Part, bytes]]:
         """Group packs by holding and series, and return each group with the key that holds it.
@@ -850,7 +852,9 @@ class Stock:
             if last is None or not holds(last.entry.runs_of(unit.series), unit.number):
                 last = self.holding_of(unit)
             numbers[last.holding, unit.series, last.key].append(unit.number)
-        return [(Part(holding, series, runs_of(found)), key) for (holding, series, key), found in numbers.items()]
+        return [
+            (Part(holding, series, consecutive_runs(found)), key) for (holding, series, key), found in numbers.items()
+        ]
 
     def inside(self, holdings: Iterable[bytes]) -> Iterator[tuple[bytes, HoldingEntry]]:
         """Yield holdings, and all holdings inside them."""
@@ -873,11 +877,11 @@ def check_expiry(lot: LotEntry, expiry: str) -> None:
         TradeError: they differ.
     """
     if not gs1.is_expiry(expiry, lot.expiry_s):
-        detail = f"lot {lot.lot} expires on {show_time_s(lot.expiry_s)[:10]}, and the pack shows {expiry} (YYMMDD)"
+        detail = f"lot {lot.lot} expires on {format_time_s(lot.expiry_s)[:10]}, and the pack shows {expiry} (YYMMDD)"
         raise TradeError("product.wrong_expiry", detail, "expiry")
 
 
-def check_keys(keys: Sequence[bytes]) -> None:
+def check_signer_count(keys: Sequence[bytes]) -> None:
     """Check that the keys of some goods may sign one transaction.
 
     Raises:
@@ -888,7 +892,7 @@ def check_keys(keys: Sequence[bytes]) -> None:
         raise TradeError("product.too_many_keys", detail)
 
 
-def goods_of(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
+def goods_in_holding(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
     """Return units of a holding, by series, and holdings in it, in the form that a transaction needs."""
     return Goods(tuple(Part(holding, series, each) for series, each in sorted(runs.items()) if each), holdings)
 
@@ -898,10 +902,10 @@ def runs_by_series(units: Iterable[Unit]) -> dict[bytes, Runs]:
     numbers: dict[bytes, list[int]] = defaultdict(list)
     for unit in units:
         numbers[unit.series].append(unit.number)
-    return {series: runs_of(each) for series, each in numbers.items()}
+    return {series: consecutive_runs(each) for series, each in numbers.items()}
 
 
-def runs_of(numbers: Iterable[int]) -> Runs:
+def consecutive_runs(numbers: Iterable[int]) -> Runs:
     """Return numbers as runs, each number once."""
     ordered = sorted(set(numbers))
     runs: list[Run] = []
@@ -913,6 +917,6 @@ def runs_of(numbers: Iterable[int]) -> Runs:
     return tuple(runs)
 
 
-def in_calls(runs: Runs) -> Iterator[Runs]:
+def chunk_runs(runs: Runs) -> Iterator[Runs]:
     """Split runs into groups that fit into one transaction."""
     return (runs[first : first + RUNS_MAX] for first in range(0, len(runs), RUNS_MAX))

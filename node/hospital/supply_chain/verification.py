@@ -41,13 +41,13 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateReceipt
 from caretrace.protocol.transaction import decode_transaction
-from node.hospital.supply_chain.inventory import Quarantines
+from node.hospital.supply_chain.inventory import QuarantineQueries
 from node.hospital.supply_chain.lot_stock import LotStock
-from node.hospital.supply_chain.serials import Lists, Serials, Unit
-from node.hospital.supply_chain.stock import Pack, Stock, StockStore, TradeError
+from node.hospital.supply_chain.serials import SerialListStore, SerialListWorker, Unit
+from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, TradeError
 from node.ledger.contracts.product import UNDO_DAYS
-from node.ledger.views.product import UnitVerdict, show_verdict
-from node.ledger.views.rendering import show_id, show_time_ms
+from node.ledger.views.product import UnitVerdict, show_unit_verdict
+from node.ledger.views.rendering import format_id, format_time_ms
 from storage.ledger import Ledger
 
 # --- From facts to a verdict ------------------------------------------------------------------------------------------
@@ -71,7 +71,7 @@ Place = Literal["here", "packed", "arriving", "sent", "elsewhere"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class PackFacts:
     """Everything that the verdict depends on. Without arguments, they describe a node that cannot say anything."""
 
     reading: Reading = "exact"
@@ -113,7 +113,7 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ScanVerdict:
     """The verdict on a scanned pack. ``failure`` and ``information`` are codes of GS1's verification messages."""
 
     code: str
@@ -123,52 +123,52 @@ class Answer:
 
 
 _NO_MATCH, _NO_SALE, _NO_REASON = "No_match_GTIN_Serial", "Not_for_re-distribution", "No_reason_provided"
-_CANNOT_SAY = Answer("cannot-say", "amber", _NO_REASON)
-_SCAN_AGAIN = Answer("scan-again", "amber", _NO_REASON)
-_TABLE: tuple[tuple[Callable[[Facts], bool], Answer], ...] = (
+_CANNOT_SAY = ScanVerdict("cannot-say", "amber", _NO_REASON)
+_SCAN_AGAIN = ScanVerdict("scan-again", "amber", _NO_REASON)
+_TABLE: tuple[tuple[Callable[[PackFacts], bool], ScanVerdict], ...] = (
     # What the code says.
-    (lambda f: f.reading == "none", Answer("no-code", "amber", _NO_REASON)),
-    (lambda f: f.reading == "other", Answer("other-code", "amber", _NO_REASON)),
+    (lambda f: f.reading == "none", ScanVerdict("no-code", "amber", _NO_REASON)),
+    (lambda f: f.reading == "other", ScanVerdict("other-code", "amber", _NO_REASON)),
     (lambda f: f.reading == "unclear", _SCAN_AGAIN),
     # Whether the ledger has such a pack.
-    (lambda f: not f.is_covered, Answer("not-covered", "amber", _NO_MATCH)),
+    (lambda f: not f.is_covered, ScanVerdict("not-covered", "amber", _NO_MATCH)),
     (lambda f: not f.is_known and not f.is_fresh, _CANNOT_SAY),
-    (lambda f: not f.is_known, Answer("unknown", "red", _NO_MATCH)),
-    (lambda f: not f.is_lot and not f.is_expiry, Answer("wrong-lot", "red", f"{_NO_MATCH}_Lot_Expiry")),
-    (lambda f: not f.is_lot, Answer("wrong-lot", "red", f"{_NO_MATCH}_Lot")),
-    (lambda f: not f.is_expiry, Answer("wrong-expiry", "red", f"{_NO_MATCH}_Expiry")),
+    (lambda f: not f.is_known, ScanVerdict("unknown", "red", _NO_MATCH)),
+    (lambda f: not f.is_lot and not f.is_expiry, ScanVerdict("wrong-lot", "red", f"{_NO_MATCH}_Lot_Expiry")),
+    (lambda f: not f.is_lot, ScanVerdict("wrong-lot", "red", f"{_NO_MATCH}_Lot")),
+    (lambda f: not f.is_expiry, ScanVerdict("wrong-expiry", "red", f"{_NO_MATCH}_Expiry")),
     # Bad news counts even if it is old. For GS1, recalled and expired packs are still verified.
-    (lambda f: f.standing == "copied", Answer("copied", "red", _NO_SALE, "Suspect")),
-    (lambda f: f.standing == "recalled", Answer("recalled", "red", None, "Recalled")),
-    (lambda f: f.standing == "illegitimate", Answer("illegitimate", "red", _NO_SALE, "Suspect")),
-    (lambda f: f.standing == "ended", Answer("ended", "red", _NO_SALE)),
-    (lambda f: f.standing == "quarantined", Answer("quarantined", "red", _NO_SALE, "Suspect")),
-    (lambda f: f.standing == "dispensed" and f.in_hand and f.is_undoable, Answer("given-here", "amber", _NO_SALE)),
-    (lambda f: f.standing == "dispensed", Answer("dispensed", "red", _NO_SALE)),
-    (lambda f: f.expiry_s < f.latest_s, Answer("expired", "red", None, "Expired")),
-    (lambda f: f.is_partly_recalled, Answer("partly-recalled", "amber", _NO_REASON)),
+    (lambda f: f.standing == "copied", ScanVerdict("copied", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.standing == "recalled", ScanVerdict("recalled", "red", None, "Recalled")),
+    (lambda f: f.standing == "illegitimate", ScanVerdict("illegitimate", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.standing == "ended", ScanVerdict("ended", "red", _NO_SALE)),
+    (lambda f: f.standing == "quarantined", ScanVerdict("quarantined", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.standing == "dispensed" and f.in_hand and f.is_undoable, ScanVerdict("given-here", "amber", _NO_SALE)),
+    (lambda f: f.standing == "dispensed", ScanVerdict("dispensed", "red", _NO_SALE)),
+    (lambda f: f.expiry_s < f.latest_s, ScanVerdict("expired", "red", None, "Expired")),
+    (lambda f: f.is_partly_recalled, ScanVerdict("partly-recalled", "amber", _NO_REASON)),
     (lambda f: not f.is_fresh, _CANNOT_SAY),
-    (lambda f: f.lacks_serial, Answer("serial-needed", "amber", _NO_REASON)),
+    (lambda f: f.lacks_serial, ScanVerdict("serial-needed", "amber", _NO_REASON)),
     # The serial number is genuine. Is this the pack that belongs to it?
-    (lambda f: f.in_hand and f.place == "sent", Answer("sent", "red", _NO_SALE)),
-    (lambda f: f.in_hand and f.place == "elsewhere", Answer("not-here", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.in_hand and f.place == "sent", ScanVerdict("sent", "red", _NO_SALE)),
+    (lambda f: f.in_hand and f.place == "elsewhere", ScanVerdict("not-here", "red", _NO_SALE, "Suspect")),
     (lambda f: f.reading == "guessed", _SCAN_AGAIN),
-    (lambda f: not f.in_hand, Answer("number-genuine", "green")),
-    (lambda f: f.place == "arriving", Answer("arriving", "green")),
-    (lambda f: f.place == "packed", Answer("packed", "green")),
-    (lambda _: True, Answer("genuine", "green")),
+    (lambda f: not f.in_hand, ScanVerdict("number-genuine", "green")),
+    (lambda f: f.place == "arriving", ScanVerdict("arriving", "green")),
+    (lambda f: f.place == "packed", ScanVerdict("packed", "green")),
+    (lambda _: True, ScanVerdict("genuine", "green")),
 )
 
 
-def answer_to(facts: Facts) -> Answer:
+def decide_verdict(facts: PackFacts) -> ScanVerdict:
     """Return the verdict of the first row that matches the facts."""
     return next(answer for fits, answer in _TABLE if fits(facts))
 
 
-def may_give_unchecked(facts: Facts) -> bool:
+def may_dispense_offline(facts: PackFacts) -> bool:
     """Tell whether a pack would be genuine and here if this node were not offline."""
     fresh = replace(facts, is_connected=True, now_s=facts.latest_s, block_s=facts.latest_s)
-    return not facts.is_fresh and answer_to(fresh).code == "genuine"
+    return not facts.is_fresh and decide_verdict(fresh).code == "genuine"
 
 
 # --- Collecting the facts, and proving them ---------------------------------------------------------------------------
@@ -185,23 +185,23 @@ _STANDINGS: dict[str, Standing] = {
 }
 
 
-def is_made_here(state: StateReader, gtin: str) -> bool:
+def is_made_by_a_member(state: StateReader, gtin: str) -> bool:
     """Return whether a member of the network makes products with this GTIN."""
     return any(gs1.is_of_company(gtin, each.prefix) for each in COMPANY_PREFIXES.get(state))
 
 
-class Verification:
+class PackVerifier:
     """Tells whether a pack is genuine. Any node can answer, with a proof that anyone can check."""
 
     def __init__(
         self,
         ledger: Ledger,
         book: StockStore,
-        serials: Serials,
-        lists: Lists,
-        stock: Stock,
+        serials: SerialListStore,
+        lists: SerialListWorker,
+        stock: StockLocator,
         lots: LotStock,
-        cases: Quarantines,
+        cases: QuarantineQueries,
     ) -> None:
         """Look up serial numbers in ``serials``; ``lists`` fetches missing lists."""
         self._ledger = ledger
@@ -212,7 +212,7 @@ class Verification:
         self._lots = lots
         self._cases = cases
 
-    async def facts(self, pack: Pack, asked: Facts) -> Facts:
+    async def facts(self, pack: Pack, asked: PackFacts) -> PackFacts:
         """Add what the ledger and the stock store know of a pack to the facts about the request and this node.
 
         Raises:
@@ -220,7 +220,7 @@ class Verification:
             Gs1Error: the expiry date on the pack is not a date.
         """
         # Packs stay on the ledger when their maker loses its company prefix.
-        is_covered = is_made_here(self._ledger.state, pack.gtin)
+        is_covered = is_made_by_a_member(self._ledger.state, pack.gtin)
         found = await self._find(pack) if is_covered else self._stock.commissioned(pack)
         state = self._ledger.state
         asked = replace(asked, block_s=self._ledger.head.header.time_ms // 1000)
@@ -245,16 +245,16 @@ class Verification:
             given_here_s=given_s,
         )
 
-    async def lot_facts(self, gtin: str, lot: str, expiry: str | None, asked: Facts) -> Facts:
+    async def lot_facts(self, gtin: str, lot: str, expiry: str | None, asked: PackFacts) -> PackFacts:
         """Return the facts about a pack of which only the lot is known. It raises the same errors as ``facts``."""
         is_complete = False
         with trio.move_on_after(LEARN_TIMEOUT_S):
-            is_complete = await self._lists.learn(gtin)
+            is_complete = await self._lists.fetch_missing(gtin)
         state = self._ledger.state
         asked = replace(asked, block_s=self._ledger.head.header.time_ms // 1000)
         entry = LOTS.get(state, lot_id(gtin, lot))
         if entry is None:
-            return replace(asked, is_covered=is_made_here(state, gtin))
+            return replace(asked, is_covered=is_made_by_a_member(state, gtin))
         is_expiry = expiry is None or gs1.is_expiry(expiry, entry.expiry_s)
         known = replace(asked, is_known=True, is_expiry=is_expiry, expiry_s=entry.expiry_s)
         if entry.level is not None:
@@ -280,7 +280,7 @@ class Verification:
 
     def _of_lot(self, pack: Pack, found: list[Unit], time_s: int) -> tuple[Unit, UnitVerdict]:
         """Return the unit of the pack's lot, or else the first one, with the ledger's verdict on it."""
-        verdicts = [(unit, show_verdict(self._ledger.state, *unit, time_s)) for unit in found]
+        verdicts = [(unit, show_unit_verdict(self._ledger.state, *unit, time_s)) for unit in found]
         return next((each for each in verdicts if pack.lot in (None, each[1].lot)), verdicts[0])
 
     async def judge(self, pack: Pack, *, with_proof: bool = True) -> PackVerdict:
@@ -328,7 +328,7 @@ class Verification:
             return found
         is_known = False
         with trio.move_on_after(LEARN_TIMEOUT_S):
-            is_known = await self._lists.learn(pack.gtin)
+            is_known = await self._lists.fetch_missing(pack.gtin)
         found = self._stock.commissioned(pack)
         if not found and not is_known:
             raise TradeError("product.lists_missing", _LISTS_MISSING, "gtin")
@@ -384,7 +384,7 @@ class _Step(NamedTuple):
     event: Any
 
 
-def custody_of(history: Iterable[PackStep]) -> list[CustodyStep]:
+def chain_of_custody(history: Iterable[PackStep]) -> list[CustodyStep]:
     """Return who had a pack with this history. Shipments that came back changed nothing."""
     steps: list[CustodyStep] = []
     for each in history:
@@ -397,7 +397,7 @@ def custody_of(history: Iterable[PackStep]) -> list[CustodyStep]:
     return steps
 
 
-class Trace:
+class PackTracer:
     """Follows one pack back to its maker, using the ledger's trails and the names in this member's stock store.
 
     A holding never gains goods after it was created. So the transaction that created it also put the pack into it, and
@@ -405,7 +405,7 @@ class Trace:
     place.
     """
 
-    def __init__(self, ledger: Ledger, book: StockStore, stock: Stock) -> None:
+    def __init__(self, ledger: Ledger, book: StockStore, stock: StockLocator) -> None:
         """Read events from the ledger, and names from the stock store."""
         self._ledger = ledger
         self._book = book
@@ -416,7 +416,7 @@ class Trace:
 
         Raises:
             TradeError: another member has it, and only that member knows its history.
-            HistoryError: this node is still fetching the blocks that are needed.
+            HistoryIncompleteError: this node is still fetching the blocks that are needed.
         """
         steps = {step.place: step for step in self._own(unit)}
         for step in self._way(unit):
@@ -506,9 +506,9 @@ class Trace:
     def _shown(self, step: _Step, answers: Mapping[bytes, _ShipmentAnswer]) -> PackStep:
         height, index = step.place
         shown = PackStep(
-            time=show_time_ms(self._ledger.header(height).time_ms),
+            time=format_time_ms(self._ledger.header(height).time_ms),
             action=str(step.event.__struct_config__.tag).partition(".")[2],
-            holding=show_id("holding", getattr(step.event, "holding", None)),
+            holding=format_id("holding", getattr(step.event, "holding", None)),
             transaction=self._ledger.outcome(height, index).id.hex(),
             height=height,
         )

@@ -3,22 +3,29 @@
 from pathlib import Path
 
 from node.hospital.member.context import MemberContext
-from node.hospital.member.peer_service import handlers_of
-from node.hospital.member.transaction_outbox import OwedCalls
-from node.hospital.records.record_search import Listings
-from node.hospital.supply_chain.arrivals import Arrivals
-from node.hospital.supply_chain.deliveries import Deliveries
-from node.hospital.supply_chain.dispensing import Counter, Handovers
-from node.hospital.supply_chain.implants import Implants
-from node.hospital.supply_chain.inventory import Inventory, Quarantines
+from node.hospital.member.peer_service import collect_peer_handlers
+from node.hospital.member.transaction_outbox import TransactionOutbox
+from node.hospital.records.record_search import ListingLogger
+from node.hospital.supply_chain.arrivals import IncomingGoods
+from node.hospital.supply_chain.deliveries import PartnerMessageWorker
+from node.hospital.supply_chain.dispensing import DispensingService, PharmacyHandoverWorker
+from node.hospital.supply_chain.implants import ImplantRegistry
+from node.hospital.supply_chain.inventory import Inventory, QuarantineQueries
 from node.hospital.supply_chain.lot_stock import LotStock
-from node.hospital.supply_chain.operations import Containers, Contents, Lots, Mistakes, PartialReceipts, Shipping
-from node.hospital.supply_chain.recall_work import RecallWork
-from node.hospital.supply_chain.recalls import RecallAnswers, RecallReports
-from node.hospital.supply_chain.sending import Sending, Settlement
-from node.hospital.supply_chain.serials import Lists, Serials
-from node.hospital.supply_chain.stock import Stock, StockStore
-from node.hospital.supply_chain.verification import Trace, Verification
+from node.hospital.supply_chain.operations import (
+    ContainerService,
+    LotService,
+    PartialShipmentService,
+    RepackingService,
+    ShippingService,
+    UndoService,
+)
+from node.hospital.supply_chain.recall_work import RecallTaskList
+from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
+from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
+from node.hospital.supply_chain.serials import SerialListStore, SerialListWorker
+from node.hospital.supply_chain.stock import StockLocator, StockStore
+from node.hospital.supply_chain.verification import PackTracer, PackVerifier
 
 
 class SupplyChain:
@@ -28,38 +35,40 @@ class SupplyChain:
         """Open the stock store and the lists of serial numbers in ``folder``."""
         custodian, ledger = context.custodian, context.ledger
         self.member = context.member
-        self.serials = Serials(folder / "serials.db")
+        self.serials = SerialListStore(folder / "serials.db")
         self.book = StockStore(folder / "book.db", custodian)
-        self.stock = Stock(ledger, self.book, self.serials)
+        self.stock = StockLocator(ledger, self.book, self.serials)
         self.lot_stock = LotStock(context, self.book, self.serials, self.stock)
-        self.lists = Lists(context, self.serials)
-        self.owed = OwedCalls(context, folder / "owed", lambda _: custodian.service_seed)
-        sending = Sending(context, self.book, self.owed)
-        self.desk = Shipping(context, self.book, self.serials, self.stock, self.lot_stock, sending)
-        self.counter = Counter(custodian.member, ledger, self.book, self.stock, sending)
-        self.settlement = Settlement(ledger, context.commits)
-        self.containers = Containers(custodian.member, ledger, self.book, self.stock, sending, self.settlement)
-        self.contents = Contents(self.book, self.stock, self.desk, self.settlement)
-        self.answers = PartialReceipts(context, self.book, self.stock, self.desk, sending, self.settlement)
-        self.mistakes = Mistakes(ledger, self.book, self.stock, sending)
-        self.lots = Lots(ledger, self.stock, sending)
-        self.handovers = Handovers(context, self.book, self.stock, self.counter, self.mistakes, self.settlement)
-        self.deliveries = Deliveries(context, self.book, self.stock, self.lists)
-        self.reports = RecallReports(context, self.book, self.stock, self.deliveries)
-        listings = Listings(context)
-        self.implants = Implants(context, self.book, self.serials, self.lot_stock, self.counter, listings)
-        self.services = handlers_of(self.lists, sending, self.deliveries, self.answers, self.implants)
-        self.trace = Trace(ledger, self.book, self.stock)
+        self.lists = SerialListWorker(context, self.serials)
+        self.owed = TransactionOutbox(context, folder / "owed", lambda _: custodian.service_seed)
+        sending = TransactionSubmitter(context, self.book, self.owed)
+        self.desk = ShippingService(context, self.book, self.serials, self.stock, self.lot_stock, sending)
+        self.counter = DispensingService(custodian.member, ledger, self.book, self.stock, sending)
+        self.settlement = CommitWaiter(ledger, context.commits)
+        self.containers = ContainerService(custodian.member, ledger, self.book, self.stock, sending, self.settlement)
+        self.contents = RepackingService(self.book, self.stock, self.desk, self.settlement)
+        self.answers = PartialShipmentService(context, self.book, self.stock, self.desk, sending, self.settlement)
+        self.mistakes = UndoService(ledger, self.book, self.stock, sending)
+        self.lots = LotService(ledger, self.stock, sending)
+        self.handovers = PharmacyHandoverWorker(
+            context, self.book, self.stock, self.counter, self.mistakes, self.settlement
+        )
+        self.deliveries = PartnerMessageWorker(context, self.book, self.stock, self.lists)
+        self.reports = RecallReportWorker(context, self.book, self.stock, self.deliveries)
+        listings = ListingLogger(context)
+        self.implants = ImplantRegistry(context, self.book, self.serials, self.lot_stock, self.counter, listings)
+        self.services = collect_peer_handlers(self.lists, sending, self.deliveries, self.answers, self.implants)
+        self.trace = PackTracer(ledger, self.book, self.stock)
         self.inventory = Inventory(
             custodian.member, ledger, self.book, self.serials, self.stock, self.reports, self.implants
         )
-        self.arrivals = Arrivals(ledger, self.book, self.serials, self.stock)
-        self.recall_work = RecallWork(ledger, self.book, self.stock, self.lot_stock, self.inventory)
-        self.cases = Quarantines(ledger, self.serials)
-        self.verification = Verification(
+        self.arrivals = IncomingGoods(ledger, self.book, self.serials, self.stock)
+        self.recall_work = RecallTaskList(ledger, self.book, self.stock, self.lot_stock, self.inventory)
+        self.cases = QuarantineQueries(ledger, self.serials)
+        self.verification = PackVerifier(
             ledger, self.book, self.serials, self.lists, self.stock, self.lot_stock, self.cases
         )
-        self.recalls = RecallAnswers(context, self.book, self.implants.on_recall)
+        self.recalls = RecallDispatcher(context, self.book, self.implants.on_recall)
         self.followers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.owed)
 
     def close(self) -> None:

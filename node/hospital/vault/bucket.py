@@ -34,10 +34,10 @@ from node.hospital.vault.errors import (
     BlobNotFoundError,
     VaultError,
     VaultFullError,
-    VaultKeepsError,
     VaultUnreachableError,
+    VersionRetainedError,
 )
-from node.hospital.vault.folder import Folder
+from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import STORED_PIECE_BYTES
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ _FULL = frozenset({"QuotaExceeded", "XMinioStorageFull", "InsufficientCapacity"}
 
 
 @dataclass(frozen=True, slots=True)
-class Credentials:
+class S3Credentials:
     """The access keys of this node for the object store."""
 
     access_key_id: str = field(repr=False)
@@ -88,7 +88,7 @@ class Credentials:
 
 
 @dataclass(frozen=True, slots=True)
-class BucketPlace:
+class BucketAddress:
     """The address of a bucket: at ``endpoint`` (a URL), or at Amazon if that is empty.
 
     The names of all files begin with ``prefix``. ``ca`` has additional trusted certificates (PEM) for the endpoint.
@@ -101,10 +101,10 @@ class BucketPlace:
     ca: str = ""
 
 
-class Bucket:
+class S3Bucket:
     """Files in a bucket."""
 
-    def __init__(self, place: BucketPlace, credentials: Callable[[], Credentials], notes: Path) -> None:
+    def __init__(self, place: BucketAddress, credentials: Callable[[], S3Credentials], notes: Path) -> None:
         """Send nothing yet. ``notes`` is a folder that only this class uses.
 
         ``credentials`` is called regularly, because temporary credentials are renewed.
@@ -137,8 +137,8 @@ class Bucket:
         self._removing = Lock()
 
     @cached_property
-    def _uploads(self) -> Folder:
-        return Folder(self._notes)
+    def _uploads(self) -> PrivateFolder:
+        return PrivateFolder(self._notes)
 
     def begin(self, name: str) -> "ObjectWriter":
         """Begin a file of any length. Its local mark stays until the file is kept or removed."""
@@ -210,7 +210,7 @@ class Bucket:
         """Remove a file.
 
         Raises:
-            VaultKeepsError: the bucket keeps old versions; the node tries again each hour.
+            VersionRetainedError: the bucket keeps old versions; the node tries again each hour.
             VaultUnreachableError: some of it may still be there. ``tidy`` removes the rest.
         """
         with self._removing:
@@ -223,7 +223,7 @@ class Bucket:
             obstore.delete(self._store, paths)
         try:
             self._versions.remove(f"{name}/")
-        except VaultKeepsError:
+        except VersionRetainedError:
             self._kept[name] = monotonic()
             raise
         self._uploads.remove(name)
@@ -254,7 +254,7 @@ class Bucket:
                     continue
                 try:
                     self._remove(name)
-                except VaultKeepsError as error:
+                except VersionRetainedError as error:
                     log.warning("%s is not permanently deleted yet: %s", name, error)
 
     def _is_broken(self, name: str) -> bool:
@@ -293,7 +293,7 @@ class Bucket:
             return {each["path"]: each["size"] for part in obstore.list(self._store, f"{name}/") for each in part}
 
 
-def _provide(credentials: Callable[[], Credentials]) -> "S3Credential":
+def _provide(credentials: Callable[[], S3Credentials]) -> "S3Credential":
     """Return credentials in the form that the store's library expects."""
     known = credentials()
     return {
@@ -307,8 +307,8 @@ def _provide(credentials: Callable[[], Credentials]) -> "S3Credential":
 class ObjectWriter:
     """Uploads one file to a bucket."""
 
-    def __init__(self, bucket: Bucket, name: str) -> None:
-        """Only ``Bucket.begin`` creates a writer."""
+    def __init__(self, bucket: S3Bucket, name: str) -> None:
+        """Only ``S3Bucket.begin`` creates a writer."""
         self._bucket = bucket
         self._name = name
         self._waiting = bytearray()
@@ -403,7 +403,7 @@ class _RefusedError(Exception):
 class BucketVersions:
     """The versions of objects in one bucket."""
 
-    def __init__(self, place: BucketPlace, credentials: Callable[[], Credentials], answer_s: float) -> None:
+    def __init__(self, place: BucketAddress, credentials: Callable[[], S3Credentials], answer_s: float) -> None:
         """Send no request yet."""
         self._place = place
         self._credentials = credentials
@@ -417,8 +417,8 @@ class BucketVersions:
         """Remove all versions of all objects whose names begin with ``prefix``, after the node's own prefix.
 
         Raises:
-            VaultKeepsError: the bucket keeps some of them, because it is locked or this node may not delete versions.
-            VaultUnreachableError: the store does not answer.
+            VersionRetainedError: the bucket keeps some of them, because it is locked or this node may not delete
+            versions. VaultUnreachableError: the store does not answer.
         """
         whole = "/".join(part for part in (self._place.prefix, prefix) if part)
         try:
@@ -462,13 +462,13 @@ class BucketVersions:
             self._ask("DELETE", f"/{key}", {"versionId": version})
         except _RefusedError as error:
             if until := self._locked_until(key, version):
-                raise VaultKeepsError(f"the bucket is locked and keeps it until {until}") from None
+                raise VersionRetainedError(f"the bucket is locked and keeps it until {until}") from None
             if error.code != "AccessDenied":
                 raise VaultUnreachableError(f"the object store refuses to delete a version: {error.code}") from None
             detail = (
                 "the bucket keeps old versions: it is locked, or this node lacks the permission s3:DeleteObjectVersion"
             )
-            raise VaultKeepsError(detail) from None
+            raise VersionRetainedError(detail) from None
 
     def _locked_until(self, key: str, version: str) -> str:
         """Return when the lock of a version ends; empty if it has none, or if this node may not read it."""
@@ -493,8 +493,8 @@ class BucketVersions:
             with http_client.send(
                 method, f"{base}{target}?{asked}", headers, None, self._tls, self._answer_s
             ) as answer:
-                body = http_client.body_of(answer, _ANSWER_BYTES_MAX, self._answer_s)
-        except (OSError, HTTPException, http_client.TooLargeError):
+                body = http_client.read_body(answer, _ANSWER_BYTES_MAX, self._answer_s)
+        except (OSError, HTTPException, http_client.ResponseTooLargeError):
             raise VaultUnreachableError("the object store does not answer") from None
         if answer.status >= 300:
             code = body.decode(errors="replace").partition("<Code>")[2].partition("</Code>")[0][:64]

@@ -25,10 +25,10 @@ from caretrace.keys.encryption import (
 )
 from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, encode
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
-from node.hospital.vault.lru_cache import Recent
-from node.hospital.vault.row_encryption import OwnSeals
-from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, tags_of
-from node.hospital.vault.store import SecretRows, Store
+from node.hospital.vault.lru_cache import BoundedCache
+from node.hospital.vault.row_encryption import AtRestCipher
+from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, tag_range
+from node.hospital.vault.store import CustodyStore, ErasableRows
 
 log = logging.getLogger("caretrace.custody")
 
@@ -59,11 +59,11 @@ KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
 """How many decrypted values are cached, and their maximum size. Each decision about a chart needs its MRNs."""
 
 
-class SealedRows(SecretRows):
+class EncryptedRows(ErasableRows):
     """Rows of one kind whose contents are also encrypted to the member's encryption key, and bound to their names."""
 
-    def __init__(self, store: Store, kind: str, seals: OwnSeals) -> None:
-        """Use ``DataKeys.rows``."""
+    def __init__(self, store: CustodyStore, kind: str, seals: AtRestCipher) -> None:
+        """Use ``DataKeyStore.rows``."""
         super().__init__(store, kind)
         self._seals = seals
 
@@ -80,7 +80,7 @@ class SealedRows(SecretRows):
     @override
     def put(self, name: bytes, content: bytes) -> None:
         """Store a content. An earlier one is destroyed within a minute."""
-        super().put(name, self._seals.seal(content, name))
+        super().put(name, self._seals.encrypt(content, name))
 
     @override
     def items(self) -> Iterator[tuple[bytes, bytes]]:
@@ -93,12 +93,12 @@ class SealedRows(SecretRows):
 
     def _open(self, name: bytes, sealed: bytes) -> bytes:
         try:
-            return self._seals.open(sealed, name)
+            return self._seals.decrypt(sealed, name)
         except SealError as error:
             raise DataKeyDamagedError(f"{self._name(name)}: {error}") from None
 
 
-class DataKeys:
+class DataKeyStore:
     """The data keys of one member, by record.
 
     Attributes:
@@ -107,7 +107,7 @@ class DataKeys:
 
     def __init__(
         self,
-        store: Store,
+        store: CustodyStore,
         encryption_key: bytes,
         encryption_secrets: Sequence[bytes],
         version: Callable[[], int] = lambda: 0,
@@ -117,18 +117,18 @@ class DataKeys:
         ``version`` returns the network's protocol version, which decides the format of new ciphertexts.
         """
         self.store = store
-        self._seals = OwnSeals(encryption_key, encryption_secrets, version)
+        self._seals = AtRestCipher(encryption_key, encryption_secrets, version)
         self._public = encryption_key
         self._secrets = encryption_secrets
-        self._copies = SecretRows(store, _COPY)
+        self._copies = ErasableRows(store, _COPY)
         self._known_key = b""
-        self._pointers = Recent[tuple[bytes, bytes], Location | str](POINTERS_MAX)
+        self._pointers = BoundedCache[tuple[bytes, bytes], Location | str](POINTERS_MAX)
         # By the stored bytes, so that a value that was changed or damaged is decrypted again.
-        self._opened_known = lru_cache(KNOWN_MAX)(self._seals.open)
+        self._opened_known = lru_cache(KNOWN_MAX)(self._seals.decrypt)
 
-    def rows(self, kind: str) -> SealedRows:
+    def rows(self, kind: str) -> EncryptedRows:
         """Return the encrypted rows of a kind, for a feature that must list or erase its secrets."""
-        return SealedRows(self.store, kind, self._seals)
+        return EncryptedRows(self.store, kind, self._seals)
 
     def keep(self, record: bytes, data_key: DataKey) -> None:
         """Store the key of a record whose ciphertext is here.
@@ -136,12 +136,12 @@ class DataKeys:
         Raises:
             VaultFullError: nothing changed.
         """
-        with self.store.together():
+        with self.store.transaction():
             self._write(record.hex(), encode(data_key), record)
             if data_key.copy:
-                self.note_copy(record)
+                self.mark_as_copy(record)
 
-    def note_copy(self, record: bytes) -> None:
+    def mark_as_copy(self, record: bytes) -> None:
         """List a record among the ``copies``."""
         if self._copies.get(record) is None:
             self._copies.put(record, b"\x01")
@@ -187,21 +187,21 @@ class DataKeys:
             sealed = self.store.get(record.hex()) or self.store.get(f"{record.hex()}{_PENDING}") or b""
             if len(sealed) > _OWN_KEY_BYTES_MAX and (copy := self.get(record).copy):
                 return copy
-        return self.open_pointer(pointer, commitment)
+        return self.decrypt_pointer(pointer, commitment)
 
     def describe(self, record: bytes, pointer: bytes, commitment: bytes) -> Location:
         """Like ``locate``, for a caller that needs only details and size. A custodian reads no row for them."""
         with suppress(SealError):
-            return self.open_pointer(pointer, commitment)
+            return self.decrypt_pointer(pointer, commitment)
         return self.locate(record, pointer, commitment)
 
-    def seal_pointer(self, location: Location, commitment: bytes) -> bytes:
+    def encrypt_pointer(self, location: Location, commitment: bytes) -> bytes:
         """Return a new record's encrypted pointer. Its plaintext is cached, because the search index needs it soon."""
         pointer = seal_pointer(self._public, location, commitment)
         self._pointers.put((pointer, commitment), location)
         return pointer
 
-    def open_pointer(self, pointer: bytes, commitment: bytes) -> Location:
+    def decrypt_pointer(self, pointer: bytes, commitment: bytes) -> Location:
         """Return the location that this member, or a predecessor, has registered.
 
         Raises:
@@ -226,7 +226,7 @@ class DataKeys:
 
     def half_erased(self) -> set[bytes]:
         """Return the records between ``begin_erasure`` and ``destroy``."""
-        return {record for record, _ in SecretRows(self.store, ERASING).items()}
+        return {record for record, _ in ErasableRows(self.store, ERASING).items()}
 
     def destroy(self, record: bytes) -> None:
         """Overwrite and remove a record's key: its ciphertext can never be decrypted again."""
@@ -274,9 +274,9 @@ class DataKeys:
 
     def labelled_patients(self) -> list[bytes]:
         """Return the patients whose label keys are here."""
-        return [*{patient for patient, _ in SecretRows(self.store, _LABEL).items()}]
+        return [*{patient for patient, _ in ErasableRows(self.store, _LABEL).items()}]
 
-    def find_known(self, name: bytes) -> bytes | None:
+    def get_value(self, name: bytes) -> bytes | None:
         """Return the value that was stored under a name from another system; None if there is none.
 
         Raises:
@@ -287,7 +287,7 @@ class DataKeys:
             return self._open(self._known(name), name, may_stay=True) if self.find_names_key() else None
         return None
 
-    def keep_known(self, name: bytes, content: bytes) -> None:
+    def put_value(self, name: bytes, content: bytes) -> None:
         """Store a value under a name from another system. It replaces an earlier value.
 
         Raises:
@@ -295,7 +295,7 @@ class DataKeys:
         """
         self._write(self._known(name), content, name)
 
-    def forget_known(self, name: bytes) -> None:
+    def erase_value(self, name: bytes) -> None:
         """Overwrite and remove the value under a name. It is no error if there is none."""
         if self.find_names_key():  # Without this key, no value was ever stored.
             self.store.erase(self._known(name))
@@ -326,7 +326,7 @@ class DataKeys:
         """
         if not self._known_key:
             # The names first: another thread may store the key and the first name at this moment.
-            has_names = any(self.store.scan(*tags_of(_KNOWN)))
+            has_names = any(self.store.scan(*tag_range(_KNOWN)))
             try:
                 self._known_key = self._open(NAMES_KEY, b"")
             except BlobNotFoundError:
@@ -342,11 +342,11 @@ class DataKeys:
         """Return a secret, which is ``fresh`` if there was none. Two threads that ask at once get the same."""
         with suppress(BlobNotFoundError):
             return self._open(name, subject)
-        self.store.add({name: self._seals.seal(fresh, subject)})
+        self.store.add({name: self._seals.encrypt(fresh, subject)})
         return self._open(name, subject)
 
     def _write(self, name: str, secret: bytes, subject: bytes) -> None:
-        self.store.change({name: self._seals.seal(secret, subject)})
+        self.store.change({name: self._seals.encrypt(secret, subject)})
 
     def _read(self, record: bytes) -> bytes:
         # Try the final name again at the end, because another thread may have confirmed the record in between.
@@ -359,7 +359,7 @@ class DataKeys:
         try:
             if (sealed := self.store.get(name)) is None:
                 raise BlobNotFoundError(f"{name} is not in this vault")
-            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._seals.open
+            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._seals.decrypt
             return unseal(sealed, subject)
         except (RowDamagedError, SealError) as error:
             raise DataKeyDamagedError(f"{name}: {error}") from None

@@ -31,7 +31,7 @@ class VaultUnreachableError(VaultError):
     code = "vault.unreachable"
 
 
-class VaultKeepsError(VaultUnreachableError):
+class VersionRetainedError(VaultUnreachableError):
     """The bucket does not delete an old version. Otherwise the vault works."""
 
     code = "vault.keeps"

@@ -26,7 +26,7 @@ _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _GONE = (errno.EACCES, errno.EIO, errno.ENOENT, errno.ENOTCONN, errno.EROFS, errno.ESTALE)
 
 
-class Folder:
+class PrivateFolder:
     """A folder of private, atomically written files."""
 
     def __init__(self, path: Path) -> None:
@@ -38,7 +38,7 @@ class Folder:
             leftover.unlink()
 
     @classmethod
-    def of_others(cls, path: Path) -> Self:
+    def open_read_only(cls, path: Path) -> Self:
         """Open an existing folder, such as a backup, for reading. This changes nothing."""
         folder = cls.__new__(cls)
         folder.path = path
@@ -65,13 +65,13 @@ class Folder:
                 os.fsync(file.fileno())
         sync_folder(self.path)
 
-    def begin(self, name: str) -> "FileWriter":
+    def begin(self, name: str) -> "AtomicFileWriter":
         """Begin a file of any length.
 
         Raises:
             VaultFullError: no space is left.
         """
-        return FileWriter(self, name)
+        return AtomicFileWriter(self, name)
 
     def read(self, name: str, offset: int, length_max: int) -> bytes:
         """Return up to ``length_max`` bytes from ``offset``; fewer only at the file's end.
@@ -99,7 +99,7 @@ class Folder:
         Raises:
             VaultUnreachableError, VaultFullError: the disk is not writable, and the file may still be there.
         """
-        with disk_errors_named(), suppress(FileNotFoundError):
+        with translate_disk_errors(), suppress(FileNotFoundError):
             (self.path / name).unlink()
             sync_folder((self.path / name).parent)
 
@@ -123,7 +123,7 @@ class Folder:
         """Do nothing: incomplete files were removed when the folder was opened."""
 
 
-def shred(paths: Sequence[Path], *, unlinks: bool = True) -> None:
+def shred_files(paths: Sequence[Path], *, unlinks: bool = True) -> None:
     """Overwrite files in place, then remove them durably. It is no error if they are already gone.
 
     The old bytes may still exist for a while: on copy-on-write file systems, on disks with wear levelling, and in
@@ -145,7 +145,7 @@ def shred(paths: Sequence[Path], *, unlinks: bool = True) -> None:
             sync_folder(folder)
 
 
-def write_error(path: Path) -> OSError | None:
+def probe_write_error(path: Path) -> OSError | None:
     """Write a file without a name to a folder, and return the error; None if that works, or the folder is missing.
 
     Only writing shows that the kernel has made a disk read-only, or that no inodes are left: ``os.access`` says yes.
@@ -159,24 +159,24 @@ def write_error(path: Path) -> OSError | None:
     return None
 
 
-def why_no_writes(path: Path) -> str:
+def why_not_writable(path: Path) -> str:
     """Return why a folder is not writable; empty if it is writable or missing."""
-    error = write_error(path)
+    error = probe_write_error(path)
     if error is None:
         return ""
     causes = {errno.EROFS: "its disk is read-only", errno.ENOSPC: "its disk has no space or no inodes left"}
     return f"{path} takes no writes: {causes.get(error.errno or 0, error.strerror)}"
 
 
-class FileWriter:
+class AtomicFileWriter:
     """Writes one file. Without ``keep``, nothing of it stays."""
 
-    def __init__(self, folder: Folder, name: str) -> None:
+    def __init__(self, folder: PrivateFolder, name: str) -> None:
         """Begin a file that will be called ``name``."""
         self.name = name
         self._folder = folder
         self._part = folder.path / f"{Path(name).name}{PART}"
-        with disk_errors_named():
+        with translate_disk_errors():
             # Mode 0600 from the start, for any umask. O_EXCL: an existing part belongs to another writer.
             descriptor = os.open(self._part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             self._file = os.fdopen(descriptor, "wb")
@@ -198,7 +198,7 @@ class FileWriter:
         Raises:
             VaultFullError: the disk is full; call ``abandon``.
         """
-        with disk_errors_named():
+        with translate_disk_errors():
             self._file.write(data)
             self._unsynced_bytes += len(data)
             # Syncing a gigabyte at once would delay all other syncs on the disk, including those of the ledger.
@@ -213,7 +213,7 @@ class FileWriter:
         Raises:
             VaultFullError: the disk is full; call ``abandon``.
         """
-        with disk_errors_named():
+        with translate_disk_errors():
             self._file.flush()
             os.fsync(self._file.fileno())
             self._file.close()
@@ -230,7 +230,7 @@ class FileWriter:
 
 
 @contextmanager
-def disk_errors_named() -> Iterator[None]:
+def translate_disk_errors() -> Iterator[None]:
     """Turn the errors of a full, failed or missing disk into those of the vault."""
     try:
         yield
@@ -269,11 +269,11 @@ BLOB_NAME = re.compile(r"\A[0-9a-f]{32}\Z")
 class BlobFolder:
     """Ciphertexts in 256 subfolders. It also finds those in the folder itself, where earlier releases put them."""
 
-    def __init__(self, folder: Folder) -> None:
+    def __init__(self, folder: PrivateFolder) -> None:
         """Use a folder."""
         self.folder = folder
 
-    def begin(self, name: str) -> FileWriter:
+    def begin(self, name: str) -> AtomicFileWriter:
         """Begin a file of any length."""
         return self.folder.begin(_nested(name))
 
@@ -304,7 +304,7 @@ class BlobFolder:
     def flat_names(self) -> Iterator[str]:
         """Yield the files that are not in a subfolder."""
         self.require()
-        with disk_errors_named(), os.scandir(self.folder.path) as entries:
+        with translate_disk_errors(), os.scandir(self.folder.path) as entries:
             yield from (entry.name for entry in entries if BLOB_NAME.match(entry.name))
 
     def names(self) -> list[str]:
@@ -318,7 +318,7 @@ class BlobFolder:
         found = {}
         # The subfolders last, because a file may move there meanwhile.
         for folder in (self.folder.path, *(self.folder.path / f"{number:02x}" for number in range(256))):
-            with disk_errors_named(), suppress(FileNotFoundError), os.scandir(folder) as entries:
+            with translate_disk_errors(), suppress(FileNotFoundError), os.scandir(folder) as entries:
                 for entry in entries:
                     with suppress(FileNotFoundError):
                         if BLOB_NAME.match(entry.name):
@@ -328,7 +328,7 @@ class BlobFolder:
     def nest(self, name: str) -> None:
         """Move a file into its subfolder. If that has one of this name already, it stays."""
         flat, nested = self.folder.path / name, self.folder.path / _nested(name)
-        with disk_errors_named():
+        with translate_disk_errors():
             make_folder(nested.parent)
             if nested.exists():
                 flat.unlink()
@@ -337,7 +337,7 @@ class BlobFolder:
 
     def flatten(self) -> None:
         """Move all files out of the subfolders."""
-        with disk_errors_named():
+        with translate_disk_errors():
             for subfolder in self.folder.path.glob("[0-9a-f][0-9a-f]/"):
                 for path in subfolder.glob("[0-9a-f]" * 32):
                     path.replace(self.folder.path / path.name)

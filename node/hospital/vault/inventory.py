@@ -24,8 +24,8 @@ from caretrace.protocol.ids import IdKind
 from node.config import Config
 from node.home import Home
 from node.hospital.vault.folder import PART
-from node.hospital.vault.mounts import mounts_of
-from storage.sqlite import damage_of, identity_of, number_in
+from node.hospital.vault.mounts import mount_guards
+from storage.sqlite import find_corruption, query_integer, read_application_id
 
 log = logging.getLogger("caretrace.custody")
 
@@ -41,7 +41,7 @@ _LENGTH = "@"
 """Comes before the length of a file of lines. They are counted again only when that changes."""
 
 
-class FileKind(NamedTuple):
+class HomeFileKind(NamedTuple):
     """Files of one kind, by a pattern for their usual paths in a home.
 
     Attributes:
@@ -89,32 +89,36 @@ def _is_genesis(path: Path) -> bool:
 
 
 KINDS = (
-    FileKind("trade/book.db", "the keys and the stock of this hospital's goods", growth="SELECT count(*) FROM keys"),
-    FileKind("trade/events.db", "EPCIS events", growth="SELECT max(number) FROM events"),
-    FileKind("trade/serials.db", "serial numbers", returns=True),
-    FileKind(
+    HomeFileKind(
+        "trade/book.db", "the keys and the stock of this hospital's goods", growth="SELECT count(*) FROM keys"
+    ),
+    HomeFileKind("trade/events.db", "EPCIS events", growth="SELECT max(number) FROM events"),
+    HomeFileKind("trade/serials.db", "serial numbers", returns=True),
+    HomeFileKind(
         "own_log/people.db",
         "the key and the index of the access log",
         growth="SELECT value + 1 FROM notes WHERE name = 'settled'",
     ),
-    FileKind("own_log/[0-9][0-9][0-9][0-9]-[0-9][0-9].db", "a month of the access log"),
-    FileKind("mail.db", "patients' e-mail addresses", growth="SELECT seq FROM sqlite_sequence WHERE name = 'notes'"),
-    FileKind("key_boxes.db", "the index of patients' key backups", returns=True),
-    FileKind("tombstones.db", "the tombstones of forgotten patients", returns=True),
-    FileKind("genesis.json", "the network's genesis", "plain", is_intact=_is_genesis),
-    FileKind("keys/node.key", "the keys that the node needs to start", "plain", is_intact=_is_key_file),
-    FileKind("keys/retired-*.key", "the key of earlier records", "plain", is_intact=_is_key_file),
-    FileKind("keys/source.pem", "the key for the EHR", "plain", is_intact=_is_private_key),
-    FileKind("keys/source-es384.pem", "the second key for the EHR", "plain", is_intact=_is_private_key),
-    FileKind("logins/" + "[0-9a-f]" * 64, "the keys of a member of staff", "fixed"),
-    FileKind("staff/*", "a member's list of staff", "plain"),
-    FileKind("logins/*.jsonl", "a month of proofs of logins", "lines"),
-    FileKind("logins/searches-*.sealed", "a day's searches for patients", "lines"),
+    HomeFileKind("own_log/[0-9][0-9][0-9][0-9]-[0-9][0-9].db", "a month of the access log"),
+    HomeFileKind(
+        "mail.db", "patients' e-mail addresses", growth="SELECT seq FROM sqlite_sequence WHERE name = 'notes'"
+    ),
+    HomeFileKind("key_boxes.db", "the index of patients' key backups", returns=True),
+    HomeFileKind("tombstones.db", "the tombstones of forgotten patients", returns=True),
+    HomeFileKind("genesis.json", "the network's genesis", "plain", is_intact=_is_genesis),
+    HomeFileKind("keys/node.key", "the keys that the node needs to start", "plain", is_intact=_is_key_file),
+    HomeFileKind("keys/retired-*.key", "the key of earlier records", "plain", is_intact=_is_key_file),
+    HomeFileKind("keys/source.pem", "the key for the EHR", "plain", is_intact=_is_private_key),
+    HomeFileKind("keys/source-es384.pem", "the second key for the EHR", "plain", is_intact=_is_private_key),
+    HomeFileKind("logins/" + "[0-9a-f]" * 64, "the keys of a member of staff", "fixed"),
+    HomeFileKind("staff/*", "a member's list of staff", "plain"),
+    HomeFileKind("logins/*.jsonl", "a month of proofs of logins", "lines"),
+    HomeFileKind("logins/searches-*.sealed", "a day's searches for patients", "lines"),
 )
 """The files that are neither the ledger nor the store nor the vault. Those three have checks of their own."""
 
 
-class Loss(NamedTuple):
+class DataLoss(NamedTuple):
     """Something that a home has lost: its line in the lists, what has happened, and what the operator can do."""
 
     line: str
@@ -122,7 +126,7 @@ class Loss(NamedTuple):
     do: str
 
 
-def kind_of_file(name: str) -> FileKind | None:
+def kind_of_file(name: str) -> HomeFileKind | None:
     """Return the kind of a file, by its usual path in a home."""
     return next((kind for kind in KINDS if fnmatchcase(name, kind.pattern)), None)
 
@@ -132,14 +136,14 @@ def restore_advice(name: str) -> str:
     return f"stop the node, and type: caretrace restore FOLDER --key KEY --file {name}"
 
 
-class Inventory:
+class FileInventory:
     """The files of one home. Only its node may call ``update``."""
 
     def __init__(self, home: Home, config: Config) -> None:
         """Read the list. Without one, as after a restoration, the files that are there now count."""
         self._home = home
         self._config = config
-        self._trade = mounts_of(home, config)["trade"]
+        self._trade = mount_guards(home, config)["trade"]
         self._marks_by_state: dict[str, tuple[tuple[int, ...], str]] = {}
         self._listed: dict[str, str] = {}
         try:
@@ -153,14 +157,14 @@ class Inventory:
         """Return where a file is in this home."""
         return self._trade.path / name.removeprefix("trade/") if name.startswith("trade/") else self._home.path / name
 
-    def files(self) -> Iterator[tuple[str, FileKind]]:
+    def files(self) -> Iterator[tuple[str, HomeFileKind]]:
         """Yield the files that exist, each with its kind."""
         for kind in KINDS:
             folder, path = kind.pattern.rpartition("/")[0], self.path_of(kind.pattern)
             names = (each.name for each in path.parent.glob(path.name) if not each.name.endswith(PART))
             yield from ((f"{folder}/{name}".lstrip("/"), kind) for name in names if not name.startswith("."))
 
-    def lost(self, now_month: str) -> dict[str, Loss]:
+    def lost(self, now_month: str) -> dict[str, DataLoss]:
         """Return the listed files that are gone or replaced, by name, except those whose loss is accepted."""
         accepted, found = self.accepted(), {}
         for name, listed in self._listed.items():
@@ -169,10 +173,10 @@ class Inventory:
                 continue
             line, state = f"{name} {listed.removeprefix(_OLD)}", _difference(listed, self._mark(name, kind))
             if state and line not in accepted:
-                found[name] = Loss(line, f"{name} {state}; it held {kind.content}", restore_advice(name))
+                found[name] = DataLoss(line, f"{name} {state}; it held {kind.content}", restore_advice(name))
         return found
 
-    def update(self, now_month: str) -> dict[str, Loss]:
+    def update(self, now_month: str) -> dict[str, DataLoss]:
         """Add new files to the list, and drop expired ones and accepted losses. Return ``lost``."""
         lost = self.lost(now_month)
         kept = (name for name in self._listed if name in lost or self._is_unknown(name))
@@ -193,14 +197,14 @@ class Inventory:
             write_private(self._home.path / _LIST, msgspec.json.encode(listed), replace=True)
             self._listed = listed
 
-    def damaged(self, names: Iterable[str] | None = None) -> dict[str, Loss]:
+    def damaged(self, names: Iterable[str] | None = None) -> dict[str, DataLoss]:
         """Read all databases and keys completely, or some of them. Return the damaged ones by name."""
         found = {}
         for name, kind in self.files():
             if (names is None or name in names) and (why := self._damage_of(name, kind)):
                 again = "stop the node, and remove the file; the node rebuilds it"
                 what = f"{name} is damaged ({why}); it holds {kind.content}"
-                found[name] = Loss("", what, again if kind.returns else restore_advice(name))
+                found[name] = DataLoss("", what, again if kind.returns else restore_advice(name))
         return found
 
     def accepted(self) -> set[str]:
@@ -211,7 +215,7 @@ class Inventory:
             return set()
         return {" ".join(line.split()) for line in text.splitlines()} - {""}
 
-    def publish(self, losses: Iterable[Loss]) -> None:
+    def publish(self, losses: Iterable[DataLoss]) -> None:
         """Write the list from which the operator copies final losses."""
         path, lines = self._home.path / MISSING, "".join(f"{each.line}\n" for each in losses if each.line).encode()
         with suppress(OSError):
@@ -229,7 +233,7 @@ class Inventory:
         kind = kind_of_file(name)
         return not kind or self._mark(name, kind) is None or bool(name.startswith("trade/") and self._trade.problem)
 
-    def _mark(self, name: str, kind: FileKind) -> str | None:
+    def _mark(self, name: str, kind: HomeFileKind) -> str | None:
         """Return the mark of a file; empty if it is missing or empty, and None if it cannot be read now."""
         path = self.path_of(name)
         try:
@@ -248,10 +252,10 @@ class Inventory:
             return None  # ``damaged`` says why.
         return known[1]
 
-    def _damage_of(self, name: str, kind: FileKind) -> str:
+    def _damage_of(self, name: str, kind: HomeFileKind) -> str:
         try:
             if kind.form == "database":
-                return damage_of(self.path_of(name))
+                return find_corruption(self.path_of(name))
             return "" if kind.is_intact(self.path_of(name)) else "its content is invalid"
         except FileNotFoundError:
             return ""
@@ -273,18 +277,18 @@ def _difference(listed: str, mark: str | None) -> str:
     return _SET_BACK if listed.startswith(_OLD) or (most.isdecimal() and int(number or 0) < int(most)) else ""
 
 
-def _read_mark(path: Path, kind: FileKind, size_bytes: int, listed: str) -> str:
+def _read_mark(path: Path, kind: HomeFileKind, size_bytes: int, listed: str) -> str:
     if kind.form == "lines":
         if listed.endswith(length := f"{_LENGTH}{size_bytes}"):
             return listed.removeprefix(_OLD)
         with path.open("rb") as file:
             return f"-+{sum(not line.isspace() for line in file)}{length}"
     if kind.form == "database":
-        return f"{identity_of(path):08x}" + (f"+{number_in(path, kind.growth)}" if kind.growth else "")
+        return f"{read_application_id(path):08x}" + (f"+{query_integer(path, kind.growth)}" if kind.growth else "")
     return sha256(path.read_bytes()).hexdigest()[:8] if kind.form == "fixed" else "-"
 
 
-def read_records(path: Path) -> set[bytes]:
+def read_record_ids(path: Path) -> set[bytes]:
     """Return the records in a text file, which a person may have edited."""
     records = set()
     try:

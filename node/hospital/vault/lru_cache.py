@@ -9,7 +9,7 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 
-class Recent(Generic[K, V]):
+class BoundedCache(Generic[K, V]):
     """A thread-safe cache with a maximum number of entries."""
 
     def __init__(self, count_max: int) -> None:
@@ -30,7 +30,7 @@ class Recent(Generic[K, V]):
         """Return a value; None if there is none."""
         return self._values.get(key)
 
-    def take(self, key: K) -> V | None:
+    def pop(self, key: K) -> V | None:
         """Like ``get``, and drop the value."""
         with self._changing:
             return self._values.pop(key, None)

@@ -8,8 +8,8 @@ from typing import Literal
 
 from node.hospital.vault.errors import BlobNotFoundError, DiskMissingError, StoreMismatchError, VaultUnreachableError
 from node.hospital.vault.mounts import MARKER
-from node.hospital.vault.store import SecretRows, Store
-from node.hospital.vault.vault import BlobFiles, Writer
+from node.hospital.vault.store import CustodyStore, ErasableRows
+from node.hospital.vault.vault import BlobBackend, BlobFileWriter
 
 _MARKER_BYTES_MAX = 1024
 _VAULT = b"vault"
@@ -22,11 +22,11 @@ class MarkedBucket:
         state: what the last check has found. A bucket is ``unmarked`` until the node has found its records there.
     """
 
-    def __init__(self, bucket: BlobFiles, url: str, store: Store, member: str, chain_id: bytes) -> None:
+    def __init__(self, bucket: BlobBackend, url: str, store: CustodyStore, member: str, chain_id: bytes) -> None:
         """Send no request yet."""
         self._bucket = bucket
         self._url = url
-        self._notes = SecretRows(store, "marked")
+        self._notes = ErasableRows(store, "marked")
         self._marker = f"CareTrace keeps the records of {member} here, in network {chain_id.hex()}.\n".encode()
         self._is_doubted = False
         self.state: Literal["unknown", "marked", "unmarked", "wrong"] = "unknown"
@@ -55,7 +55,7 @@ class MarkedBucket:
                 file.abandon()
         self.check()
 
-    def doubt(self) -> None:
+    def mark_suspect(self) -> None:
         """Record that an unmarked bucket has none of the records that the node has looked for."""
         self._is_doubted, self.state = True, "wrong"
 
@@ -64,7 +64,7 @@ class MarkedBucket:
         if self.state == "wrong":
             self.check()
 
-    def begin(self, name: str) -> Writer:
+    def begin(self, name: str) -> BlobFileWriter:
         """Begin a file of any length."""
         return self._checked().begin(name)
 
@@ -90,7 +90,7 @@ class MarkedBucket:
         """Remove the files of broken writers."""
         self._checked().tidy()
 
-    def _checked(self) -> BlobFiles:
+    def _checked(self) -> BlobBackend:
         if self.state in ("unknown", "wrong"):
             self.check()
         return self._bucket

@@ -12,22 +12,22 @@ from itertools import islice
 from pathlib import Path
 
 from node.hospital.vault.errors import BlobNotFoundError, VaultFullError
-from node.hospital.vault.folder import PART, BlobFolder, shred
+from node.hospital.vault.folder import PART, BlobFolder, shred_files
 from node.hospital.vault.mounts import UNPACKED_KEYS
-from node.hospital.vault.rows import BLOB, INDEX, exclusive, kind_of
-from node.hospital.vault.store import ROWS_AT_ONCE, Store
-from node.hospital.vault.store_files import store_errors
-from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobFiles, Vault, row_of
+from node.hospital.vault.rows import BLOB, INDEX, exclusive_lock, row_kind
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore
+from node.hospital.vault.store_files import translate_store_errors
+from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobBackend, Vault, blob_row_name
 from storage.files import rename_durably, sync_folder
 
 FREE_BYTES_MIN = 256 << 20
 """With less free space the migration waits, so that new records and the ledger have the rest."""
 
 
-class Migration:
+class FileToRowMigration:
     """Moves the files of one home, in steps that block."""
 
-    def __init__(self, store: Store, vault: Vault) -> None:
+    def __init__(self, store: CustodyStore, vault: Vault) -> None:
         """Prepare the migration without reading the disk."""
         self._store = store
         self._vault = vault
@@ -48,15 +48,15 @@ class Migration:
         if not names and not blobs:
             self._keys, self._blobs = store.file_names(), folder.flat_names() if folder else iter(())
             names, blobs = self._next_names()
-        with store_errors():
+        with translate_store_errors():
             if not names and not blobs:
                 if store.has_files and store.place.keys.is_dir():
-                    shred(list(store.place.keys.glob(f"*{PART}")))
+                    shred_files(list(store.place.keys.glob(f"*{PART}")))
                 store.has_files = False
                 return 0
             self._require_room()
             # A backup copies the rows and then the ciphertexts, and would miss one that moves in between.
-            with exclusive(store.place.keys, 0, "the migration waits for a backup"):
+            with exclusive_lock(store.place.keys, 0, "the migration waits for a backup"):
                 store.move_files(names)
                 if folder and blobs:
                     with self._vault.moving:
@@ -81,13 +81,13 @@ class Migration:
                     folder.nest(name)
                 else:
                     small[name] = folder.read(name, 0, SMALL_BYTES_MAX)
-        self._store.add({row_of(bytes.fromhex(name)): content for name, content in small.items()})
+        self._store.add({blob_row_name(bytes.fromhex(name)): content for name, content in small.items()})
         for name in small:
             (folder.folder.path / name).unlink(missing_ok=True)
         sync_folder(folder.folder.path)
 
 
-def unpack(store: Store, files: BlobFiles) -> int:
+def unpack_store_to_files(store: CustodyStore, files: BlobBackend) -> int:
     """Write all rows as files again and remove the store, for release 0.5.0. Return how many files.
 
     The node must be stopped. After an interruption, both the node and a second call continue.
@@ -99,12 +99,12 @@ def unpack(store: Store, files: BlobFiles) -> int:
     store.check()
     if not place.exists():
         return 0
-    with store_errors(), exclusive(place.keys, 0, "a backup is running"):
+    with translate_store_errors(), exclusive_lock(place.keys, 0, "a backup is running"):
         for name, content in store.rows(strict=True):
-            if kind_of(name) == INDEX:
+            if row_kind(name) == INDEX:
                 continue  # Release 0.5.0 would forget a record's facts, and leave their hashes here.
             count += 1
-            if kind_of(name) != BLOB:
+            if row_kind(name) != BLOB:
                 _write(place.keys / name, content)
             elif isinstance(files, BlobFolder):
                 _write(files.folder.path / name.partition("-")[2], content)
@@ -126,7 +126,7 @@ def _write(path: Path, content: bytes) -> None:
         file.write(content)
 
 
-def _upload(files: BlobFiles, name: str, content: bytes) -> None:
+def _upload(files: BlobBackend, name: str, content: bytes) -> None:
     file = files.begin(name)
     try:
         file.write(content)

@@ -19,7 +19,7 @@ from caretrace.keys.private_file import write_private
 from node.config import Config
 from node.home import Home
 from node.hospital.vault.errors import DiskMissingError
-from node.hospital.vault.folder import FileWriter, Folder
+from node.hospital.vault.folder import AtomicFileWriter, PrivateFolder
 from storage.files import make_folder
 
 log = logging.getLogger("caretrace.custody")
@@ -34,7 +34,7 @@ UNPACKED_KEYS = "caretrace.unpacked"
 
 
 @dataclass(frozen=True, slots=True)
-class Mount:
+class MountGuard:
     """Checks that a folder's disk is mounted. ``note`` is the folder's ``.used`` file in the home."""
 
     path: Path
@@ -73,24 +73,26 @@ class Mount:
         return True
 
 
-def mounts_of(home: Home, config: Config) -> dict[str, Mount]:
+def mount_guards(home: Home, config: Config) -> dict[str, MountGuard]:
     """Return the folders ``datakeys``, ``trade`` and, unless it is in an object store, ``vault`` of a home."""
     paths = {"datakeys": config.data_keys, "trade": config.trade}
     if isinstance(config.vault, str):
         paths["vault"] = config.vault
-    return {name: Mount(home.resolve(path), home.path / f"{name}.used") for name, path in paths.items()}
+    return {name: MountGuard(home.resolve(path), home.path / f"{name}.used") for name, path in paths.items()}
 
 
 def written_folders(home: Home, config: Config) -> dict[str, Path]:
     """Return the folders beside the ledger to which a node must be able to write, by name."""
-    folders = {name: mount.path for name, mount in mounts_of(home, config).items()} | {"own_log": home.own_log_folder}
+    folders = {name: mount.path for name, mount in mount_guards(home, config).items()} | {
+        "own_log": home.access_log_folder
+    }
     return folders | ({"store": home.resolve(config.store)} if config.store else {})
 
 
-class MountedFolder(Folder):
+class MountedFolder(PrivateFolder):
     """A folder that can only be used while its disk is mounted. Each call may raise ``DiskMissingError``."""
 
-    def __init__(self, mount: Mount) -> None:
+    def __init__(self, mount: MountGuard) -> None:
         """Open the folder; if its disk is missing, touch nothing."""
         self._mount = mount
         self.path = mount.path
@@ -103,7 +105,7 @@ class MountedFolder(Folder):
                 raise
 
     @override
-    def begin(self, name: str) -> FileWriter:
+    def begin(self, name: str) -> AtomicFileWriter:
         """Begin a file of any length."""
         with self._mounted():
             return super().begin(name)

@@ -15,7 +15,7 @@ _SYMMETRIC = b"\xff" * 8
 """Follows the nonce. There the other format has the end of an X25519 key, whose last bit is never set."""
 
 
-class OwnSeals:
+class AtRestCipher:
     """Encrypts to a member's encryption key. Both forms add ``SEAL_BYTES``."""
 
     def __init__(self, encryption_key: bytes, encryption_secrets: Sequence[bytes], version: Callable[[], int]) -> None:
@@ -26,14 +26,14 @@ class OwnSeals:
         keys = (blake2b(b"CARETRACE/at-rest/1", digest_size=32, key=each).digest() for each in encryption_secrets)
         self._boxes = [*map(Aead, keys)]
 
-    def seal(self, secret: bytes, subject: bytes) -> bytes:
+    def encrypt(self, secret: bytes, subject: bytes) -> bytes:
         """Encrypt a secret; ``subject`` identifies what it is for."""
         if self._version() < SYMMETRIC_SINCE:
             return seal_at_rest(self._public, secret, subject)
         box = self._boxes[0].encrypt(secret, subject)
         return box.nonce + _SYMMETRIC + box.ciphertext
 
-    def open(self, sealed: bytes, subject: bytes) -> bytes:
+    def decrypt(self, sealed: bytes, subject: bytes) -> bytes:
         """Decrypt either format, with the member's current or an earlier key.
 
         Raises:

@@ -53,32 +53,32 @@ TAG_BYTES = 18
 _NONCE_BYTES = 12
 
 
-def kind_of(name: str) -> str:
+def row_kind(name: str) -> str:
     """Return the kind of a row. The store can list the rows of one kind."""
     kind, dash, _ = name.partition("-")
     return kind if dash else name.partition(".")[2] or RECORD
 
 
 @lru_cache(maxsize=256)
-def tags_of(kind: str) -> tuple[bytes, bytes]:
+def tag_range(kind: str) -> tuple[bytes, bytes]:
     """Return two values between which the tags of a kind lie."""
     prefix = blake2b(kind.encode(), digest_size=4).digest()
     return prefix, prefix + b"\xff" * 15
 
 
-def tag_of(index_key: bytes, name: str) -> bytes:
+def row_tag(index_key: bytes, name: str) -> bytes:
     """Return the value by which the database finds a row. Without the key file, it shows only the kind."""
-    return tags_of(kind_of(name))[0] + blake2b(name.encode(), digest_size=14, key=index_key).digest()
+    return tag_range(row_kind(name))[0] + blake2b(name.encode(), digest_size=14, key=index_key).digest()
 
 
-def seal_row(key: bytes, name: str, content: bytes) -> bytes:
+def encrypt_row(key: bytes, name: str, content: bytes) -> bytes:
     """Encrypt a name and its content."""
     assert key != NO_KEY, "an unused slot has a key"
     nonce = random(_NONCE_BYTES)
     return nonce + ChaCha20Poly1305(key).encrypt(nonce, b"%s\0%s" % (name.encode(), content), None)
 
 
-def open_row(key: bytes, sealed: bytes) -> tuple[str, bytes]:
+def decrypt_row(key: bytes, sealed: bytes) -> tuple[str, bytes]:
     """Return the name and the content of a row.
 
     Raises:
@@ -130,12 +130,12 @@ _COMMITS_BYTES = 6
 _LOCK_EVERY_S = 0.05
 
 
-def key_file_head() -> bytes:
+def new_key_file_header() -> bytes:
     """Return the first slots of a new key file."""
     return random(KEY_BYTES) + NO_KEY
 
 
-class RowKeys:
+class RowKeyFile:
     """An open key file. Only one thread at a time may change it."""
 
     def __init__(self, path: Path, *, writable: bool) -> None:
@@ -171,7 +171,7 @@ class RowKeys:
         """The last slot that was taken since this file was opened; -1 if none was."""
         return self._next - 1
 
-    def note_commits(self, commits: int) -> None:
+    def write_commit_count(self, commits: int) -> None:
         """Write the commit count. The next sync of this file makes it durable."""
         os.pwrite(self.descriptor, commits.to_bytes(KEY_BYTES, "big"), KEY_BYTES)
 
@@ -208,7 +208,7 @@ class RowKeys:
 
 
 @contextmanager
-def exclusive(path: Path, wait_s: float, busy: str) -> Iterator[None]:
+def exclusive_lock(path: Path, wait_s: float, busy: str) -> Iterator[None]:
     """Lock a file or folder against backups.
 
     Raises:
@@ -230,7 +230,7 @@ def exclusive(path: Path, wait_s: float, busy: str) -> Iterator[None]:
 
 
 @contextmanager
-def shared(path: Path) -> Iterator[None]:
+def shared_lock(path: Path) -> Iterator[None]:
     """Lock a file or folder for a backup."""
     descriptor = os.open(path, os.O_RDONLY)
     try:

@@ -18,7 +18,7 @@ def move_restored_files(keys: Path, *paths: Path) -> None:
 
 
 @contextmanager
-def transaction(
+def sqlite_transaction(
     path: Path, tables: str, *migrations: Callable[[sqlite3.Connection], object]
 ) -> Iterator[sqlite3.Connection]:
     """Open a private SQLite file for one transaction, and create or migrate its tables. Deleted rows are overwritten.
@@ -36,7 +36,7 @@ def transaction(
         raise VaultUnreachableError(f"{path.name} cannot be used: {why}") from None
 
 
-def remove_remains(path: Path, tables: str) -> None:
+def vacuum_database(path: Path, tables: str) -> None:
     """Rewrite an SQLite file, so that it keeps nothing of changed or deleted rows."""
-    with transaction(path, tables) as file:
+    with sqlite_transaction(path, tables) as file:
         file.execute("VACUUM")

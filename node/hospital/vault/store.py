@@ -28,21 +28,31 @@ from node.hospital.vault.errors import (
     VaultFullError,
     VaultUnreachableError,
 )
-from node.hospital.vault.folder import shred
-from node.hospital.vault.rows import BLOB, NAME, RowKeys, exclusive, kind_of, open_row, seal_row, tag_of, tags_of
+from node.hospital.vault.folder import shred_files
+from node.hospital.vault.rows import (
+    BLOB,
+    NAME,
+    RowKeyFile,
+    decrypt_row,
+    encrypt_row,
+    exclusive_lock,
+    row_kind,
+    row_tag,
+    tag_range,
+)
 from node.hospital.vault.store_files import (
     REPAIR,
     StoreFiles,
-    StorePlace,
-    accept_loss,
+    StorePaths,
     dead_slots,
-    is_unused,
-    read_note,
-    store_errors,
-    write_note,
+    is_store_unused,
+    open_store_accepting_loss,
+    read_store_metadata,
+    translate_store_errors,
+    write_store_metadata,
 )
-from node.hospital.vault.store_repair import check_index_at, rebuild
-from storage.sqlite import damage_of, empty_log
+from node.hospital.vault.store_repair import check_index_at, rebuild_database
+from storage.sqlite import checkpoint_wal, find_corruption
 
 T = TypeVar("T")
 
@@ -54,7 +64,7 @@ _is_synced = ContextVar("is_synced", default=True)
 
 
 @contextmanager
-def synced_later() -> Iterator[None]:
+def deferred_sync() -> Iterator[None]:
     """Let the writes of this task and its threads skip their sync. The next synced write makes them durable.
 
     They survive a crash of the process. A power failure loses the last ones, and never an earlier one alone.
@@ -77,7 +87,7 @@ class _Thread(local):
     seen: dict[str, bytes | None] | None = None
 
 
-class Store:
+class CustodyStore:
     """One member's rows.
 
     Attributes:
@@ -85,7 +95,7 @@ class Store:
         writes: counts the changes since the start.
     """
 
-    def __init__(self, place: StorePlace) -> None:
+    def __init__(self, place: StorePaths) -> None:
         """Open nothing yet."""
         self.place = place
         self.has_files = True
@@ -117,14 +127,14 @@ class Store:
     def _row_or_file(self, name: str) -> bytes | None:
         has_files, content = self.has_files, self._row(name)
         if content is None and has_files:
-            with store_errors():
+            with translate_store_errors():
                 # The file may become a row at this moment.
                 in_file, content = self._file(name), self._row(name)
             return in_file if content is None else content
         return content
 
     @contextmanager
-    def reading_once(self) -> Iterator[None]:
+    def cached_reads(self) -> Iterator[None]:
         """Let this thread read each row once, and check once whether the files are in place. It must not write."""
         self._thread.seen = {}
         try:
@@ -135,9 +145,9 @@ class Store:
     def items(self, kind: str) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of one kind, in no order. A row that changes meanwhile may come twice."""
         for name in self.file_names():
-            if kind_of(name) == kind and (content := self.get(name)) is not None:
+            if row_kind(name) == kind and (content := self.get(name)) is not None:
                 yield name, content
-        yield from (row for row in self.rows(*tags_of(kind)) if kind_of(row[0]) == kind)
+        yield from (row for row in self.rows(*tag_range(kind)) if row_kind(row[0]) == kind)
 
     def rows(
         self, after: bytes = b"", end: bytes = b"\xff" * 20, *, strict: bool = False
@@ -158,7 +168,7 @@ class Store:
         while some := self._repairing(self._rows_after, after, end):
             for after, slot, key, sealed in some:
                 try:
-                    yield slot, after, open_row(key, sealed)
+                    yield slot, after, decrypt_row(key, sealed)
                 except RowDamagedError:
                     # Read it again: it may have been replaced or erased meanwhile.
                     try:
@@ -192,22 +202,22 @@ class Store:
         # All rows are counted faster in the index, and a few new ones in the table.
         query = f"""SELECT count(*), (SELECT max(slot) FROM items) FROM items {"NOT INDEXED" if slot else ""}
             WHERE tag > ? AND tag < ? AND {"" if slot else "+"}slot > ?"""  # noqa: S608
-        with store_errors(), self._for_reading() as files:
-            count, last = files.reader.execute(query, (*tags_of(kind), slot)).fetchone() if files else (0, None)
+        with translate_store_errors(), self._for_reading() as files:
+            count, last = files.reader.execute(query, (*tag_range(kind), slot)).fetchone() if files else (0, None)
         return count, max(last or 0, slot)
 
-    def note(self, name: str) -> int | None:
+    def get_metadata(self, name: str) -> int | None:
         """Return a number that belongs to this database alone: a restored or repaired one does not have it."""
 
         def read() -> int | None:
             with self._for_reading() as files:
-                return read_note(files.reader, f"own {name}") if files else None
+                return read_store_metadata(files.reader, f"own {name}") if files else None
 
         return self._repairing(read)
 
     def check(self) -> None:
         """Check that the store can be read."""
-        self.note("")
+        self.get_metadata("")
         if self._unrepaired:
             raise DatabaseDamagedError(self._unrepaired)
 
@@ -224,11 +234,11 @@ class Store:
             return self._tagged_in(files, wanted) if files else None
 
     def _tagged_in(self, files: StoreFiles, wanted: str | bytes) -> tuple[str, bytes] | None:
-        tag, failed = tag_of(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
+        tag, failed = row_tag(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
         while found := files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall():
             slot, sealed = found[0]
             try:
-                row = open_row(files.keys.key(slot), sealed)
+                row = decrypt_row(files.keys.key(slot), sealed)
             except RowDamagedError:
                 # It may have been replaced, and its key overwritten, between the two reads.
                 if slot == failed:
@@ -266,14 +276,14 @@ class Store:
 
     def erase(self, *names: str) -> None:
         """Remove rows and overwrite their keys. It is no error if they are gone; repeat the call after an error."""
-        with self.together():
+        with self.transaction():
             group = self._thread.group
             assert group is not None
             group.changes |= dict.fromkeys(names)
             group.erases = True
 
     @contextmanager
-    def together(self) -> Iterator[None]:
+    def transaction(self) -> Iterator[None]:
         """Make this thread's writes and erasures one transaction, at the end. Other threads do not see them before."""
         if self._thread.group:
             yield
@@ -289,7 +299,7 @@ class Store:
             self.purge()
 
     @contextmanager
-    def attempt(self) -> Iterator[None]:
+    def savepoint(self) -> Iterator[None]:
         """Within ``transaction``: leave the writes of this context out of the transaction if it raises an error."""
         group = self._thread.group
         assert group is not None, "a transaction is open"
@@ -309,20 +319,20 @@ class Store:
             if not files or not files.reader.execute("SELECT 1 FROM dead LIMIT 1").fetchall():
                 return
         busy = "a backup is copying the keys of the store"
-        with exclusive(self.place.key_file, BACKUP_WAIT_S, busy), self._for_writing() as (database, keys):
+        with exclusive_lock(self.place.key_file, BACKUP_WAIT_S, busy), self._for_writing() as (database, keys):
             # First a sync: otherwise a power failure could bring back a row without its key.
             _commit(database, keys, {}, sync=True)
             keys.overwrite(dead_slots(database, keys))
             with _transaction(database, sync=False):
                 database.execute("DELETE FROM dead")
-                write_note(database, "overwritten", keys.commits)
+                write_store_metadata(database, "overwritten", keys.commits)
 
-    def keep_note(self, name: str, value: int | None) -> None:
+    def set_metadata(self, name: str, value: int | None) -> None:
         """Write or remove a number for ``get_metadata``. A power failure may bring back the one before."""
-        with store_errors(), self._for_writing() as (database, _), _transaction(database, sync=value is None):
+        with translate_store_errors(), self._for_writing() as (database, _), _transaction(database, sync=value is None):
             database.execute("DELETE FROM notes WHERE name = ?", (f"own {name}",))
             if value is not None:
-                write_note(database, f"own {name}", value)
+                write_store_metadata(database, f"own {name}", value)
 
     # --- Files of earlier releases ------------------------------------------------------------------------------------
 
@@ -330,17 +340,17 @@ class Store:
         """Yield the names of the files that have not become rows yet."""
         self.place.require_mounted()
         if self.has_files and self.place.keys.is_dir():
-            with store_errors(), os.scandir(self.place.keys) as entries:
+            with translate_store_errors(), os.scandir(self.place.keys) as entries:
                 yield from (entry.name for entry in entries if NAME.match(entry.name))
 
     def move_files(self, names: Collection[str]) -> None:
         """Turn files into rows, and destroy them. A row that exists already is newer than its file."""
         if names:
-            with store_errors():
+            with translate_store_errors():
                 with self._for_writing() as (database, keys):
                     contents = {name: content for name in names if (content := self._file(name))}
                     _commit(database, keys, _absent(database, keys, contents), sync=True)
-                shred([self.place.keys / name for name in names])
+                shred_files([self.place.keys / name for name in names])
 
     def add(self, contents: Mapping[str, bytes]) -> None:
         """Write those rows that do not exist yet, durably."""
@@ -351,11 +361,11 @@ class Store:
             _commit(database, keys, _absent(database, keys, contents), sync=True)
 
     def _may_be_file(self, name: str) -> bool:
-        return kind_of(name) != BLOB and (self.place.keys / name).exists()
+        return row_kind(name) != BLOB and (self.place.keys / name).exists()
 
     def _file(self, name: str) -> bytes | None:
         try:
-            content = (self.place.keys / name).read_bytes() if kind_of(name) != BLOB else b""
+            content = (self.place.keys / name).read_bytes() if row_kind(name) != BLOB else b""
         except FileNotFoundError:
             self.place.require_mounted()
             return None
@@ -368,14 +378,14 @@ class Store:
 
         One damaged frame of the log loses all later frames.
         """
-        with store_errors(), self._writing:
+        with translate_store_errors(), self._writing:
             if not self._files or not (database := self._files.writer) or not self._files.are_in_place():
                 return True
-            if not empty_log(database, keeps_space=True):
+            if not checkpoint_wal(database, keeps_space=True):
                 return False
             # Only the next write makes the old frames void. This one can be lost.
             with _transaction(database, sync=False):
-                write_note(database, "emptied", self.writes)
+                write_store_metadata(database, "emptied", self.writes)
             return True
 
     def check_database(self) -> None:
@@ -385,10 +395,10 @@ class Store:
             DatabaseDamagedError: it is damaged, and cannot be rebuilt now.
         """
         with suppress(DatabaseDamagedError):
-            self.note("")
+            self.get_metadata("")
         repairs = self._repairs
-        with store_errors():
-            damage = damage_of(self.place.database) if self._files and self._files.writer else ""
+        with translate_store_errors():
+            damage = find_corruption(self.place.database) if self._files and self._files.writer else ""
         if damage := damage or self._unrepaired:
             self._repair(damage, repairs)
 
@@ -399,14 +409,14 @@ class Store:
             try:
                 return call(*arguments)
             except (OSError, sqlite3.Error):
-                with store_errors():  # Entering it for each row would take as long as the query.
+                with translate_store_errors():  # Entering it for each row would take as long as the query.
                     raise
         except DatabaseDamagedError as error:
             # After a failure, only ``check_database`` tries again, because each attempt reads the whole database.
             if self._unrepaired:
                 raise DatabaseDamagedError(self._unrepaired) from None
             self._repair(str(error), repairs)
-        with store_errors():
+        with translate_store_errors():
             return call(*arguments)
 
     def _repair(self, damage: str, repairs_before: int) -> None:
@@ -415,8 +425,8 @@ class Store:
                 return
             log.error("%s is damaged, and the node rebuilds it; check the disk: %s", self.place.database, damage)
             try:
-                with store_errors():
-                    rebuild(self.place)
+                with translate_store_errors():
+                    rebuild_database(self.place)
             except (VaultFullError, VaultUnreachableError) as error:
                 advice = "free twice its size on that disk" if isinstance(error, VaultFullError) else REPAIR
                 self._unrepaired = f"{self.place.database} is damaged, and cannot be rebuilt ({error}); {advice}"
@@ -424,14 +434,14 @@ class Store:
             self._close_files()
             self._repairs, self._unrepaired = self._repairs + 1, ""
 
-    def mend(self, copies: Iterable[tuple[int, bytes]]) -> int:
+    def restore_rows(self, copies: Iterable[tuple[int, bytes]]) -> int:
         """Put back lost and damaged rows from encrypted copies with their slots. Return how many.
 
         Erased rows stay erased, because their keys are gone. If the database is missing or one of the files is an old
         copy, the store can be used again afterwards, provided that one of the copies is of this store.
         """
         rest, count = iter(copies), 0
-        with store_errors():
+        with translate_store_errors():
             try:
                 self.check_database()
             except StoreOutdatedError:
@@ -456,7 +466,7 @@ class Store:
 
     def _accept_loss(self, copies: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
         """Open files that do not match, if one of the copies decrypts. Return the copies from that one on."""
-        keys = RowKeys(self.place.key_file, writable=False)
+        keys = RowKeyFile(self.place.key_file, writable=False)
         try:
             first = next((copy for copy in copies if any(_opened(keys, [copy]))), None)
         finally:
@@ -465,7 +475,7 @@ class Store:
             self.check()
             return copies
         with self._writing:
-            self._files, self._unrepaired = accept_loss(self.place), ""
+            self._files, self._unrepaired = open_store_accepting_loss(self.place), ""
         return chain([first], copies)
 
     # --- Opening and closing ------------------------------------------------------------------------------------------
@@ -489,7 +499,7 @@ class Store:
                 return
 
     @contextmanager
-    def _for_writing(self) -> Iterator[tuple[sqlite3.Connection, RowKeys]]:
+    def _for_writing(self) -> Iterator[tuple[sqlite3.Connection, RowKeyFile]]:
         with self._writing:
             self.place.require_mounted()
             files = self._open(to_write=True)
@@ -512,7 +522,7 @@ class Store:
             if not to_write and not place.exists():
                 return None
             try:
-                with store_errors():
+                with translate_store_errors():
                     self._files = StoreFiles(place, writable=True)
             except (StoreMismatchError, DatabaseDamagedError):
                 raise
@@ -520,7 +530,7 @@ class Store:
                 if to_write:
                     raise
                 # Records can still be read from a full or read-only disk, also if the store could not be created there.
-                if is_unused(place):
+                if is_store_unused(place):
                     return None
                 self._files = StoreFiles(place, writable=False)
             self.has_files = True
@@ -544,18 +554,18 @@ def _transaction(database: sqlite3.Connection, *, sync: bool) -> Iterator[None]:
 
 def _commit(
     database: sqlite3.Connection,
-    keys: RowKeys,
+    keys: RowKeyFile,
     changes: Mapping[str, bytes | None],
     *,
     sync: bool,
     dead: Iterable[int] = (),
 ) -> None:
     """Replace rows, and record the slots of the old ones, and those in ``dead``, for ``purge``."""
-    tags, rows = [tag_of(keys.index_key, name) for name in changes], []
+    tags, rows = [row_tag(keys.index_key, name) for name in changes], []
     for tag, (name, content) in zip(tags, changes.items(), strict=True):
         if content is not None:
             slot = keys.take_slot()
-            rows.append((slot, tag, seal_row(keys.key(slot), name, content)))
+            rows.append((slot, tag, encrypt_row(keys.key(slot), name, content)))
     with _transaction(database, sync=sync):
         old = [row for tag in tags for row in _find(database, tag)]
         if changes and not rows and not old:
@@ -564,14 +574,14 @@ def _commit(
             database.executemany("INSERT OR IGNORE INTO dead VALUES (?)", old)
             database.executemany("DELETE FROM items WHERE slot = ?", old)
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
-        commits = read_note(database, "commits") + 1
+        commits = read_store_metadata(database, "commits") + 1
         if sync:
-            write_note(database, "commits", commits)
+            write_store_metadata(database, "commits", commits)
             # For backups. With the commit's number, because an earlier release would leave this value as it is.
-            write_note(database, "last slot", f"{commits} {keys.last_taken}")
+            write_store_metadata(database, "last slot", f"{commits} {keys.last_taken}")
     if sync:
         try:
-            keys.note_commits(commits)
+            keys.write_commit_count(commits)
         except OSError as error:
             # The rows are durable. An error would make the caller remove the files that belong to them.
             log.warning("cannot write the commit count to the key file: %s", error.strerror)
@@ -583,27 +593,27 @@ def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
     return database.execute("SELECT slot FROM items WHERE tag = ?", (tag,)).fetchall()
 
 
-def _absent(database: sqlite3.Connection, keys: RowKeys, contents: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: content for name, content in contents.items() if not _find(database, tag_of(keys.index_key, name))}
+def _absent(database: sqlite3.Connection, keys: RowKeyFile, contents: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {name: content for name, content in contents.items() if not _find(database, row_tag(keys.index_key, name))}
 
 
-def _opened(keys: RowKeys, copies: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, tuple[str, bytes]]]:
+def _opened(keys: RowKeyFile, copies: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, tuple[str, bytes]]]:
     for slot, sealed in copies:
         with suppress(RowDamagedError):
-            yield slot, open_row(keys.key(slot), sealed)
+            yield slot, decrypt_row(keys.key(slot), sealed)
 
 
 # --- Rows of one kind -------------------------------------------------------------------------------------------------
 
 
-class SecretRows:
+class ErasableRows:
     """The rows of one kind, by names of 1 to 48 bytes. Backups have them, and ``erase`` destroys them for good.
 
-    Anyone with both files of the store can read names and contents. So use ``DataKeys.rows``, which also encrypts
+    Anyone with both files of the store can read names and contents. So use ``DataKeyStore.rows``, which also encrypts
     them, and a keyed hash for a name that says something about a person.
     """
 
-    def __init__(self, store: Store, kind: str) -> None:
+    def __init__(self, store: CustodyStore, kind: str) -> None:
         """``kind`` has up to 16 small letters, and is stored: never change it."""
         assert re.fullmatch("[a-z]{1,16}", kind), "a kind begins the name of a file"
         self.store = store

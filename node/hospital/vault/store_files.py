@@ -19,8 +19,8 @@ from node.hospital.vault.errors import (
     VaultFullError,
     VaultUnreachableError,
 )
-from node.hospital.vault.folder import disk_errors_named, shred
-from node.hospital.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, Mount, mounts_of
+from node.hospital.vault.folder import shred_files, translate_disk_errors
+from node.hospital.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, MountGuard, mount_guards
 from node.hospital.vault.rows import (
     BLOB,
     DATABASE,
@@ -29,14 +29,14 @@ from node.hospital.vault.rows import (
     NO_KEY,
     RECORD,
     SCHEMA,
-    RowKeys,
-    key_file_head,
-    open_row,
-    tag_of,
-    tags_of,
+    RowKeyFile,
+    decrypt_row,
+    new_key_file_header,
+    row_tag,
+    tag_range,
 )
 from storage.files import make_folder, sync_folder
-from storage.sqlite import is_damage
+from storage.sqlite import is_corruption_error
 
 STORE = "store"
 """The usual name of the database's folder."""
@@ -44,17 +44,17 @@ REPAIR = "see docs/operating/repair.md, A store that does not match"
 
 
 @dataclass(frozen=True, slots=True)
-class StorePlace:
+class StorePaths:
     """The folders of a store's database and of its key file, and the disks that must be mounted to use them."""
 
     folder: Path
     keys: Path
-    mounts: tuple[Mount, ...] = ()
+    mounts: tuple[MountGuard, ...] = ()
 
     @classmethod
     def of(cls, home: Home, config: Config) -> Self:
         """Return the paths of a node's store."""
-        mounts, folder = mounts_of(home, config), home.resolve(config.store or STORE)
+        mounts, folder = mount_guards(home, config), home.resolve(config.store or STORE)
         needed = [mounts["datakeys"]]
         # A home that has had its vault in an object store keeps the database where it is.
         if not config.store and "vault" in mounts and not (folder / DATABASE).exists():
@@ -100,42 +100,42 @@ class StorePlace:
                 sync_folder(self.folder)
                 if not any(self.folder.iterdir()) and not self.folder.is_mount():
                     self.folder.rmdir()
-            shred([keys], unlinks=False)
+            shred_files([keys], unlinks=False)
             write_private(self.keys / MARKER, MARKER_TEXT, replace=True)
             keys.unlink()
 
 
 @contextmanager
-def store_errors() -> Iterator[None]:
+def translate_store_errors() -> Iterator[None]:
     """Turn the errors of SQLite and of a disk into those of the vault."""
     try:
-        with disk_errors_named():
+        with translate_disk_errors():
             yield
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
             raise VaultFullError("the disk of the store is full") from None
-        if is_damage(error):
+        if is_corruption_error(error):
             raise DatabaseDamagedError(f"the database of the store is damaged: {error}") from None
         raise VaultUnreachableError(f"the store cannot be used: {error}") from None
 
 
-def read_note(database: sqlite3.Connection, name: str) -> Any:
+def read_store_metadata(database: sqlite3.Connection, name: str) -> Any:
     """Return a value of the metadata table ``notes``; None if there is none. Backups leave that table out."""
     row = database.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
     return row and row[0]
 
 
-def write_note(database: sqlite3.Connection, name: str, value: int | str) -> None:
+def write_store_metadata(database: sqlite3.Connection, name: str, value: int | str) -> None:
     """Write a metadata value, in the current transaction."""
     database.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, value))
 
 
-def has_row(database: sqlite3.Connection, keys: RowKeys, name: str) -> bool:
+def has_row(database: sqlite3.Connection, keys: RowKeyFile, name: str) -> bool:
     """Tell whether a row exists, without decrypting it."""
-    return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (tag_of(keys.index_key, name),)).fetchall())
+    return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (row_tag(keys.index_key, name),)).fetchall())
 
 
-def dead_slots(database: sqlite3.Connection, keys: RowKeys) -> list[int]:
+def dead_slots(database: sqlite3.Connection, keys: RowKeyFile) -> list[int]:
     """Return the slots whose keys must be overwritten. A damaged number must not destroy the key of another row."""
     query = "SELECT slot FROM dead WHERE slot >= ? AND slot < ? AND slot NOT IN (SELECT slot FROM items)"
     return [slot for (slot,) in database.execute(query, (FIRST_SLOT, keys.slots))]
@@ -144,7 +144,7 @@ def dead_slots(database: sqlite3.Connection, keys: RowKeys) -> list[int]:
 def count_records(database: sqlite3.Connection) -> tuple[int, int]:
     """Return how many data keys must have a ciphertext, and how many ciphertexts are rows."""
     count = "(SELECT count(*) FROM items WHERE tag > ? AND tag < ?)"
-    tags = (*tags_of(RECORD), *tags_of(ERASING), *tags_of(BLOB))
+    tags = (*tag_range(RECORD), *tag_range(ERASING), *tag_range(BLOB))
     records, erasing, blobs = database.execute(f"SELECT {count}, {count}, {count}", tags).fetchone()
     return max(records - erasing, 0), blobs
 
@@ -158,13 +158,13 @@ def create_database(path: Path) -> sqlite3.Connection:
     return database
 
 
-def join(database: sqlite3.Connection, keys: RowKeys) -> None:
+def bind_database_to_key_file(database: sqlite3.Connection, keys: RowKeyFile) -> None:
     """Declare that a database and a key file belong together, as they are now."""
-    commits = max(keys.commits, read_note(database, "commits") or 0) + 1
+    commits = max(keys.commits, read_store_metadata(database, "commits") or 0) + 1
     with database:
         for name, value in (("identity", keys.identity), ("commits", commits), ("overwritten", 0)):
-            write_note(database, name, value)
-    keys.note_commits(commits)
+            write_store_metadata(database, name, value)
+    keys.write_commit_count(commits)
     keys.sync()
 
 
@@ -175,7 +175,7 @@ class StoreFiles:
         writer: None if they were opened for reading.
     """
 
-    def __init__(self, place: StorePlace, *, writable: bool) -> None:
+    def __init__(self, place: StorePaths, *, writable: bool) -> None:
         """Open the files. With ``writable``, create them if there are none.
 
         Raises:
@@ -189,15 +189,15 @@ class StoreFiles:
                 raise StoreMismatchError(f"the key file {place.key_file} is missing; {REPAIR}")
             make_folder(place.keys)
             # By a rename, not a link: a crash must not leave a second name, which would be shredded as a leftover.
-            write_private(place.key_file, key_file_head(), replace=True)
+            write_private(place.key_file, new_key_file_header(), replace=True)
         with ExitStack() as opened:
-            self.keys = keys = opened.enter_context(closing(RowKeys(place.key_file, writable=writable)))
+            self.keys = keys = opened.enter_context(closing(RowKeyFile(place.key_file, writable=writable)))
             may_be_new = writable and keys.is_unused
             if not place.database.exists() and not may_be_new:
                 raise StoreOutdatedError(f"the database {place.database} is missing; {REPAIR}")
             self.writer = opened.enter_context(closing(create_database(place.database))) if writable else None
-            if self.writer and may_be_new and read_note(self.writer, "identity") in (None, keys.identity):
-                join(self.writer, keys)
+            if self.writer and may_be_new and read_store_metadata(self.writer, "identity") in (None, keys.identity):
+                bind_database_to_key_file(self.writer, keys)
             self.reader = opened.enter_context(closing(self._open_reader()))
             self._check()
             if writable and (place.keys / MARKER).exists():
@@ -218,12 +218,12 @@ class StoreFiles:
     def _check(self) -> None:
         # The key file first: a running node changes it after the database.
         place, commits = self._place, self.keys.commits
-        identity = read_note(self.reader, "identity")
+        identity = read_store_metadata(self.reader, "identity")
         if identity is None:
             raise StoreOutdatedError(f"the database {place.database} is empty; {REPAIR}")
         if identity != self.keys.identity and not self._opens_newest_row():
             raise StoreMismatchError(f"{place.database} belongs to another key file than {place.key_file}; {REPAIR}")
-        own_commits, overwritten = (read_note(self.reader, name) for name in ("commits", "overwritten"))
+        own_commits, overwritten = (read_store_metadata(self.reader, name) for name in ("commits", "overwritten"))
         if not isinstance(own_commits, int) or not isinstance(overwritten, int):
             raise DatabaseDamagedError("the store's metadata is damaged")
         if own_commits < commits:
@@ -240,7 +240,7 @@ class StoreFiles:
     def _opens_newest_row(self) -> bool:
         for slot, sealed in self.reader.execute("SELECT slot, sealed FROM items ORDER BY slot DESC LIMIT 1").fetchall():
             with suppress(RowDamagedError):
-                return bool(open_row(self.keys.key(slot), sealed))
+                return bool(decrypt_row(self.keys.key(slot), sealed))
         return False
 
     def are_in_place(self) -> bool:
@@ -259,17 +259,20 @@ class StoreFiles:
         self._opened.close()
 
 
-def is_unused(place: StorePlace) -> bool:
+def is_store_unused(place: StorePaths) -> bool:
     """Tell whether a store has never had a row, because its creation has failed or has not begun."""
     if not place.key_file.exists():
         return not place.database.exists()
-    with closing(RowKeys(place.key_file, writable=False)) as keys:
+    with closing(RowKeyFile(place.key_file, writable=False)) as keys:
         return keys.is_unused
 
 
-def accept_loss(place: StorePlace) -> StoreFiles:
+def open_store_accepting_loss(place: StorePaths) -> StoreFiles:
     """Open a store although its database is missing, or one of its files is an old copy."""
-    with closing(RowKeys(place.key_file, writable=True)) as keys, closing(create_database(place.database)) as database:
+    with (
+        closing(RowKeyFile(place.key_file, writable=True)) as keys,
+        closing(create_database(place.database)) as database,
+    ):
         with database:
             # Their keys were overwritten since, or are lost.
             slots = database.execute("SELECT slot FROM items")
@@ -278,5 +281,5 @@ def accept_loss(place: StorePlace) -> StoreFiles:
             database.execute("DELETE FROM dead WHERE slot >= ?", (keys.slots,))
             database.execute("DELETE FROM backups")
             database.execute("DELETE FROM notes WHERE name LIKE 'own %'")
-        join(database, keys)
+        bind_database_to_key_file(database, keys)
     return StoreFiles(place, writable=True)

@@ -13,9 +13,9 @@ from typing import Any
 from nacl.utils import random
 
 from node.hospital.vault.errors import DatabaseDamagedError, RowDamagedError
-from node.hospital.vault.rows import FIRST_SLOT, NAMES_KEY, NO_KEY, SCHEMA, TAG_BYTES, RowKeys, open_row, tag_of
-from node.hospital.vault.store_files import StorePlace, write_note
-from storage.sqlite import is_damage
+from node.hospital.vault.rows import FIRST_SLOT, NAMES_KEY, NO_KEY, SCHEMA, TAG_BYTES, RowKeyFile, decrypt_row, row_tag
+from node.hospital.vault.store_files import StorePaths, write_store_metadata
+from storage.sqlite import is_corruption_error
 
 # --- Checking that a row is absent ------------------------------------------------------------------------------------
 
@@ -44,18 +44,18 @@ def check_index_at(database: sqlite3.Connection, tag: bytes) -> None:
 # --- Filling a new database -------------------------------------------------------------------------------------------
 
 
-def keep_row(database: sqlite3.Connection, slot: int, tag: bytes, name: str, sealed: bytes) -> None:
+def insert_recovered_row(database: sqlite3.Connection, slot: int, tag: bytes, name: str, sealed: bytes) -> None:
     """Add a row that decrypts. Of two rows of one name, one stays, and the slot of the other goes into ``dead``."""
     if database.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", (slot, tag, sealed)).rowcount:
         return
     for (other,) in database.execute("SELECT slot FROM items WHERE tag = ? AND slot != ?", (tag, slot)).fetchall():
-        if counts_before(name, slot, other):
+        if row_takes_precedence(name, slot, other):
             database.execute("UPDATE items SET slot = ?, sealed = ? WHERE slot = ?", (slot, sealed, other))
             slot = other
         database.execute("INSERT OR IGNORE INTO dead VALUES (?)", (slot,))
 
 
-def counts_before(name: str, slot: int, other: int) -> bool:
+def row_takes_precedence(name: str, slot: int, other: int) -> bool:
     """Tell which of two rows of one name counts: the newer one, but the first key of the names.
 
     Release 0.6.0 made a second key when its index had lost the first. The first one finds all earlier names.
@@ -63,7 +63,7 @@ def counts_before(name: str, slot: int, other: int) -> bool:
     return slot < other if name == NAMES_KEY else slot > other
 
 
-def rebuild(place: StorePlace) -> None:
+def rebuild_database(place: StorePaths) -> None:
     """Rebuild the database from what can be read of it. A lost or undecryptable row stays, as damaged.
 
     The old content is replaced in one transaction. This needs free space of twice the database's size.
@@ -72,7 +72,7 @@ def rebuild(place: StorePlace) -> None:
     _remove(path)
     try:
         with (
-            closing(RowKeys(place.key_file, writable=False)) as keys,
+            closing(RowKeyFile(place.key_file, writable=False)) as keys,
             closing(SCHEMA.open(place.database)) as old,
             closing(SCHEMA.open(path)) as new,
         ):
@@ -94,7 +94,7 @@ def _remove(path: Path) -> None:
 class _Salvage:
     """Copies the rows of a damaged database into an empty one."""
 
-    def __init__(self, old: sqlite3.Connection, new: sqlite3.Connection, keys: RowKeys) -> None:
+    def __init__(self, old: sqlite3.Connection, new: sqlite3.Connection, keys: RowKeyFile) -> None:
         self._old = old
         self._new = new
         self._keys = keys
@@ -117,20 +117,22 @@ class _Salvage:
         self._new.executemany("INSERT OR IGNORE INTO dead VALUES (?)", dead)
         # The other values are left out, so the node repeats its background work, and the next backup copies all rows.
         notes = dict(self._read("SELECT name, value FROM notes NOT INDEXED"))
-        write_note(self._new, "identity", self._keys.identity)
+        write_store_metadata(self._new, "identity", self._keys.identity)
         for name, default in (("commits", self._keys.commits), ("overwritten", 0)):
             # A file that is an old copy must still be noticed.
-            write_note(self._new, name, value if isinstance(value := notes.get(name.encode()), int) else default)
+            write_store_metadata(
+                self._new, name, value if isinstance(value := notes.get(name.encode()), int) else default
+            )
 
     def _copy(self, rows: Iterable[tuple[int, bytes, bytes]]) -> None:
         for slot, tag, sealed in rows:
             if slot in self._slots:
                 try:
-                    name, _ = open_row(self._keys.key(slot), sealed)
+                    name, _ = decrypt_row(self._keys.key(slot), sealed)
                 except RowDamagedError:
                     self._unopened.append((slot, tag, sealed))
                 else:
-                    keep_row(self._new, slot, tag_of(self._keys.index_key, name), name, sealed)
+                    insert_recovered_row(self._new, slot, row_tag(self._keys.index_key, name), name, sealed)
 
     def _copy_singly(self) -> list[int]:
         """Copy the rows behind a damaged page. Return the slots that cannot be read."""
@@ -157,6 +159,6 @@ class _Salvage:
         try:
             yield from self._old.execute(query, values)
         except sqlite3.DatabaseError as error:
-            if not is_damage(error):
+            if not is_corruption_error(error):
                 raise
             self._failed_queries += 1

@@ -22,7 +22,7 @@ _SCHEMA = FileSchema(
 )
 
 
-def id_of(tombstone: bytes) -> bytes:
+def tombstone_id(tombstone: bytes) -> bytes:
     """Return the id of an encrypted tombstone."""
     return sha256(tombstone).digest()
 
@@ -40,7 +40,7 @@ class TombstoneFile:
         Raises:
             VaultFullError: nothing changed.
         """
-        if rows := [(member, id_of(each), each) for each in tombstones]:
+        if rows := [(member, tombstone_id(each), each) for each in tombstones]:
             with self._errors(), _SCHEMA.transaction(self._path) as file:
                 file.executemany("INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)", rows)
 

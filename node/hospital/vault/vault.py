@@ -24,7 +24,7 @@ from node.hospital.vault.errors import (
 )
 from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.rows import BLOB
-from node.hospital.vault.store import Store
+from node.hospital.vault.store import CustodyStore
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ CHECKSUM_BYTES = 16
 STORED_PIECE_BYTES = PIECE_BYTES + CHECKSUM_BYTES
 
 
-class Writer(Protocol):
+class BlobFileWriter(Protocol):
     """Writes one file. The file exists once ``keep`` has returned. Without ``keep``, nothing of it stays."""
 
     def write(self, data: bytes) -> None:
@@ -51,10 +51,10 @@ class Writer(Protocol):
         ...
 
 
-class BlobFiles(Protocol):
+class BlobBackend(Protocol):
     """Stores files under names that are never reused. Each call may raise ``VaultError``."""
 
-    def begin(self, name: str) -> Writer:
+    def begin(self, name: str) -> BlobFileWriter:
         """Begin a file of any length."""
         ...
 
@@ -86,7 +86,7 @@ class BlobFiles(Protocol):
 class BlobWriter:
     """Writes one blob. Without ``keep``, nothing of it stays."""
 
-    def __init__(self, blob: bytes, file: Writer) -> None:
+    def __init__(self, blob: bytes, file: BlobFileWriter) -> None:
         """Write a blob's chunks to a file."""
         self._blob = blob
         self._file = file
@@ -138,12 +138,12 @@ class BlobWriter:
         self._stored_bytes += len(piece) + CHECKSUM_BYTES
 
 
-def without_checksums(stored_bytes: int) -> int:
+def size_without_checksums(stored_bytes: int) -> int:
     """Return the length of a ciphertext whose file or row has this length."""
     return stored_bytes - CHECKSUM_BYTES * -(-stored_bytes // STORED_PIECE_BYTES)
 
 
-def row_of(blob: bytes) -> str:
+def blob_row_name(blob: bytes) -> str:
     """Return the name of a small blob's row."""
     return f"{BLOB}-{blob.hex()}"
 
@@ -151,12 +151,12 @@ def row_of(blob: bytes) -> str:
 class _RowOrFile:
     """Keeps a blob in memory while it may become a row, and passes it on to a file once it is too long."""
 
-    def __init__(self, blob: bytes, store: Store, files: BlobFiles) -> None:
+    def __init__(self, blob: bytes, store: CustodyStore, files: BlobBackend) -> None:
         self._blob = blob
         self._store = store
         self._files = files
         self._small = b""
-        self._file: Writer | None = None
+        self._file: BlobFileWriter | None = None
 
     def write(self, data: bytes) -> None:
         self._small += data
@@ -170,7 +170,7 @@ class _RowOrFile:
             self._file.keep()
         else:
             self._files.require()
-            self._store.change({row_of(self._blob): self._small})
+            self._store.change({blob_row_name(self._blob): self._small})
 
     def abandon(self) -> None:
         if self._file:
@@ -184,7 +184,7 @@ class Vault:
         moving: held while a blob is removed, or moved from one place to another.
     """
 
-    def __init__(self, files: BlobFiles, store: Store | None = None) -> None:
+    def __init__(self, files: BlobBackend, store: CustodyStore | None = None) -> None:
         """Keep small blobs in ``store``. Without one, as in a backup, all blobs are files."""
         self.files = files
         self.store = store
@@ -193,9 +193,9 @@ class Vault:
     def begin(self) -> tuple[bytes, BlobWriter]:
         """Begin a new blob. Return its id and its writer."""
         blob = random(BLOB_ID_BYTES)
-        return blob, self.begin_again(blob)
+        return blob, self.begin_with_id(blob)
 
-    def begin_again(self, blob: bytes) -> BlobWriter:
+    def begin_with_id(self, blob: bytes) -> BlobWriter:
         """Begin a blob under a given id: a new one, or that of a blob that was removed or lost."""
         return BlobWriter(
             blob, _RowOrFile(blob, self.store, self.files) if self.store else self.files.begin(blob.hex())
@@ -208,7 +208,7 @@ class Vault:
             BlobNotFoundError: it is not here.
             VaultUnreachableError: the store does not answer.
         """
-        return without_checksums(self._find(blob, len, self.files.size_bytes))
+        return size_without_checksums(self._find(blob, len, self.files.size_bytes))
 
     def find_size_bytes(self, blob: bytes) -> int | None:
         """Return the length of a ciphertext; None if it is not here.
@@ -240,7 +240,7 @@ class Vault:
             raise BlobDamagedError(f"the ciphertext {blob.hex()} is damaged in its MiB {number}")
         return piece[start:]
 
-    def pieces(self, blob: bytes, size_bytes: int) -> Iterator[bytes]:
+    def chunks(self, blob: bytes, size_bytes: int) -> Iterator[bytes]:
         """Yield a whole ciphertext of this length.
 
         Raises:
@@ -258,8 +258,8 @@ class Vault:
         Raises:
             VaultError: the other vault does not have it complete, or no space is left. Nothing of it is stored.
         """
-        with self.begin_again(blob) as file:
-            for piece in source.pieces(blob, size_bytes):
+        with self.begin_with_id(blob) as file:
+            for piece in source.chunks(blob, size_bytes):
                 file.write(piece)
             file.keep()
 
@@ -273,7 +273,7 @@ class Vault:
         with self.moving:
             is_row = self.is_row(blob)
             if self.store and is_row:
-                self.store.erase(row_of(blob))
+                self.store.erase(blob_row_name(blob))
             # An interrupted migration leaves both. It never moves a blob out of a bucket.
             if not is_row or isinstance(self.files, BlobFolder):
                 self.files.remove(blob.hex())
@@ -287,7 +287,7 @@ class Vault:
 
     def _row(self, blob: bytes) -> bytes | None:
         try:
-            return self.store.get(row_of(blob)) if self.store else None
+            return self.store.get(blob_row_name(blob)) if self.store else None
         except RowDamagedError as error:
             raise BlobDamagedError(f"the ciphertext {blob.hex()} is damaged: {error}") from None
 

@@ -38,52 +38,52 @@ from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.study import RequestForStudy, RequestWithTicket
 from caretrace.protocol.transaction import Transaction, derived_id
 from node.ledger.contracts.access_decisions import (
-    case_of,
+    applicable_consents,
+    build_read_request,
+    count_consent_use,
     decide_for_study,
-    decided_at_once,
-    read_request,
+    exhausted_consents,
+    load_emergency,
+    max_decisions_per_transaction,
+    permit_refusal_code,
     releasing_members,
-    spend,
-    spent_consents,
-    standing_consents,
-    why_withheld,
 )
-from node.ledger.contracts.emergency import CASES, EmergencyEntry, uncitable
+from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_read_refusal_code
 from node.ledger.contracts.entries import (
     ACCESSES,
     PEOPLE,
     RECORDS,
     STUDIES,
     AccessEntry,
-    Entry,
     Patient,
     Person,
     Practitioner,
     RecordEntry,
+    StateEntry,
 )
 from node.ledger.contracts.policy import (
     CLAIM,
     OWN,
-    Request,
-    decide,
+    PolicyRequest,
     decide_emergency,
+    evaluate_consents,
 )
 from node.ledger.contracts.record_state import (
-    claim_ends_s,
-    is_shut,
-    known_record,
+    is_blocked_by_erasure,
+    legal_claim_ends_s,
     load_holders,
+    require_record,
     serving_members,
 )
-from node.ledger.contracts.rule import Call, Changes, ConsentCheck, ContractError, Overlay, rule
+from node.ledger.contracts.rule import ConsentCheck, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     acting_member,
+    enrolment_refusal_code,
     is_removed,
-    known_patient,
-    load_speaker,
+    load_key_owner,
     reads_as_patient,
+    require_patient,
     signing_person,
-    validity,
 )
 from node.ledger.contracts.study import is_valid_ticket, with_admission
 
@@ -93,7 +93,7 @@ from node.ledger.contracts.study import is_valid_ticket, with_admission
 STUDY_PURPOSE = "HRESCH"
 
 
-class Reading(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class ReadAttempt(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """An attempt to read one record: the requester, the purpose, and the break-glass access (``case``), if any."""
 
     record: bytes
@@ -127,7 +127,7 @@ def _check_of_request(
 ) -> ConsentCheck | None:
     """Return whose consents decide whether the signer may read a record. Return None if no consent is needed."""
     record = RECORDS.get(state, record_id)
-    asker, _person = load_speaker(state, transaction.body.signers[0]) or (None, None)
+    asker, _person = load_key_owner(state, transaction.body.signers[0]) or (None, None)
     # Patients need no consent to read their own records.
     if record is None or asker == record.patient:
         return None
@@ -149,7 +149,7 @@ def _patient_of_request(arguments: RequestAccess | RequestForStudy, state: State
     patient_asked_about=_patient_of_request,
     in_emergency=lambda call, _: call.case is not None,
 )
-def request_access(call: Call, state: StateReader) -> Changes:
+def request_access(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Request a record. The permit lasts ``permit_s``, but no longer than its consent or break-glass access.
 
     If the requester and the record are known, a refusal also appears in the patient's audit trail.
@@ -159,13 +159,13 @@ def request_access(call: Call, state: StateReader) -> Changes:
 
 
 def decide_request(
-    call: Call, state: StateReader, did: bytes, person: Person, arguments: RequestAccess, access: bytes
-) -> Changes:
+    call: ExecutionContext, state: StateReader, did: bytes, person: Person, arguments: RequestAccess, access: bytes
+) -> StateChanges:
     """Permit a person to read one record, or refuse it. ``access`` is the id of the new permit."""
-    record = known_record(state, arguments.record)
+    record = require_record(state, arguments.record)
     if arguments.purpose not in PURPOSES:
         raise ContractError("purpose.unknown", "purpose")
-    reading = Reading(
+    reading = ReadAttempt(
         record=arguments.record,
         patient=record.patient,
         requester=did,
@@ -174,64 +174,64 @@ def decide_request(
         case=arguments.case,
     )
     is_own = reads_as_patient(state, record.patient, did, call.time_s)
-    claim_s = claim_ends_s(state, arguments.record, person, arguments.purpose, call.time_s)
+    claim_s = legal_claim_ends_s(state, arguments.record, person, arguments.purpose, call.time_s)
     if claim_s is not None and not is_own and arguments.case is None and isinstance(person, Practitioner):
-        if invalid := validity(person, call.time_s, state):
+        if invalid := enrolment_refusal_code(person, call.time_s, state):
             raise reading.refused(invalid, "signers")
         return _permit(call, access, reading, record, claim_s, consent=CLAIM.consent)
-    _check_there(state, record, reading, is_own=is_own)
+    _check_servable(state, record, reading, is_own=is_own)
     limits: Writes = {}
     if is_own:
         decision = OWN
     else:
         if isinstance(person, Patient):
             raise reading.refused("identity.not_practitioner", "signers")
-        invalid = validity(person, call.time_s, state)
+        invalid = enrolment_refusal_code(person, call.time_s, state)
         if invalid:
             raise reading.refused(invalid, "signers")
-        asked = read_request(state, did, person, arguments.record, record, arguments.purpose, call.time_s)
-        consents = standing_consents(state, record.patient, asked)
+        asked = build_read_request(state, did, person, arguments.record, record, arguments.purpose, call.time_s)
+        consents = applicable_consents(state, record.patient, asked)
         if arguments.case is None:
-            decision = decide(consents, asked, spent_consents(state, consents, asked))
+            decision = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
         else:
             _check_case(arguments, asked, call, state, reading)
             decision = decide_emergency(consents, asked)
         if not decision.is_permitted:
             raise reading.refused("consent.denied")
-        limits = spend(state, decision.consent, asked)
+        limits = count_consent_use(state, decision.consent, asked)
     cited = None
     if decision is not OWN and arguments.case is not None:
-        cited = (arguments.case, case_of(state, arguments.case))
+        cited = (arguments.case, load_emergency(state, arguments.case))
     permitted = _permit(call, access, reading, record, decision.end_s, consent=decision.consent, cited=cited)
-    return Changes(permitted.writes | limits, permitted.events) if limits else permitted
+    return StateChanges(permitted.writes | limits, permitted.events) if limits else permitted
 
 
 @rule(RequestWithTicket, checks_consents=_consent_check, patient_asked_about=_patient_of_request)
 @rule(RequestForStudy, checks_consents=_consent_check, patient_asked_about=_patient_of_request)
-def request_for_study(call: Call, state: StateReader) -> Changes:
+def request_for_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read a record for a study: the patient has to take part, or to have granted it to the study.
 
     A valid ticket shows that a patient with a sealed rule takes part. The ledger remembers it if the read is permitted.
     """
     arguments: RequestForStudy = call.arguments
     did, person = signing_person(call, state)
-    record = known_record(state, arguments.record)
+    record = require_record(state, arguments.record)
     study = STUDIES.get(state, arguments.study)
     if study is None:
         raise ContractError("study.not_found", "study")
     if study.researcher != did or not isinstance(person, Practitioner):
         raise ContractError("study.not_yours", "signers")
-    reading = Reading(
+    reading = ReadAttempt(
         record=arguments.record, patient=record.patient, requester=did, member=person.member, purpose=STUDY_PURPOSE
     )
-    _check_there(state, record, reading, is_own=False)
-    invalid = validity(person, call.time_s, state)
+    _check_servable(state, record, reading, is_own=False)
+    invalid = enrolment_refusal_code(person, call.time_s, state)
     if invalid:
         raise reading.refused(invalid, "signers")
-    asked = read_request(
+    asked = build_read_request(
         state, did, person, arguments.record, record, STUDY_PURPOSE, call.time_s, study=arguments.study
     )
-    draft, about = Overlay(state), (arguments.study, study, record.patient)
+    draft, about = StateOverlay(state), (arguments.study, study, record.patient)
     if isinstance(arguments, RequestWithTicket) and is_valid_ticket(arguments.ticket, state, call.chain_id, *about):
         draft = with_admission(state, *about, call.time_ms)
     code, decision = decide_for_study(draft, record.patient, asked)
@@ -240,40 +240,44 @@ def request_for_study(call: Call, state: StateReader) -> Changes:
     end_s = study.terms.end_s if decision.end_s is None else min(study.terms.end_s, decision.end_s)
     access = derived_id(call.tx_id)
     permitted = _permit(call, access, reading, record, end_s, consent=decision.consent, study=arguments.study)
-    return Changes(draft.writes() | permitted.writes | spend(state, decision.consent, asked), permitted.events)
+    return StateChanges(
+        draft.writes() | permitted.writes | count_consent_use(state, decision.consent, asked), permitted.events
+    )
 
 
-def _check_there(state: StateReader, record: RecordEntry, reading: Reading, *, is_own: bool) -> None:
+def _check_servable(state: StateReader, record: RecordEntry, reading: ReadAttempt, *, is_own: bool) -> None:
     """Refuse to read a record that its patient wants erased, or that no member can serve. A permit would be wasted."""
     holders = HOLDERS.get(state, reading.record)  # None if only the custodian holds it, as for most records.
-    if holders is not None and is_shut(holders, is_own=is_own):
+    if holders is not None and is_blocked_by_erasure(holders, is_own=is_own):
         raise reading.refused("record.erased", "record")
     is_unservable = is_removed(record.custodian, state) if holders is None else not serving_members(state, holders)
     if is_unservable:
         raise ContractError("record.unservable", "record", custodian=record.custodian)
 
 
-def _check_case(arguments: RequestAccess, asked: Request, call: Call, state: StateReader, reading: Reading) -> None:
+def _check_case(
+    arguments: RequestAccess, asked: PolicyRequest, call: ExecutionContext, state: StateReader, reading: ReadAttempt
+) -> None:
     assert arguments.case is not None, "only requests that cite an emergency come here"
     case = CASES.get(state, arguments.case)
     if case is None:
         raise reading.refused("case.not_found", "case")
-    code = uncitable(case, asked, reading.patient, asked.categories, call.time_ms)
+    code = emergency_read_refusal_code(case, asked, reading.patient, asked.categories, call.time_ms)
     if code:
         raise reading.refused(code, "case")
 
 
 def _permit(
-    call: Call,
+    call: ExecutionContext,
     access: bytes,
-    reading: Reading,
+    reading: ReadAttempt,
     record: RecordEntry,
     end_s: int | None,
     *,
     consent: bytes | None = None,
     study: bytes | None = None,
     cited: tuple[bytes, EmergencyEntry] | None = None,
-) -> Changes:
+) -> StateChanges:
     until_ms = call.time_ms + call.parameters.permit_s * 1000
     if end_s is not None:
         until_ms = min(until_ms, end_s * 1000 + 999)
@@ -308,7 +312,7 @@ def _permit(
         until_ms=until_ms,
         case=case,
     )
-    return Changes(ACCESSES.put(entry, access), (event,))
+    return StateChanges(ACCESSES.put(entry, access), (event,))
 
 
 def _check_to_serve(transaction: Transaction, state: StateReader, time_ms: int) -> ConsentCheck | None:
@@ -350,7 +354,7 @@ def _is_emergency_permit(access_id: bytes, state: StateReader) -> bool:
     patient_asked_about=lambda call, state: _patient_of_permit(call.access, state),
     in_emergency=lambda call, state: _is_emergency_permit(call.access, state),
 )
-def serve_access(call: Call, state: StateReader) -> Changes:
+def serve_access(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let the custodian release the record's key. From now on, the record counts as read.
 
     The rules decide again at the time of this block, so an earlier revocation ends the permit. The uses of a consent
@@ -361,7 +365,7 @@ def serve_access(call: Call, state: StateReader) -> Changes:
     return _decide_serving(call, state, arguments.access)
 
 
-def _decide_serving(call: Call, state: StateReader, access_id: bytes) -> Changes:
+def _decide_serving(call: ExecutionContext, state: StateReader, access_id: bytes) -> StateChanges:
     """Let the paying member release the key for one permit, or refuse it."""
     access = ACCESSES.get(state, access_id)
     if access is None:
@@ -372,7 +376,7 @@ def _decide_serving(call: Call, state: StateReader, access_id: bytes) -> Changes
         raise ContractError("access.not_custodian", "access")
     if access.served_height is not None:
         raise ContractError("access.already_served", "access", height=access.served_height)
-    reading = Reading(
+    reading = ReadAttempt(
         record=access.record,
         patient=record.patient,
         requester=access.requester,
@@ -380,7 +384,7 @@ def _decide_serving(call: Call, state: StateReader, access_id: bytes) -> Changes
         purpose=access.purpose,
         case=access.case,
     )
-    code = why_withheld(state, access, record, call.time_ms)
+    code = permit_refusal_code(state, access, record, call.time_ms)
     if code in ("consent.denied", "study.not_open"):
         raise reading.refused(code)
     if code:
@@ -395,18 +399,18 @@ def _decide_serving(call: Call, state: StateReader, access_id: bytes) -> Changes
         custodian=call.payer,
         purpose=access.purpose,
     )
-    return Changes(ACCESSES.put(entry, access_id), (event,))
+    return StateChanges(ACCESSES.put(entry, access_id), (event,))
 
 
 @rule(ReceiveAccess)
-def receive_access(call: Call, state: StateReader) -> Changes:
+def receive_access(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm that the reader has received the record."""
     arguments: ReceiveAccess = call.arguments
     did, _ = signing_person(call, state)
-    return _note_received(call, state, did, arguments.access)
+    return _confirm_receipt(call, state, did, arguments.access)
 
 
-def _note_received(call: Call, state: StateReader, did: bytes, access_id: bytes) -> Changes:
+def _confirm_receipt(call: ExecutionContext, state: StateReader, did: bytes, access_id: bytes) -> StateChanges:
     """Record that a person has received what was served under one of their permits."""
     access = ACCESSES.get(state, access_id)
     if access is None:
@@ -421,7 +425,7 @@ def _note_received(call: Call, state: StateReader, did: bytes, access_id: bytes)
     assert record is not None, "a permit is for a registered record"
     entry = replace(access, received_height=call.height)
     event = AccessReceived(access_id, access.record, record.patient, access.requester, access.member)
-    return Changes(ACCESSES.put(entry, access_id), (event,))
+    return StateChanges(ACCESSES.put(entry, access_id), (event,))
 
 
 # --- Several records in one transaction -------------------------------------------------------------------------------
@@ -441,21 +445,21 @@ class _Decisions(NamedTuple):
     refused: tuple[RefusedRead, ...]
     first: ContractError | None
 
-    def changes(self, event: Event) -> Changes:
+    def changes(self, event: Event) -> StateChanges:
         """Return the changes of the transaction.
 
         If nothing is permitted, refuse the transaction with the reason for the first read.
         """
         if self.first is not None and not self.events:
             raise ContractError(self.first.code, self.first.field, events=(event,))
-        return Changes(self.writes, (event,))
+        return StateChanges(self.writes, (event,))
 
 
 def _decide_each(
-    state: StateReader, records: Sequence[bytes], field: str, decide: Callable[[StateReader, int], Changes]
+    state: StateReader, records: Sequence[bytes], field: str, decide: Callable[[StateReader, int], StateChanges]
 ) -> _Decisions:
     """Decide about each record in order. Each decision uses the state that the earlier ones have left."""
-    overlay, events, refused = Overlay(state), list[Event](), list[RefusedRead]()
+    overlay, events, refused = StateOverlay(state), list[Event](), list[RefusedRead]()
     first = None
     for place, record in enumerate(records):
         try:
@@ -486,17 +490,17 @@ def _check_requests(transaction: Transaction, state: StateReader, _: int) -> Con
     in_emergency=lambda call, _: call.case is not None,
     reads=lambda call: len(call.records),
 )
-def request_reads(call: Call, state: StateReader) -> Changes:
+def request_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read several records of one patient that have one custodian."""
     arguments: RequestReads = call.arguments
     did, person = signing_person(call, state)
     common = _in_common(arguments.records, state, call.height)
     if did != common.patient:
-        most = decided_at_once(state, common.patient, did, call.payer, call=call)
+        most = max_decisions_per_transaction(state, common.patient, did, call.payer, call=call)
         if len(arguments.records) > most:
             raise ContractError("access.too_many", "records", most=most)
 
-    def decide(state: StateReader, place: int) -> Changes:
+    def decide(state: StateReader, place: int) -> StateChanges:
         asked = RequestAccess(arguments.records[place], arguments.purpose, arguments.case)
         return decide_request(call, state, did, person, asked, derived_id(call.tx_id, place))
 
@@ -541,12 +545,12 @@ def _check_servings(transaction: Transaction, state: StateReader, time_ms: int) 
     in_emergency=lambda call, state: _is_emergency_permit(call.accesses[0], state),
     reads=lambda call: len(call.accesses),
 )
-def serve_reads(call: Call, state: StateReader) -> Changes:
+def serve_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let the custodian release the keys of several records to one reader, for one purpose."""
     arguments: ServeReads = call.arguments
     acting_member(call, state, position=0, count=1)
     permits = _permits(arguments.accesses, state, call.height)
-    most = served_at_once(state, permits[0], call=call)
+    most = max_permits_per_transaction(state, permits[0], call=call)
     if len(permits) > most:
         raise ContractError("access.too_many", "accesses", most=most)
     decided = _decide_each(
@@ -570,12 +574,14 @@ def serve_reads(call: Call, state: StateReader) -> Changes:
     return decided.changes(event)
 
 
-def served_at_once(state: StateReader, permit: AccessEntry, *, call: Call | None = None) -> int:
+def max_permits_per_transaction(
+    state: StateReader, permit: AccessEntry, *, call: ExecutionContext | None = None
+) -> int:
     """Return how many permits like this one a transaction may serve. Pass ``call`` while executing it."""
     patient = _patient_of(permit.record, state)
     if patient is None or patient == permit.requester:
         return READS_MAX
-    return decided_at_once(state, patient, permit.requester, permit.member, permit.study, call=call)
+    return max_decisions_per_transaction(state, patient, permit.requester, permit.member, permit.study, call=call)
 
 
 def _permits(accesses: Sequence[bytes], state: StateReader, height: int) -> list[AccessEntry]:
@@ -600,7 +606,7 @@ def _reads(decided: _Decisions) -> tuple[Read, ...]:
 
 
 @rule(ReceiveReads, reads=lambda call: len(call.accesses))
-def receive_reads(call: Call, state: StateReader) -> Changes:
+def receive_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm that the reader has received everything that was served under several permits for one patient."""
     arguments: ReceiveReads = call.arguments
     did, person = signing_person(call, state)
@@ -609,7 +615,7 @@ def receive_reads(call: Call, state: StateReader) -> Changes:
         state,
         [permit.record for permit in permits],
         "accesses",
-        lambda state, place: _note_received(call, state, did, arguments.accesses[place]),
+        lambda state, place: _confirm_receipt(call, state, did, arguments.accesses[place]),
     )
     patient = _patient_of(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
@@ -622,7 +628,7 @@ def receive_reads(call: Call, state: StateReader) -> Changes:
 # its tests collect the tables of the state from ``node.ledger.contracts`` and ``caretrace.protocol``.
 
 
-class Denials(Entry, frozen=True):
+class DenialCountEntry(StateEntry, frozen=True):
     """The number of refusals in one window of block time. Windows are counted from 1970."""
 
     window: int
@@ -631,27 +637,27 @@ class Denials(Entry, frozen=True):
 
 DENIALS = Table(
     Key("denials").by_id("patient").by_id("asker"),
-    Denials,
+    DenialCountEntry,
     "How many reads of a patient's records were refused to one person",
 )
 MEMBER_DENIALS = Table(
     Key("member-denials").by_id("patient").by_name("member"),
-    Denials,
+    DenialCountEntry,
     "How many reads of a patient's records were refused to one member's people",
 )
 EMERGENCY_DENIALS = Table(
     Key("emergency-denials").by_id("patient").by_id("asker"),
-    Denials,
+    DenialCountEntry,
     "How many emergencies about a patient, and reads in them, were refused to one person",
 )
 MEMBER_EMERGENCY_DENIALS = Table(
     Key("member-emergency-denials").by_id("patient").by_name("member"),
-    Denials,
+    DenialCountEntry,
     "How many emergencies about a patient, and reads in them, were refused to one member's people",
 )
 
 
-def load_denials(state: StateReader, key: bytes, window: int) -> int:
+def load_denial_count(state: StateReader, key: bytes, window: int) -> int:
     """Return the number of refusals in this window, from a key of any of the four tables.
 
     All four have the same form.
@@ -673,26 +679,26 @@ LISTED_DAYS = Table(
 )
 
 
-def is_noted(state: StateReader, patient: bytes, reader: bytes, time_ms: int) -> bool:
+def is_listing_logged(state: StateReader, patient: bytes, reader: bytes, time_ms: int) -> bool:
     """Tell whether the ledger already shows that this reader listed the patient's records on this day (UTC)."""
     return LISTED_DAYS.get(state, patient, reader) == time_ms // DAY_MS
 
 
 @rule(NoteListing)
-def note_listing(call: Call, state: StateReader) -> Changes:
+def log_record_listing(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a person viewed the list of a patient's records.
 
     The service key of the member that showed it signs.
     """
     arguments: NoteListing = call.arguments
     member = acting_member(call, state, position=0, count=1)
-    known_patient(state, arguments.patient)
+    require_patient(state, arguments.patient)
     if arguments.practitioner is not None:
         practitioner = PEOPLE.get(state, arguments.practitioner)
         if not isinstance(practitioner, Practitioner):
             raise ContractError("identity.not_practitioner", "practitioner")
     reader = arguments.practitioner or member.organisation_key
-    if is_noted(state, arguments.patient, reader, call.time_ms):
+    if is_listing_logged(state, arguments.patient, reader, call.time_ms):
         raise ContractError("access.listed_before", "patient")
     event = RecordsListed(arguments.patient, arguments.practitioner, call.payer)
-    return Changes(LISTED_DAYS.put(call.time_ms // DAY_MS, arguments.patient, reader), (event,))
+    return StateChanges(LISTED_DAYS.put(call.time_ms // DAY_MS, arguments.patient, reader), (event,))

@@ -14,7 +14,7 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader, Writes
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.ledger.contracts.consent import CARE_TEAMS, load_care_teams_with
-from node.ledger.contracts.emergency import CASES, EmergencyEntry, uncitable
+from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_read_refusal_code
 from node.ledger.contracts.entries import (
     CONSENTS,
     FOR_CARE_TEAM,
@@ -31,8 +31,8 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Practitioner,
     RecordEntry,
-    asleep_until_ms,
-    present_name,
+    current_member_name,
+    grants_suspended_up_to_ms,
     successors_of,
 )
 from node.ledger.contracts.policy import (
@@ -40,33 +40,33 @@ from node.ledger.contracts.policy import (
     OWN,
     UNCOVERED,
     UNDATED,
-    Decision,
+    PolicyDecision,
+    PolicyRequest,
     RecordFacts,
-    Request,
-    days_of,
-    decide,
+    consents_deciding_treatment,
+    day_range,
     decide_as_holder,
     decide_emergency,
-    for_treatment,
+    evaluate_consents,
 )
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import (
-    claim_ends_s,
-    is_shut,
-    keeping_members,
+    is_blocked_by_erasure,
+    legal_claim_ends_s,
     load_aspects,
     load_holders,
-    load_known,
+    load_record_facts,
     load_versions,
+    members_with_valid_copy,
 )
-from node.ledger.contracts.rule import Call
+from node.ledger.contracts.rule import ExecutionContext
 from node.ledger.contracts.signers import (
     DELEGATES,
+    enrolment_refusal_code,
     reads_as_patient,
-    validity,
 )
-from node.ledger.contracts.study import is_admitted, is_open, takes_part, withdrawn_ms
-from node.ledger.contracts.treatment import as_grant, treatment_for_staff
+from node.ledger.contracts.study import is_admitted, is_public_participant, is_study_open, withdrawn_ms
+from node.ledger.contracts.treatment import treatment_as_grant, treatment_for_staff
 
 # --- The consents that apply ------------------------------------------------------------------------------------------
 # Each consent is in the list of the grantees that its root names. So a decision only reads a few exact keys, however
@@ -77,7 +77,7 @@ PROVISIONS_PER_MEMBER_MAX = 10_000
 """The most provisions that a block may read to decide about the transactions of one member's people."""
 
 
-def read_request(
+def build_read_request(
     state: StateReader,
     did: bytes,
     person: Practitioner,
@@ -88,16 +88,16 @@ def read_request(
     *,
     action: str = "read",
     study: bytes | None = None,
-) -> Request:
+) -> PolicyRequest:
     """Build the policy's request for a practitioner who wants to do something with a record."""
     version = version_in_force(state)
-    asked = request_by(
+    asked = build_practitioner_request(
         state, did, person, record.patient, action=action, purpose=purpose, study=study, time_s=time_s, version=version
     )
     return _about(state, asked, record_id, record, version)
 
 
-def request_by(
+def build_practitioner_request(
     state: StateReader,
     did: bytes,
     person: Practitioner,
@@ -108,10 +108,10 @@ def request_by(
     study: bytes | None,
     time_s: int,
     version: int,
-) -> Request:
+) -> PolicyRequest:
     """Build the part of a request that does not depend on a record."""
     teams, role = load_care_teams_with(state, patient, did), f"{person.member}/{person.role}"
-    asked = Request(
+    asked = PolicyRequest(
         practitioner=did,
         member=person.member,
         role=role,
@@ -127,11 +127,11 @@ def request_by(
     )
     if version < 3:
         return asked
-    successors, asleep_ms = successors_of(person.member, state), asleep_until_ms(state, patient, did)
+    successors, asleep_ms = successors_of(person.member, state), grants_suspended_up_to_ms(state, patient, did)
     return replace(asked, successors=successors, asleep_until_ms=asleep_ms) if successors or asleep_ms else asked
 
 
-def about_record(state: StateReader, asked: Request, record_id: bytes, record: RecordEntry) -> Request:
+def with_record_facts(state: StateReader, asked: PolicyRequest, record_id: bytes, record: RecordEntry) -> PolicyRequest:
     """Add the facts about a record to a request.
 
     From protocol version 1 on, these are all facts that the ledger has.
@@ -139,14 +139,16 @@ def about_record(state: StateReader, asked: Request, record_id: bytes, record: R
     return _about(state, asked, record_id, record, version_in_force(state))
 
 
-def _about(state: StateReader, asked: Request, record_id: bytes, record: RecordEntry, version: int) -> Request:
+def _about(
+    state: StateReader, asked: PolicyRequest, record_id: bytes, record: RecordEntry, version: int
+) -> PolicyRequest:
     versions = load_versions(state, record_id)
     asked = replace(
         asked,
         records=versions,
         category=record.category,
         tags=record.tags,
-        days=days_of(record.year),
+        days=day_range(record.year),
         aspects=load_aspects(state, versions, record_id, record) if version else asked.aspects,
     )
     if version >= 4 and (delegates := DELEGATES.get(state, record.patient)):
@@ -155,13 +157,15 @@ def _about(state: StateReader, asked: Request, record_id: bytes, record: RecordE
     return asked
 
 
-def standing_consents(state: StateReader, patient: bytes, asked: Request) -> list[tuple[bytes, ConsentEntry]]:
+def applicable_consents(state: StateReader, patient: bytes, asked: PolicyRequest) -> list[tuple[bytes, ConsentEntry]]:
     """Return the patient's consents and exclusions that name the requester in any way, or everybody.
 
     A treatment at a practitioner's hospital comes last.
     """
     found: dict[bytes, ConsentEntry] = {}
-    lines = _lines(state, patient, asked.practitioner, asked.member, asked.care_teams, asked.study, asked.successors)
+    lines = _indexed_consents(
+        state, patient, asked.practitioner, asked.member, asked.care_teams, asked.study, asked.successors
+    )
     for line in lines:
         if line.consent not in found:
             entry = CONSENTS.get(state, line.consent)
@@ -171,11 +175,11 @@ def standing_consents(state: StateReader, patient: bytes, asked: Request) -> lis
             found[line.consent] = entry
     is_person = asked.practitioner is not None and asked.study is None
     if is_person and (treatment := treatment_for_staff(state, patient, asked.member, asked.time_s)):
-        found[BY_TREATMENT] = as_grant(patient, asked.member, treatment)
+        found[BY_TREATMENT] = treatment_as_grant(patient, asked.member, treatment)
     return list(found.items())
 
 
-def _binding(provision: Provision, asked: Request, *, is_exclusion: bool = False) -> Provision:
+def _binding(provision: Provision, asked: PolicyRequest, *, is_exclusion: bool = False) -> Provision:
     """Return a provision whose denials of a successor also name the requester's old hospital. It never permits more.
 
     In a grant, a denial with exceptions stays as it is, because an exception could outrank another denial.
@@ -188,7 +192,7 @@ def _binding(provision: Provision, asked: Request, *, is_exclusion: bool = False
     return replace(provision, provisions=below)
 
 
-def standing_provision_count(
+def applicable_provision_count(
     state: StateReader,
     patient: bytes,
     practitioner: bytes | None,
@@ -200,22 +204,22 @@ def standing_provision_count(
     """Return the number of provisions in the consents that ``applicable_consents`` returns, without reading them."""
     teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
     successors = successors_of(member, state) if version >= 3 else ()
-    lines = _lines(state, patient, practitioner, member, teams, study, successors)
+    lines = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
     count = sum([line.provision_count for line in lines])
-    if version >= 4 and (more := sum([line.provision_count for line in _delegates_lines(state, patient)])):
+    if version >= 4 and (more := sum([line.provision_count for line in _delegate_exclusions(state, patient)])):
         # Attack: a delegate excludes the others at such length that no block has room for the patient's physician.
         return max(count, min(count + more, PROVISIONS_PER_MEMBER_MAX))
     return count
 
 
-def decided_at_once(
+def max_decisions_per_transaction(
     state: StateReader,
     patient: bytes,
     practitioner: bytes | None,
     member: str,
     study: bytes | None = None,
     *,
-    call: Call | None = None,
+    call: ExecutionContext | None = None,
 ) -> int:
     """Return the most records that one transaction may name, given the size of the consents that apply.
 
@@ -225,26 +229,31 @@ def decided_at_once(
     state before the block, without that consent. So in the same block, a transaction can only name one record.
     """
     version = call.version if call else max(3, version_in_force(state))
-    count = standing_provision_count(state, patient, practitioner, member, study, version=version)
+    count = applicable_provision_count(state, patient, practitioner, member, study, version=version)
     if call is not None and count and _is_new(state, patient, practitioner, member, study, call):
         return 1
     return PROVISIONS_PER_MEMBER_MAX // max(1, count)
 
 
 def _is_new(
-    state: StateReader, patient: bytes, practitioner: bytes | None, member: str, study: bytes | None, call: Call
+    state: StateReader,
+    patient: bytes,
+    practitioner: bytes | None,
+    member: str,
+    study: bytes | None,
+    call: ExecutionContext,
 ) -> bool:
     """Tell whether the current block has added a consent, or changed a care team, that applies to this requester."""
     teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
     if any(known.time_ms == call.time_ms for team in teams if (known := CARE_TEAMS.get(state, team))):
         return True
     successors = successors_of(member, state) if call.version >= 3 else ()
-    lines = _lines(state, patient, practitioner, member, teams, study, successors)
-    consents = (line.consent for line in (*lines, *(_delegates_lines(state, patient) if call.version >= 4 else ())))
+    lines = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
+    consents = (line.consent for line in (*lines, *(_delegate_exclusions(state, patient) if call.version >= 4 else ())))
     return any(entry.height == call.height for consent in consents if (entry := CONSENTS.get(state, consent)))
 
 
-def _lines(
+def _indexed_consents(
     state: StateReader,
     patient: bytes,
     practitioner: bytes | None,
@@ -264,17 +273,19 @@ def _lines(
     return lines if study is None else lines + FOR_STUDY.get(state, patient, study)
 
 
-def _delegates_lines(state: StateReader, patient: bytes) -> list[ActiveConsent]:
+def _delegate_exclusions(state: StateReader, patient: bytes) -> list[ActiveConsent]:
     lists = (FOR_PRACTITIONER.get(state, patient, delegate) for delegate in DELEGATES.get(state, patient))
     return [line for lines in lists for line in lines if line.is_exclusion]
 
 
-def spent_consents(state: StateReader, consents: list[tuple[bytes, ConsentEntry]], asked: Request) -> tuple[bytes, ...]:
+def exhausted_consents(
+    state: StateReader, consents: list[tuple[bytes, ConsentEntry]], asked: PolicyRequest
+) -> tuple[bytes, ...]:
     """Return the consents whose limits this practitioner has reached, with regard to this record."""
     return tuple([consent for consent, entry in consents if _is_spent(state, consent, entry, asked)])
 
 
-def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, asked: Request) -> bool:
+def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, asked: PolicyRequest) -> bool:
     assert asked.practitioner is not None, "only practitioners have limits"
     if entry.uses is not None and USES.get(state, consent, asked.practitioner) >= entry.uses:
         return True
@@ -284,7 +295,7 @@ def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, asked: Re
     return asked.records[0] not in records and len(records) >= entry.records_max
 
 
-def spend(state: StateReader, consent: bytes | None, asked: Request) -> Writes:
+def count_consent_use(state: StateReader, consent: bytes | None, asked: PolicyRequest) -> Writes:
     """Return the writes that count a use of a consent, if the consent has limits."""
     if consent is None or consent == BY_TREATMENT:
         return {}
@@ -310,11 +321,11 @@ def spend(state: StateReader, consent: bytes | None, asked: Request) -> Writes:
 def releasing_members(state: StateReader, access: AccessEntry, record: RecordEntry) -> tuple[str, ...]:
     """Return the members that may serve a permit. For a legal claim, a hospital only serves its own copy."""
     if access.consent == BY_CLAIM:
-        return (present_name(access.member, state),)
-    return keeping_members(state, access.record, load_holders(state, access.record, record))
+        return (current_member_name(access.member, state),)
+    return members_with_valid_copy(state, access.record, load_holders(state, access.record, record))
 
 
-def why_withheld(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> str:
+def permit_refusal_code(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> str:
     """Return the code of the reason why a permit is no longer valid at a time; empty if it is valid."""
     if time_ms > access.until_ms:
         return "access.permit_ended"
@@ -325,39 +336,39 @@ def why_withheld(state: StateReader, access: AccessEntry, record: RecordEntry, t
     if is_replaced or (person.member != access.member and isinstance(person, Practitioner)):
         return "identity.key_replaced" if is_replaced else "identity.moved"
     if access.consent == BY_CLAIM and isinstance(person, Practitioner):
-        is_held = claim_ends_s(state, access.record, person, access.purpose, time_ms // 1000) is not None
-        return validity(person, time_ms // 1000, state) or ("" if is_held else "consent.denied")
-    if is_shut(load_holders(state, access.record, record), is_own=_is_for_patient(access)):
+        is_held = legal_claim_ends_s(state, access.record, person, access.purpose, time_ms // 1000) is not None
+        return enrolment_refusal_code(person, time_ms // 1000, state) or ("" if is_held else "consent.denied")
+    if is_blocked_by_erasure(load_holders(state, access.record, record), is_own=_is_for_patient(access)):
         return "record.erased"
     if _is_for_patient(access):
         is_own = reads_as_patient(state, record.patient, access.requester, time_ms // 1000)
         return "" if is_own else "delegation.not_given"
     assert isinstance(person, Practitioner), "only practitioners read for others"
-    invalid = validity(person, time_ms // 1000, state)
+    invalid = enrolment_refusal_code(person, time_ms // 1000, state)
     if invalid:
         return invalid
     asked = _request_of(state, access, record, time_ms)
     if access.study is not None:
         return decide_for_study(state, record.patient, asked, access)[0]
-    others = standing_consents(state, record.patient, asked)
+    others = applicable_consents(state, record.patient, asked)
     if access.case is not None:
-        case = case_of(state, access.case)
-        if code := uncitable(case, asked, record.patient, {record.category}, time_ms):
+        case = load_emergency(state, access.case)
+        if code := emergency_read_refusal_code(case, asked, record.patient, {record.category}, time_ms):
             return code
         if not asked.categories <= set(case.categories):
             return "consent.denied"
         return decide_emergency(others, asked).code.replace("ok", "")
     if access.consent == BY_TREATMENT:
-        return decide(for_treatment(others, asked), asked).code.replace("ok", "")
+        return evaluate_consents(consents_deciding_treatment(others, asked), asked).code.replace("ok", "")
     assert access.consent is not None, "without a consent only patients read, or for a study or in an emergency"
     consent = CONSENTS.get(state, access.consent)
     assert consent is not None, "a consent stays, also when it has been ended"
     # For the ledger only the grant behind the permit counts, not any other grant. All exclusions count.
     consents = [(access.consent, consent), *((name, entry) for name, entry in others if entry.is_exclusion)]
-    return decide(consents, asked).code.replace("ok", "")
+    return evaluate_consents(consents, asked).code.replace("ok", "")
 
 
-def is_shut_by_holder(
+def is_denied_by_holder(
     state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, known: RecordFacts
 ) -> bool:
     """Tell whether a record holder denies a valid permit, given the ``known`` facts. This is not a ledger rule."""
@@ -369,10 +380,10 @@ def is_shut_by_holder(
     asked = _request_of(state, access, record, time_ms)
     if access.study is not None:
         return bool(decide_for_study(state, record.patient, asked, access, known)[0])
-    if access.case is not None and not {*known.categories} <= {*case_of(state, access.case).categories}:
+    if access.case is not None and not {*known.categories} <= {*load_emergency(state, access.case).categories}:
         return True
-    ledgers = EMERGENCY if access.case is not None else Decision(True, "granted", access.consent)
-    consents = standing_consents(state, record.patient, asked)
+    ledgers = EMERGENCY if access.case is not None else PolicyDecision(True, "granted", access.consent)
+    consents = applicable_consents(state, record.patient, asked)
     return not decide_at_holder(state, consents, asked, known, ledgers).is_permitted
 
 
@@ -380,20 +391,20 @@ def _is_for_patient(access: AccessEntry) -> bool:
     return access.consent is None and access.study is None and access.case is None
 
 
-def _request_of(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> Request:
+def _request_of(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> PolicyRequest:
     person = PEOPLE.get(state, access.requester)
     assert isinstance(person, Practitioner), "only practitioners read for others"
     about = (access.record, record, access.purpose, time_ms // 1000)
-    return read_request(state, access.requester, person, *about, study=access.study)
+    return build_read_request(state, access.requester, person, *about, study=access.study)
 
 
 def decide_for_study(
     state: StateReader,
     patient: bytes,
-    asked: Request,
+    asked: PolicyRequest,
     permit: AccessEntry | None = None,
     known: RecordFacts | None = None,
-) -> tuple[str, Decision]:
+) -> tuple[str, PolicyDecision]:
     """Decide whether a researcher may read a record for a study.
 
     Return the code of a refusal, or an empty text, and the decision.
@@ -404,18 +415,18 @@ def decide_for_study(
     assert asked.study is not None, "only reads for a study come here"
     study = STUDIES.get(state, asked.study)
     assert study is not None, "a study stays, also when it has ended"
-    if not is_open(study, asked.time_s) or asked.time_s < study.terms.start_s:
+    if not is_study_open(study, asked.time_s) or asked.time_s < study.terms.start_s:
         return "study.not_open", UNCOVERED
     if asked.member != study.member and asked.practitioner == study.researcher:
         return "identity.moved", UNCOVERED
     stricter = [] if known is None else asked.at_holder(known)
     if not all(each.categories <= set(study.terms.categories) for each in (asked, *stricter)):
         return "consent.denied", UNCOVERED
-    others = standing_consents(state, patient, asked)
+    others = applicable_consents(state, patient, asked)
     exclusions = [(name, entry) for name, entry in others if entry.is_exclusion]
-    is_in = takes_part(state, asked.study, study, patient) or is_admitted(state, asked.study, study, patient)
+    is_in = is_public_participant(state, asked.study, study, patient) or is_admitted(state, asked.study, study, patient)
     if (permit is None or permit.consent is None) and is_in:
-        decisions = [decide(exclusions, each) for each in (asked, *stricter)]
+        decisions = [evaluate_consents(exclusions, each) for each in (asked, *stricter)]
         excluded = next((each for each in decisions if each.reason == "excluded"), None)
         return ("", decisions[0]) if excluded is None else ("consent.denied", excluded)
     # After patients have withdrawn, only a later consent that names this study counts. Attack: a consent for one
@@ -427,15 +438,15 @@ def decide_for_study(
         if asked.study in entry.provision.studies and entry.time_ms > since_ms and not entry.is_exclusion
     ]
     if permit is None:
-        decision = decide([*exclusions, *named], asked, spent_consents(state, named, asked))
+        decision = evaluate_consents([*exclusions, *named], asked, exhausted_consents(state, named, asked))
     else:
-        decision = decide([*exclusions, *(each for each in named if each[0] == permit.consent)], asked)
+        decision = evaluate_consents([*exclusions, *(each for each in named if each[0] == permit.consent)], asked)
     if known is not None:
         decision = decide_at_holder(state, [*exclusions, *named], asked, known, decision)
     return decision.code.replace("ok", ""), decision
 
 
-def case_of(state: StateReader, case: bytes) -> EmergencyEntry:
+def load_emergency(state: StateReader, case: bytes) -> EmergencyEntry:
     """Return the emergency that a permit cites."""
     entry = CASES.get(state, case)
     assert entry is not None, "an emergency that a permit cites exists"
@@ -481,22 +492,24 @@ def decide_for_delegate(
     purpose: str,
     time_s: int,
     known: RecordFacts | None,
-) -> Decision:
+) -> PolicyDecision:
     """Decide as a record holder about somebody who reads as the patient: only exclusions that name them apply."""
     if did == record.patient or not (exclusions := exclusions_naming(state, record.patient, did, time_s)):
         return OWN
-    asked = about_record(state, Request.of_member("", action="read", purpose=purpose, time_s=time_s), record_id, record)
-    known = known or replace(load_known(state, record_id, record), marks=marks_in(record.tags))
+    asked = with_record_facts(
+        state, PolicyRequest.of_member("", action="read", purpose=purpose, time_s=time_s), record_id, record
+    )
+    known = known or replace(load_record_facts(state, record_id, record), marks=marks_in(record.tags))
     return _decide_as_delegate(did, exclusions, asked, known)
 
 
 def decide_at_holder(
     state: StateReader,
     consents: Sequence[tuple[bytes, ConsentEntry]],
-    asked: Request,
+    asked: PolicyRequest,
     known: RecordFacts | None,
-    ledgers: Decision,
-) -> Decision:
+    ledgers: PolicyDecision,
+) -> PolicyDecision:
     """Decide as ``decide_as_holder`` does, without the grants of delegates from whom the record is hidden."""
     grants = sorted((each for _, each in consents if each.delegate and not each.is_exclusion), key=attrgetter("height"))
     exclusions = {each.delegate: exclusions_of_grantor(state, each, asked.time_s) for each in grants if each.delegate}
@@ -504,17 +517,21 @@ def decide_at_holder(
     return decide_as_holder(consents, asked, known, ledgers)
 
 
-def _with_excluded_delegates(asked: Request, exclusions: dict[bytes, Exclusions], known: RecordFacts | None) -> Request:
+def _with_excluded_delegates(
+    asked: PolicyRequest, exclusions: dict[bytes, Exclusions], known: RecordFacts | None
+) -> PolicyRequest:
     excluded = (
         did for did, own in exclusions.items() if own and _decide_as_delegate(did, own, asked, known) is not OWN
     )
     return replace(asked, excluded_delegates=tuple(excluded))
 
 
-def _decide_as_delegate(did: bytes, exclusions: Exclusions, asked: Request, known: RecordFacts | None) -> Decision:
+def _decide_as_delegate(
+    did: bytes, exclusions: Exclusions, asked: PolicyRequest, known: RecordFacts | None
+) -> PolicyDecision:
     """Decide whether a delegate could read the record that a request names, whoever made the request."""
     own = replace(asked, practitioner=did, member="", role="", action="read", care_teams=(), study=None)
     requests = [replace(own, purpose=each, asleep_until_ms=0) for each in (asked.purpose, *_DELEGATES_PURPOSES)]
     requests += [stricter for each in requests for stricter in each.at_holder(known)] if known else []
-    decisions = (decide(exclusions, each) for each in requests)
+    decisions = (evaluate_consents(exclusions, each) for each in requests)
     return next((each for each in decisions if each.reason == "excluded"), OWN)

@@ -50,26 +50,33 @@ from node.ledger.contracts.entries import (
     STUDIES,
     ActiveConsent,
     ConsentEntry,
-    Entry,
     Practitioner,
+    StateEntry,
     acts_for,
-    load_active,
+    load_active_consents,
     successors_of,
 )
-from node.ledger.contracts.rule import Call, Changes, ContractError, first_made, missing, rule
+from node.ledger.contracts.rule import (
+    ContractError,
+    ExecutionContext,
+    StateChanges,
+    first_created_id,
+    missing_entry_finder,
+    rule,
+)
 from node.ledger.contracts.signers import (
     DELEGATES,
     DELEGATIONS,
     FORMER_GUARDIANS,
     GUARDIANS,
-    Acting,
+    ActingPatient,
     acting_member,
     acting_patient,
     is_guardian,
     is_recovery_confirmed,
     is_unclaimed,
-    known_patient,
-    may_act,
+    may_act_for_patient,
+    require_patient,
     signing_person,
     signing_practitioner,
 )
@@ -77,13 +84,13 @@ from node.ledger.contracts.signers import (
 # --- Grants and exclusions --------------------------------------------------------------------------------------------
 
 
-@rule(Grant, makes=first_made)
-def grant(call: Call, state: StateReader) -> Changes:
+@rule(Grant, makes=first_created_id)
+def grant_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Grant somebody access to records of the signing patient."""
     return _granted(call, state, call.arguments, acting_patient(call, state, call.arguments.patient, "consent"))
 
 
-def _granted(call: Call, state: StateReader, arguments: Grant, acting: Acting) -> Changes:
+def _granted(call: ExecutionContext, state: StateReader, arguments: Grant, acting: ActingPatient) -> StateChanges:
     """Return the changes of a grant. It can be a transaction of its own, or the answer to a request.
 
     Raises:
@@ -105,11 +112,11 @@ def _granted(call: Call, state: StateReader, arguments: Grant, acting: Acting) -
         raise ContractError("consent.grants_nothing", "provision.effect")
     consent = derived_id(call.tx_id)
     writes = _consent_writes(consent, arguments, acting, call, state)
-    return Changes(writes, (ConsentGranted(consent, acting.did, acting.delegate),))
+    return StateChanges(writes, (ConsentGranted(consent, acting.did, acting.delegate),))
 
 
 @rule(Exclude)
-def exclude(call: Call, state: StateReader) -> Changes:
+def add_exclusion(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Exclude somebody from records of the signing patient, whatever consents permit.
 
     With ``emergency``, also in emergencies.
@@ -123,33 +130,33 @@ def exclude(call: Call, state: StateReader) -> Changes:
         check_guardians_exclusion(arguments, acting.delegate, state, call.time_s)
     exclusion = derived_id(call.tx_id)
     writes = _consent_writes(exclusion, arguments, acting, call, state)
-    return Changes(writes, (ExclusionSet(exclusion, acting.did, acting.delegate),))
+    return StateChanges(writes, (ExclusionSet(exclusion, acting.did, acting.delegate),))
 
 
-def is_closed_by_patient(state: StateReader, patient: bytes) -> bool:
+def is_chart_closed_by_patient(state: StateReader, patient: bytes) -> bool:
     """Tell whether a patient or their delegate has closed the whole chart to everybody. No ledger rule uses this."""
     entries = (CONSENTS.get(state, line.consent) for line in FOR_EVERYONE.get(state, patient) if line.is_exclusion)
     return any(entry and entry.emergency and entry.provision == CLOSING for entry in entries)
 
 
-@rule(Revoke, lacks=missing(CONSENTS, lambda call: call.consent))
-def revoke(call: Call, state: StateReader) -> Changes:
+@rule(Revoke, lacks=missing_entry_finder(CONSENTS, lambda call: call.consent))
+def revoke_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End a consent. Its entry stays, marked as ended, so that the trail shows both. Open permits end too."""
     arguments: Revoke = call.arguments
     ended, writes = _end_consent(arguments.consent, call, state, is_exclusion=False)
-    return Changes(writes, (ConsentRevoked(arguments.consent, *ended),))
+    return StateChanges(writes, (ConsentRevoked(arguments.consent, *ended),))
 
 
 @rule(EndExclusion)
-def end_exclusion(call: Call, state: StateReader) -> Changes:
+def end_exclusion(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End an exclusion."""
     arguments: EndExclusion = call.arguments
     ended, writes = _end_consent(arguments.exclusion, call, state, is_exclusion=True)
-    return Changes(writes, (ExclusionEnded(arguments.exclusion, *ended),))
+    return StateChanges(writes, (ExclusionEnded(arguments.exclusion, *ended),))
 
 
 def _consent_writes(
-    consent: bytes, arguments: Grant | Exclude, acting: Acting, call: Call, state: StateReader
+    consent: bytes, arguments: Grant | Exclude, acting: ActingPatient, call: ExecutionContext, state: StateReader
 ) -> Writes:
     did, patient, delegate = acting
     provision, is_exclusion = arguments.provision, isinstance(arguments, Exclude)
@@ -177,7 +184,7 @@ def _consent_writes(
         provision_count=_count_provisions(provision),
     )
     for key in _index_keys(did, provision):
-        lines = (*_unexpired(load_active(state, key), call.time_s), line)
+        lines = (*_unexpired(load_active_consents(state, key), call.time_s), line)
         _check_limits(lines, is_exclusion=is_exclusion, count_max=call.parameters.consents_per_grantee_max)
         writes[key] = encode(lines)
     return writes
@@ -196,7 +203,7 @@ def _check_limits(lines: tuple[ActiveConsent, ...], *, is_exclusion: bool, count
 
 
 def _end_consent(
-    consent: bytes, call: Call, state: StateReader, *, is_exclusion: bool
+    consent: bytes, call: ExecutionContext, state: StateReader, *, is_exclusion: bool
 ) -> tuple[tuple[bytes, bytes | None], Writes]:
     """End a consent or exclusion of the signing patient, of a delegate's patient, or of a hospital's former guardian.
 
@@ -211,7 +218,7 @@ def _end_consent(
         raise ContractError("consent.not_found", field)
     if hospital:
         _check_hospital_may_end(entry, call, state, field)
-    elif entry.patient != did and not may_act(state, entry.patient, did, "consent", call.time_s):
+    elif entry.patient != did and not may_act_for_patient(state, entry.patient, did, "consent", call.time_s):
         raise ContractError("consent.not_yours", field)
     if entry.ended_ms is not None:
         code = "consent.exclusion_already_ended" if is_exclusion else "consent.already_revoked"
@@ -219,11 +226,11 @@ def _end_consent(
     if is_exclusion and is_recovery_confirmed(state, entry.patient, call.time_ms):
         raise ContractError("recovery.under_way", field)
     if call.version >= 4:
-        check_delegate(call.arguments, did, state, call.time_s)
+        check_delegate_not_bypassing(call.arguments, did, state, call.time_s)
     ended = replace(entry, ended_ms=call.time_ms)
     writes = CONSENTS.put(ended, consent)
     for key in _index_keys(entry.patient, entry.provision):
-        before = _unexpired(load_active(state, key), call.time_s)
+        before = _unexpired(load_active_consents(state, key), call.time_s)
         lines = tuple(line for line in before if line.consent != consent)
         writes[key] = encode(lines) if lines else None
     return (entry.patient, None if entry.patient == did else did), writes
@@ -255,7 +262,7 @@ def _index_keys(patient: bytes, provision: Provision) -> list[bytes]:
 # --- Checking provisions ----------------------------------------------------------------------------------------------
 
 
-def _check_provisions(root: Provision, patient: bytes, call: Call, state: StateReader) -> None:
+def _check_provisions(root: Provision, patient: bytes, call: ExecutionContext, state: StateReader) -> None:
     """Check the tree of provisions in a patient's transaction: its root, and then each provision.
 
     Raises:
@@ -352,7 +359,7 @@ def _check_known(values: Sequence[str], table: Container[str], code: str, where:
 CARE_TEAMS_MAX = 8
 
 
-class CareTeamEntry(Entry, frozen=True):
+class CareTeamEntry(StateEntry, frozen=True):
     """A patient's care team: its present members, and the time of the last change."""
 
     patient: bytes
@@ -377,8 +384,8 @@ def load_care_teams_with(state: StateReader, patient: bytes, practitioner: bytes
     )
 
 
-@rule(ChangeCareTeam, makes=first_made, lacks=missing(CARE_TEAMS, lambda call: call.team))
-def change_care_team(call: Call, state: StateReader) -> Changes:
+@rule(ChangeCareTeam, makes=first_created_id, lacks=missing_entry_finder(CARE_TEAMS, lambda call: call.team))
+def change_care_team(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Add practitioners to a care team of the signing patient, or remove them. Without ``team``, create a team.
 
     New members can use the team's consents at once. Those who leave cannot use them any more, and their open permits
@@ -398,7 +405,7 @@ def change_care_team(call: Call, state: StateReader) -> Changes:
         before = entry.practitioners
     after = _changed_team(before, arguments)
     if call.version >= 4 and acting.delegate:
-        check_delegate(arguments, acting.delegate, state, call.time_s)
+        check_delegate_not_bypassing(arguments, acting.delegate, state, call.time_s)
     teams = CARE_TEAM_LISTS.get(state, acting.did)
     if not after:
         teams = tuple(each for each in teams if each != team)
@@ -411,7 +418,7 @@ def change_care_team(call: Call, state: StateReader) -> Changes:
     )
     joined = tuple(each for each in after if each not in before)
     left = tuple(each for each in before if each not in after)
-    return Changes(writes, (CareTeamChanged(team, acting.did, joined, left, acting.delegate),))
+    return StateChanges(writes, (CareTeamChanged(team, acting.did, joined, left, acting.delegate),))
 
 
 def _changed_team(before: tuple[bytes, ...], arguments: ChangeCareTeam) -> tuple[bytes, ...]:
@@ -427,7 +434,7 @@ def _changed_team(before: tuple[bytes, ...], arguments: ChangeCareTeam) -> tuple
 # --- Exclusions that bind delegates -----------------------------------------------------------------------------------
 
 
-def check_delegate(arguments: Value, signer: bytes, state: StateReader, time_s: int) -> None:
+def check_delegate_not_bypassing(arguments: Value, signer: bytes, state: StateReader, time_s: int) -> None:
     """Check that a delegate's transaction does not get around an exclusion. This is a rule from protocol version 4 on.
 
     Raises:
@@ -435,12 +442,14 @@ def check_delegate(arguments: Value, signer: bytes, state: StateReader, time_s: 
     """
     if isinstance(arguments, EndExclusion):
         entry = CONSENTS.get(state, arguments.exclusion)
-        is_ending = entry and entry.is_exclusion and may_act(state, entry.patient, signer, "consent", time_s)
+        is_ending = (
+            entry and entry.is_exclusion and may_act_for_patient(state, entry.patient, signer, "consent", time_s)
+        )
         if entry and is_ending and _binds_delegates(entry, signer, state):
             raise ContractError("consent.binds_delegate", "exclusion")
     elif isinstance(arguments, ChangeCareTeam) and arguments.team is not None:
         team = CARE_TEAMS.get(state, arguments.team)
-        if team is None or not may_act(state, team.patient, signer, "care-team", time_s):
+        if team is None or not may_act_for_patient(state, team.patient, signer, "care-team", time_s):
             return
         is_leaving = signer in arguments.leaving and signer in team.practitioners
         if is_leaving and _has_exclusion(FOR_CARE_TEAM.get(state, arguments.team), time_s):
@@ -499,7 +508,7 @@ def _is_guardian_now(state: StateReader, patient: bytes, did: bytes, time_s: int
     return is_guardian(state, patient, did) and entry is not None and time_s <= entry.until_s
 
 
-def _check_hospital_may_end(entry: ConsentEntry, call: Call, state: StateReader, field: str) -> None:
+def _check_hospital_may_end(entry: ConsentEntry, call: ExecutionContext, state: StateReader, field: str) -> None:
     """Check that the paying member had attested the guardian who made a rule, and that the guardianship is over.
 
     An exclusion of another guardian can be ended at once: it is older than this version, or than their appointment.
@@ -510,7 +519,7 @@ def _check_hospital_may_end(entry: ConsentEntry, call: Call, state: StateReader,
     attested = GUARDIANS.get(state, patient, author) or FORMER_GUARDIANS.get(state, patient, author)
     # Earlier versions kept no former guardians. But a patient without a key has had no other delegates.
     if not attested and is_unclaimed(state, patient):
-        attested = (known_patient(state, patient).member,)
+        attested = (require_patient(state, patient).member,)
     is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, call.time_s)
     is_over = not _is_guardian_now(state, patient, author, call.time_s)
     if not any(acts_for(call.payer, member, state) for member in attested) or not (is_over or is_lockout):
@@ -529,7 +538,7 @@ PENDING_REQUESTS_MAX = 64
 REQUESTS_PER_MEMBER_MAX = 8
 
 
-class RequestEntry(Entry, frozen=True, kw_only=True):
+class ConsentRequestEntry(StateEntry, frozen=True, kw_only=True):
     """A consent request: patient, practitioner, scope, deadline, and the patient's decision with its consent."""
 
     patient: bytes
@@ -547,7 +556,7 @@ class RequestEntry(Entry, frozen=True, kw_only=True):
     consent: bytes | None
 
 
-class PendingRequest(Entry, frozen=True, kw_only=True):
+class PendingConsentRequest(StateEntry, frozen=True, kw_only=True):
     """An entry in a person's list of consent requests. It counts towards the limits until ``ends_ms``."""
 
     request: bytes
@@ -556,10 +565,10 @@ class PendingRequest(Entry, frozen=True, kw_only=True):
     ends_ms: int
 
 
-REQUESTS = Table(Key("request").by_id("request"), RequestEntry, "A practitioner's request for a consent")
+REQUESTS = Table(Key("request").by_id("request"), ConsentRequestEntry, "A practitioner's request for a consent")
 PENDING_REQUESTS = Table(
     Key("pending-requests").by_id("person"),
-    tuple[PendingRequest, ...],
+    tuple[PendingConsentRequest, ...],
     "The requests that a practitioner waits for, or that a patient has not granted; some may have ended",
     default=(),
 )
@@ -575,11 +584,11 @@ REQUEST_PLACES = Table(
 
 
 @rule(AskForConsent)
-def ask_for_consent(call: Call, state: StateReader) -> Changes:
+def ask_for_consent(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask a patient for a consent. The practitioner signs. The patient can answer for up to 14 days."""
     arguments: AskForConsent = call.arguments
     did, person = signing_practitioner(call, state)
-    known_patient(state, arguments.patient)
+    require_patient(state, arguments.patient)
     if arguments.purpose not in PURPOSES:
         raise ContractError("purpose.unknown", "purpose")
     check_categories(arguments.categories, "", call.version)
@@ -587,7 +596,7 @@ def ask_for_consent(call: Call, state: StateReader) -> Changes:
         raise ContractError("consent.period_over", "until_s")
     _check_pending_requests(state, did, person.member, arguments.patient, call.time_ms)
     request = derived_id(call.tx_id)
-    entry = RequestEntry(
+    entry = ConsentRequestEntry(
         patient=arguments.patient,
         practitioner=did,
         member=person.member,
@@ -612,11 +621,11 @@ def ask_for_consent(call: Call, state: StateReader) -> Changes:
         until_s=entry.until_s,
         ends_ms=entry.ends_ms,
     )
-    return Changes(REQUESTS.put(entry, request) | _with_request(state, request, entry, call.time_ms), (event,))
+    return StateChanges(REQUESTS.put(entry, request) | _with_request(state, request, entry, call.time_ms), (event,))
 
 
-@rule(AnswerRequest, makes=first_made)
-def answer_request(call: Call, state: StateReader) -> Changes:
+@rule(AnswerRequest, makes=first_created_id)
+def answer_consent_request(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Answer a request. The patient signs, or a delegate who may grant. A positive answer also grants the consent."""
     arguments: AnswerRequest = call.arguments
     entry = REQUESTS.get(state, arguments.request)
@@ -632,7 +641,9 @@ def answer_request(call: Call, state: StateReader) -> Changes:
     about = (arguments.request, entry.patient, entry.practitioner)
     if arguments.grant is None:
         # The request keeps its place in the patient's list, so after a refusal the practitioner has to wait.
-        return Changes(writes | REQUESTS.put(answered, arguments.request), (RequestDeclined(*about, acting.delegate),))
+        return StateChanges(
+            writes | REQUESTS.put(answered, arguments.request), (RequestDeclined(*about, acting.delegate),)
+        )
     if entry.practitioner not in arguments.grant.provision.practitioners:
         raise ContractError("request.grants_another", "grant.provision.practitioners")
     # The patient was told another hospital than the one that would receive the records.
@@ -642,10 +653,10 @@ def answer_request(call: Call, state: StateReader) -> Changes:
     consent = derived_id(call.tx_id)
     writes |= REQUESTS.put(replace(answered, consent=consent), arguments.request)
     writes |= _without_request(state, entry.patient, arguments.request, call.time_ms)
-    return Changes(changes.writes | writes, (*changes.events, RequestGranted(*about, consent)))
+    return StateChanges(changes.writes | writes, (*changes.events, RequestGranted(*about, consent)))
 
 
-def _answering(call: Call, state: StateReader, entry: RequestEntry) -> Acting:
+def _answering(call: ExecutionContext, state: StateReader, entry: ConsentRequestEntry) -> ActingPatient:
     """Return who answers a request, in the form in which a grant names the patient."""
     arguments: AnswerRequest = call.arguments
     did, _ = signing_person(call, state)
@@ -666,13 +677,13 @@ def _check_pending_requests(state: StateReader, practitioner: bytes, member: str
         raise ContractError("request.too_many", "patient", most=PENDING_REQUESTS_MAX)
 
 
-def _pending_requests(state: StateReader, person: bytes, time_ms: int) -> tuple[PendingRequest, ...]:
+def _pending_requests(state: StateReader, person: bytes, time_ms: int) -> tuple[PendingConsentRequest, ...]:
     return tuple(line for line in PENDING_REQUESTS.get(state, person) if time_ms <= line.ends_ms)
 
 
-def _with_request(state: StateReader, request: bytes, entry: RequestEntry, time_ms: int) -> Writes:
+def _with_request(state: StateReader, request: bytes, entry: ConsentRequestEntry, time_ms: int) -> Writes:
     # Attack: a practitioner asks for a consent of one second, again and again.
-    line = PendingRequest(
+    line = PendingConsentRequest(
         request=request,
         practitioner=entry.practitioner,
         member=entry.member,

@@ -27,29 +27,36 @@ from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBER_NAMES,
     PEOPLE,
-    Entry,
     Patient,
     Practitioner,
+    StateEntry,
     acts_for,
-    all_names,
-    are_one,
+    are_same_member,
+    current_member_name,
     load_member,
-    present_name,
+    member_and_predecessors,
 )
-from node.ledger.contracts.policy import Request
-from node.ledger.contracts.rule import Call, Changes, ContractError, first_made, missing, rule
+from node.ledger.contracts.policy import PolicyRequest
+from node.ledger.contracts.rule import (
+    ContractError,
+    ExecutionContext,
+    StateChanges,
+    first_created_id,
+    missing_entry_finder,
+    rule,
+)
 from node.ledger.contracts.signers import (
     KEPT_KEYS,
     acting_member,
-    acting_names,
+    active_member_names,
     check_login,
-    known_patient,
-    load_speaker,
-    person_behind,
+    enrolment_refusal_code,
+    load_key_owner,
+    require_key_owner,
+    require_patient,
     signing_person,
-    validity,
 )
-from node.ledger.contracts.treatment import TREATING, has_others_treating, others_treating, treats
+from node.ledger.contracts.treatment import TREATING, has_others_treating, other_treating_members, treats_patients
 
 # --- Break-glass accesses ---------------------------------------------------------------------------------------------
 
@@ -57,7 +64,7 @@ from node.ledger.contracts.treatment import TREATING, has_others_treating, other
 OPEN_CASES_MAX = 64
 
 
-class EmergencyEntry(Entry, frozen=True, kw_only=True):
+class EmergencyEntry(StateEntry, frozen=True, kw_only=True):
     """A break-glass access: the patient, the practitioner, the reason, the co-signer, the end, and its review."""
 
     patient: bytes
@@ -76,7 +83,7 @@ class EmergencyEntry(Entry, frozen=True, kw_only=True):
     reviewed_ms: int | None
 
 
-class OpenCase(Entry, frozen=True):
+class UnreviewedEmergency(StateEntry, frozen=True):
     """An entry in a practitioner's list of unreviewed break-glass accesses, with the deadline for the review."""
 
     case: bytes
@@ -86,7 +93,7 @@ class OpenCase(Entry, frozen=True):
 CASES = Table(Key("case").by_id("case"), EmergencyEntry, "An emergency")
 OPEN_CASES = Table(
     Key("open-cases").by_id("practitioner"),
-    tuple[OpenCase, ...],
+    tuple[UnreviewedEmergency, ...],
     "A practitioner's emergencies that are not reviewed yet, the oldest first",
     default=(),
 )
@@ -109,7 +116,7 @@ CASE_PLACES = Table(
 )
 
 
-def load_case_place(state: StateReader, subject: bytes, number: int) -> bytes:
+def load_emergency_id_at(state: StateReader, subject: bytes, number: int) -> bytes:
     """Return the id of an emergency by its index among those that concern a person or a member."""
     case = CASE_PLACES.get(state, subject, number)
     assert case is not None, "the list has as many entries as the count says"
@@ -131,7 +138,7 @@ def _awaiting_review(state: StateReader, case: bytes, entry: EmergencyEntry) -> 
 
     From protocol version 3 on, it opens even if its practitioner's list is full. Then only its member counts it.
     """
-    lines = (*OPEN_CASES.get(state, entry.practitioner), OpenCase(case, entry.review_by_ms))[:OPEN_CASES_MAX]
+    lines = (*OPEN_CASES.get(state, entry.practitioner), UnreviewedEmergency(case, entry.review_by_ms))[:OPEN_CASES_MAX]
     count = OPEN_CASE_COUNTS.get(state, entry.member) + 1
     return OPEN_CASES.put(lines, entry.practitioner) | OPEN_CASE_COUNTS.put(count, entry.member)
 
@@ -150,12 +157,14 @@ def _reviewed(
     )
 
 
-def permits(case: EmergencyEntry, time_ms: int) -> bool:
+def emergency_permits_reads(case: EmergencyEntry, time_ms: int) -> bool:
     """Tell whether an emergency permits reads at a time."""
     return time_ms <= case.until_ms and case.verdict != "unjustified"
 
 
-def uncitable(case: EmergencyEntry, asked: Request, patient: bytes, categories: AbstractSet[str], time_ms: int) -> str:
+def emergency_read_refusal_code(
+    case: EmergencyEntry, asked: PolicyRequest, patient: bytes, categories: AbstractSet[str], time_ms: int
+) -> str:
     """Return why a read may not cite an emergency at this time, as a code; empty if it may."""
     if case.practitioner != asked.practitioner:
         return "case.not_yours"
@@ -163,7 +172,7 @@ def uncitable(case: EmergencyEntry, asked: Request, patient: bytes, categories: 
         return "identity.moved"
     if case.patient != patient:
         return "case.other_patient"
-    if not permits(case, time_ms):
+    if not emergency_permits_reads(case, time_ms):
         return "case.over"
     if asked.purpose != EMERGENCY_PURPOSE:
         return "case.purpose_other"
@@ -180,17 +189,17 @@ NOTICES_MAX = 60
 
 @rule(
     OpenEmergencyByLogin,
-    makes=first_made,
+    makes=first_created_id,
     patient_asked_about=lambda call, _: call.patient,
     in_emergency=lambda *_: True,
 )
 @rule(
     OpenEmergency,
-    makes=first_made,
+    makes=first_created_id,
     patient_asked_about=lambda call, _: call.patient,
     in_emergency=lambda *_: True,
 )
-def open_case(call: Call, state: StateReader) -> Changes:
+def open_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Open an emergency: for ``case_s`` seconds, the signing practitioner may read some categories of one patient.
 
     The same outcome informs the patient, the practitioner's member, the sponsor and the custodians.
@@ -199,7 +208,7 @@ def open_case(call: Call, state: StateReader) -> Changes:
     arguments: OpenEmergency = call.arguments
     if len(call.signers) > EMERGENCY_SIGNERS_MAX:
         raise ContractError("signers.count", "signers", most=EMERGENCY_SIGNERS_MAX, given=len(call.signers))
-    did, person = person_behind(call.signers[0], state)
+    did, person = require_key_owner(call.signers[0], state)
     check_login(call, state, did)
     if arguments.reason not in EMERGENCY_REASONS:
         raise ContractError("reason.unknown", "reason")
@@ -208,9 +217,9 @@ def open_case(call: Call, state: StateReader) -> Changes:
     for place, category in enumerate(arguments.categories):
         if category not in EMERGENCY_CATEGORIES:
             raise ContractError("emergency.category", f"categories[{place}]")
-    patient = known_patient(state, arguments.patient)
+    patient = require_patient(state, arguments.patient)
     denied = EmergencyDenied(arguments.patient, did, person.member, arguments.reason)
-    code = why_unfit(person, call.time_s, state)
+    code = emergency_opener_refusal_code(person, call.time_s, state)
     if code:
         raise ContractError(code, "signers", events=(denied,))
     if call.version < 3 and len(OPEN_CASES.get(state, did)) >= OPEN_CASES_MAX:
@@ -239,7 +248,7 @@ def open_case(call: Call, state: StateReader) -> Changes:
     return _opened(case, entry, patient.member, call.version, state)
 
 
-def _opened(case: bytes, entry: EmergencyEntry, sponsor: str, version: int, state: StateReader) -> Changes:
+def _opened(case: bytes, entry: EmergencyEntry, sponsor: str, version: int, state: StateReader) -> StateChanges:
     # Under older versions, nobody is told who may review an emergency about a patient whom only this member knows.
     judges = reviewers_of(entry, state) if version >= 2 else ()
     told = _notices(case, (entry.member, sponsor, *CUSTODIANS.get(state, entry.patient), *judges), state)
@@ -257,11 +266,11 @@ def _opened(case: bytes, entry: EmergencyEntry, sponsor: str, version: int, stat
         until_ms=entry.until_ms,
         review_by_ms=entry.review_by_ms,
     )
-    return Changes(writes, (event, *told))
+    return StateChanges(writes, (event, *told))
 
 
-@rule(ReviewCase, lacks=missing(CASES, lambda call: call.case))
-def review(call: Call, state: StateReader) -> Changes:
+@rule(ReviewCase, lacks=missing_entry_finder(CASES, lambda call: call.case))
+def review_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Review an emergency. A custodian or the sponsor may do this, but never the practitioner's own member.
 
     An unjustified emergency permits nothing any more, and its open permits end. From protocol version 3 on, the
@@ -285,44 +294,44 @@ def review(call: Call, state: StateReader) -> Changes:
     event = EmergencyReviewed(
         arguments.case, entry.patient, entry.practitioner, entry.member, call.payer, arguments.verdict
     )
-    return Changes(writes, (event, *_notices(arguments.case, (entry.member, call.payer), state)))
+    return StateChanges(writes, (event, *_notices(arguments.case, (entry.member, call.payer), state)))
 
 
 def reviewers_of(entry: EmergencyEntry, state: StateReader) -> tuple[str, ...]:
     """Return the current members that may review an emergency, by name."""
     patient = PEOPLE.get(state, entry.patient)
     assert isinstance(patient, Patient), "an emergency is about a patient"
-    own = present_name(entry.member, state)
+    own = current_member_name(entry.member, state)
     # Attack: a practitioner moves to the hospital that reviews their emergency, and judges it there.
     opener = PEOPLE.get(state, entry.practitioner)
-    partial = {own, present_name(opener.member, state) if opener else own}
-    reviewers = set(acting_names((patient.member, *CUSTODIANS.get(state, entry.patient)), state)) - partial
+    partial = {own, current_member_name(opener.member, state) if opener else own}
+    reviewers = set(active_member_names((patient.member, *CUSTODIANS.get(state, entry.patient)), state)) - partial
     # If only the practitioner's member knows the patient, another one reviews: if possible one that treats patients.
-    others = reviewers or set(others_treating(state, own)) - partial or set(MEMBER_NAMES.get(state)) - partial
+    others = reviewers or set(other_treating_members(state, own)) - partial or set(MEMBER_NAMES.get(state)) - partial
     return tuple(sorted(others))
 
 
 def _notices(case: bytes, members: tuple[str, ...], state: StateReader) -> tuple[NoticeGiven, ...]:
-    present = [(name, load_member(state, name)) for name in acting_names(members, state)]
+    present = [(name, load_member(state, name)) for name in active_member_names(members, state)]
     return tuple(NoticeGiven(case, name, entry.organisation_key) for name, entry in present[:NOTICES_MAX])
 
 
-def why_unfit(person: Patient | Practitioner, time_s: int, state: StateReader) -> str:
+def emergency_opener_refusal_code(person: Patient | Practitioner, time_s: int, state: StateReader) -> str:
     """Return the code of the reason why a person may not open an emergency; empty if they may."""
     if isinstance(person, Patient):
         return "identity.not_practitioner"
-    if code := validity(person, time_s, state):
+    if code := enrolment_refusal_code(person, time_s, state):
         return code
     if person.role not in EMERGENCY_ROLES:
         return "emergency.role"
-    return "emergency.member_not_treating" if treats(person.member, state) is False else ""
+    return "emergency.member_not_treating" if treats_patients(person.member, state) is False else ""
 
 
 # --- The second hospital ----------------------------------------------------------------------------------------------
 # A clinician there agrees by signing the emergency too or, from protocol version 3 on, by vouching for it beforehand.
 
 
-class VouchEntry(Entry, frozen=True):
+class VouchEntry(StateEntry, frozen=True):
     """The key that agreed to an emergency, and the time until which the emergency can be opened."""
 
     signing_key: bytes
@@ -339,7 +348,9 @@ UNJUSTIFIED = Table(
 )
 
 
-def _require_no_second(call: Call, state: StateReader, did: bytes, member: str, *denied: EmergencyDenied) -> None:
+def _require_no_second(
+    call: ExecutionContext, state: StateReader, did: bytes, member: str, *denied: EmergencyDenied
+) -> None:
     """Check that a practitioner may open an emergency without a second hospital.
 
     Raises:
@@ -349,8 +360,8 @@ def _require_no_second(call: Call, state: StateReader, did: bytes, member: str, 
     is_overdue = bool(waiting_cases) and call.time_ms > waiting_cases[0].review_by_ms
     # Attack: a member enrols a new physician for each emergency. So waiting emergencies and verdicts also count for the
     # member.
-    member = present_name(member, state)
-    waiting = sum(OPEN_CASE_COUNTS.get(state, name) for name in all_names(member, state))
+    member = current_member_name(member, state)
+    waiting = sum(OPEN_CASE_COUNTS.get(state, name) for name in member_and_predecessors(member, state))
     is_crowded = waiting >= call.parameters.open_cases_per_member_max
     if call.version < 3:
         if is_overdue or is_crowded:
@@ -371,7 +382,7 @@ def _require_no_second(call: Call, state: StateReader, did: bytes, member: str, 
         raise ContractError("emergency.second_needed", "signers", events=denied, waiting=waiting)
 
 
-def _find_second(call: Call, state: StateReader, denied: EmergencyDenied) -> bytes | None:
+def _find_second(call: ExecutionContext, state: StateReader, denied: EmergencyDenied) -> bytes | None:
     """Return the DID of the clinician who signed an emergency too, or who vouched for it; None if nobody did.
 
     Raises:
@@ -390,26 +401,26 @@ def _find_second(call: Call, state: StateReader, denied: EmergencyDenied) -> byt
     return _independent(call, state, vouched.signing_key, denied.member)
 
 
-def _independent(call: Call, state: StateReader, key: bytes, member: str) -> bytes | None:
+def _independent(call: ExecutionContext, state: StateReader, key: bytes, member: str) -> bytes | None:
     """Return the DID behind a key, if its owner may now agree to an emergency of this member."""
-    did, person = load_speaker(state, key) or (b"", None)
-    if person is None or person.signing_key != key or why_unfit(person, call.time_s, state):
+    did, person = load_key_owner(state, key) or (b"", None)
+    if person is None or person.signing_key != key or emergency_opener_refusal_code(person, call.time_s, state):
         return None
-    if are_one(person.member, member, state):
+    if are_same_member(person.member, member, state):
         return None
-    return did if call.version < 3 or treats(person.member, state) else None
+    return did if call.version < 3 or treats_patients(person.member, state) else None
 
 
 @rule(Vouch, in_emergency=lambda *_: True)
-def vouch(call: Call, state: StateReader) -> Changes:
+def vouch_for_emergency(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Agree to one emergency that a practitioner of another member is about to open, and cannot open alone."""
     arguments: Vouch = call.arguments
     did, person = signing_person(call, state)
-    known_patient(state, arguments.patient)
+    require_patient(state, arguments.patient)
     opener = PEOPLE.get(state, arguments.practitioner)
     if not isinstance(opener, Practitioner):
         raise ContractError("identity.not_practitioner", "practitioner")
-    if code := why_unfit(opener, call.time_s, state):
+    if code := emergency_opener_refusal_code(opener, call.time_s, state):
         raise ContractError(code, "practitioner")
     if _independent(call, state, call.signers[0], opener.member) is None:
         raise ContractError("emergency.second_not_independent", "signers")
@@ -418,10 +429,10 @@ def vouch(call: Call, state: StateReader) -> Changes:
         raise ContractError("emergency.second_not_needed", "practitioner")
     entry = VouchEntry(call.signers[0], call.time_ms + VOUCH_S * 1000)
     event = EmergencyVouched(arguments.patient, arguments.practitioner, did, person.member, entry.until_ms)
-    return Changes(VOUCHES.put(entry, arguments.practitioner, arguments.patient), (event,))
+    return StateChanges(VOUCHES.put(entry, arguments.practitioner, arguments.patient), (event,))
 
 
-def _needs_second(call: Call, state: StateReader, did: bytes, member: str) -> bool:
+def _needs_second(call: ExecutionContext, state: StateReader, did: bytes, member: str) -> bool:
     try:
         _require_no_second(call, state, did, member)
     except ContractError:
@@ -442,19 +453,19 @@ def _after_verdict(case: bytes, entry: EmergencyEntry, verdict: Verdict, state: 
     """Return what a verdict changes for the next emergencies of a practitioner and of their member."""
     if verdict == "unjustified":
         return UNJUSTIFIED.put(case, entry.practitioner) | UNJUSTIFIED.put(case, _organisation(state, entry.member))
-    return UNJUSTIFIED.put(None, entry.practitioner) if restores_trust(entry, state) else {}
+    return UNJUSTIFIED.put(None, entry.practitioner) if review_lifts_cosigner_need(entry, state) else {}
 
 
-def restores_trust(entry: EmergencyEntry, state: StateReader) -> bool:
+def review_lifts_cosigner_need(entry: EmergencyEntry, state: StateReader) -> bool:
     """Tell whether the verdict ``justified`` would let the practitioner of this emergency act alone again.
 
     It must have had a second hospital, and must have been opened after the newest unjustified verdict.
     """
-    judged = load_unjustified(state, entry.practitioner)
+    judged = load_unjustified_emergency(state, entry.practitioner)
     return judged is not None and entry.second is not None and entry.time_ms >= (judged.reviewed_ms or 0)
 
 
-def load_unjustified(state: StateReader, subject: bytes) -> EmergencyEntry | None:
+def load_unjustified_emergency(state: StateReader, subject: bytes) -> EmergencyEntry | None:
     """Return the unjustified emergency for which a subject needs a second hospital's agreement.
 
     The subject is a practitioner's DID, or a member's organisation key.
@@ -464,9 +475,9 @@ def load_unjustified(state: StateReader, subject: bytes) -> EmergencyEntry | Non
 
 
 def _reviewer(state: StateReader, subject: bytes) -> str | None:
-    judged = load_unjustified(state, subject)
+    judged = load_unjustified_emergency(state, subject)
     return None if judged is None else judged.reviewer
 
 
 def _organisation(state: StateReader, member: str) -> bytes:
-    return load_member(state, present_name(member, state)).organisation_key
+    return load_member(state, current_member_name(member, state)).organisation_key

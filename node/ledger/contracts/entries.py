@@ -18,11 +18,11 @@ from caretrace.protocol.study import StudyTerms
 KeyKind = Literal["organisation", "node", "service", "encryption"]
 
 
-class Entry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
+class StateEntry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
     """A value in the state, encoded as an array of its fields."""
 
 
-class MemberEntry(Entry, frozen=True, kw_only=True):
+class MemberEntry(StateEntry, frozen=True, kw_only=True):
     """A member: its four keys, its node's addresses, its roles (none if removed), and its last key change."""
 
     name: str
@@ -35,7 +35,7 @@ class MemberEntry(Entry, frozen=True, kw_only=True):
     rekeyed_ms: int | None
 
 
-class KeyEntry(Entry, frozen=True):
+class KeyEntry(StateEntry, frozen=True):
     """The owner of a member's key. The entry stays after ``retired_ms``, so that nobody uses the key again."""
 
     kind: KeyKind
@@ -43,7 +43,7 @@ class KeyEntry(Entry, frozen=True):
     retired_ms: int | None
 
 
-class Patient(Entry, frozen=True, tag="patient", kw_only=True):
+class Patient(StateEntry, frozen=True, tag="patient", kw_only=True):
     """A patient: the sponsor, the current keys, and the newest consent and record, which lead to the older ones."""
 
     member: str
@@ -53,7 +53,7 @@ class Patient(Entry, frozen=True, tag="patient", kw_only=True):
     newest_record: bytes | None
 
 
-class Practitioner(Entry, frozen=True, tag="practitioner", kw_only=True):
+class Practitioner(StateEntry, frozen=True, tag="practitioner", kw_only=True):
     """A practitioner: the member that enrolled them, the current keys, the role, and the enrolment's period in seconds.
 
     ``previous`` is the practitioner whom the member enrolled before this one.
@@ -72,7 +72,7 @@ class Practitioner(Entry, frozen=True, tag="practitioner", kw_only=True):
 Person = Patient | Practitioner
 
 
-class RecordEntry(Entry, frozen=True, kw_only=True):
+class RecordEntry(StateEntry, frozen=True, kw_only=True):
     """A record: its patient, its custodian, its public description, and the patient's previous record."""
 
     patient: bytes
@@ -87,7 +87,7 @@ class RecordEntry(Entry, frozen=True, kw_only=True):
     previous: bytes | None
 
 
-class ConsentEntry(Entry, frozen=True, kw_only=True):
+class ConsentEntry(StateEntry, frozen=True, kw_only=True):
     """A consent, or an exclusion if ``is_exclusion`` is set, and the patient's previous one."""
 
     patient: bytes
@@ -109,7 +109,7 @@ class ConsentEntry(Entry, frozen=True, kw_only=True):
         return IdKind.EXCLUSION if self.is_exclusion else IdKind.CONSENT
 
 
-class ActiveConsent(Entry, frozen=True, kw_only=True):
+class ActiveConsent(StateEntry, frozen=True, kw_only=True):
     """An entry in a grantee's index: a consent that was not ended, its last second, and its count of provisions."""
 
     consent: bytes
@@ -118,7 +118,7 @@ class ActiveConsent(Entry, frozen=True, kw_only=True):
     provision_count: int
 
 
-class AccessEntry(Entry, frozen=True, kw_only=True):
+class AccessEntry(StateEntry, frozen=True, kw_only=True):
     """A permit to read: the requester and their key, the consent, study or emergency, its end, and whether it was used.
 
     Without consent, study and case, the requester reads as the patient.
@@ -138,7 +138,7 @@ class AccessEntry(Entry, frozen=True, kw_only=True):
     case: bytes | None
 
 
-class StudyEntry(Entry, frozen=True, kw_only=True):
+class StudyEntry(StateEntry, frozen=True, kw_only=True):
     """The newest version of a study.
 
     Its researcher, terms, approval and number of participants, and the previous study.
@@ -238,7 +238,7 @@ def load_validators(state: StateReader) -> ValidatorSet:
     return validators
 
 
-def load_active(state: StateReader, index_key: bytes) -> tuple[ActiveConsent, ...]:
+def load_active_consents(state: StateReader, index_key: bytes) -> tuple[ActiveConsent, ...]:
     """Return the list at a key of any of the five tables of active consents. All five have the same form."""
     return FOR_EVERYONE.get_at(state, index_key)
 
@@ -249,7 +249,7 @@ def load_active(state: StateReader, index_key: bytes) -> tuple[ActiveConsent, ..
 # (docs/adr/0072).
 
 
-class Move(Entry, frozen=True):
+class PractitionerMove(StateEntry, frozen=True):
     """A practitioner's last move: the member before it, its time, and its serial, counted from 1."""
 
     before: str
@@ -257,14 +257,14 @@ class Move(Entry, frozen=True):
     number: int
 
 
-class PatientMoves(Entry, frozen=True):
+class PatientMoves(StateEntry, frozen=True):
     """A patient's earlier hospitals, the latest first, and the members that list the patient's sealed research rule."""
 
     before: tuple[str, ...]
     listing: tuple[str, ...]
 
 
-MOVES = Table(Key("move").by_id("practitioner"), Move, "The last move of a practitioner to another member")
+MOVES = Table(Key("move").by_id("practitioner"), PractitionerMove, "The last move of a practitioner to another member")
 ARRIVAL_COUNTS = Table(
     Key("arrivals").by_name("member"), int, "How often a practitioner has come to a member from another one", default=0
 )
@@ -287,7 +287,7 @@ PATIENT_MOVES = Table(
 )
 
 
-def asleep_until_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
+def grants_suspended_up_to_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
     """Return the time up to which a patient's grants to a moved practitioner are suspended; 0 if none are."""
     move = MOVES.get(state, practitioner)
     return 0 if move is None or FOLLOWED.get(state, patient, practitioner) == move.number else move.time_ms
@@ -304,7 +304,7 @@ def former_hospitals(state: StateReader, patient: bytes) -> tuple[str, ...]:
 # returns, so every chain of successors ends.
 
 
-class SuccessorEntry(Entry, frozen=True):
+class SuccessorEntry(StateEntry, frozen=True):
     """The member that took over, and the block in which it did."""
 
     member: str
@@ -330,29 +330,29 @@ def successors_of(member: str, state: StateReader) -> tuple[str, ...]:
     return found
 
 
-def present_name(member: str, state: StateReader) -> str:
+def current_member_name(member: str, state: StateReader) -> str:
     """Return the member that does this member's work now: itself, or its last successor."""
     while (entry := SUCCESSORS.get(state, member)) is not None:
         member = entry.member
     return member
 
 
-def all_names(member: str, state: StateReader) -> tuple[str, ...]:
+def member_and_predecessors(member: str, state: StateReader) -> tuple[str, ...]:
     """Return the name of a current member, and then the names of its predecessors."""
     return (member, *PREDECESSORS.get(state, member))
 
 
 def acts_for(acting: str, member: str, state: StateReader) -> bool:
     """Tell whether ``acting`` is ``member``, or its last successor. For equal names, this reads nothing."""
-    return acting == member or present_name(member, state) == acting
+    return acting == member or current_member_name(member, state) == acting
 
 
-def are_one(one: str, other: str, state: StateReader) -> bool:
+def are_same_member(one: str, other: str, state: StateReader) -> bool:
     """Tell whether two names mean the same hospital now.
 
     Attack: after a merger, two people of one hospital count as independent of each other.
     """
-    return one == other or present_name(one, state) == present_name(other, state)
+    return one == other or current_member_name(one, state) == current_member_name(other, state)
 
 
 # --- Proposals --------------------------------------------------------------------------------------------------------
@@ -364,14 +364,14 @@ OPEN_PROPOSALS_PER_MEMBER_MAX = 2
 OPEN_PROPOSALS_MAX = 100
 
 
-class Ballot(Entry, frozen=True):
+class Ballot(StateEntry, frozen=True):
     """A member's vote, which cannot be changed."""
 
     member: str
     approve: bool
 
 
-class ProposalEntry(Entry, frozen=True, kw_only=True):
+class ProposalEntry(StateEntry, frozen=True, kw_only=True):
     """A proposal: its author, the change, the time limit, the votes, its result, and the time of the result.
 
     ``evidence`` is the evidence that it refers to, if any. ``previous`` is the previous proposal.
@@ -397,7 +397,7 @@ class ProposalEntry(Entry, frozen=True, kw_only=True):
         return sum(not ballot.approve and ballot.member in voters for ballot in self.ballots)
 
 
-class Proposals(Entry, frozen=True):
+class ProposalIndex(StateEntry, frozen=True):
     """The newest proposal, from which the older ones can be found, and the open ones in order."""
 
     newest: bytes | None
@@ -405,6 +405,6 @@ class Proposals(Entry, frozen=True):
 
 
 PROPOSAL_LIST = Table(
-    Key("proposals"), Proposals, "The newest proposal, and all that are open", default=Proposals(None, ())
+    Key("proposals"), ProposalIndex, "The newest proposal, and all that are open", default=ProposalIndex(None, ())
 )
 PROPOSALS = Table(Key("proposal").by_id("proposal"), ProposalEntry, "A proposal, with the votes on it")

@@ -6,13 +6,13 @@ A checkpoint is the Merkle root of a batch of log entries. Stored names say "sea
 from caretrace.protocol.codec import Bytes32, Uint, Value
 from caretrace.protocol.declaring import Key, StateReader, Table
 from caretrace.protocol.own_log import LogSealed, SealLog
-from node.ledger.contracts.rule import Call, Changes, ContractError, rule
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, rule
 from node.ledger.contracts.signers import acting_member
 
 PAUSE_MS = 50 * 60 * 1000
 
 
-class SealEntry(Value, frozen=True):
+class LogCheckpointEntry(Value, frozen=True):
     """A member's newest access log checkpoint: its serial, the time of its block, and its Merkle root."""
 
     number: Uint
@@ -20,18 +20,22 @@ class SealEntry(Value, frozen=True):
     root: Bytes32
 
 
-SEALS = Table(Key("log").by_name("member"), SealEntry, "The newest checkpoint of a member's access log")
+LOG_CHECKPOINTS = Table(
+    Key("log").by_name("member"), LogCheckpointEntry, "The newest checkpoint of a member's access log"
+)
 
 
 @rule(SealLog)
-def seal(call: Call, state: StateReader) -> Changes:
+def store_log_checkpoint(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Store the next checkpoint of the member's access log."""
     arguments: SealLog = call.arguments
     acting_member(call, state, position=0, count=1)
-    before = SEALS.get(state, call.payer)
+    before = LOG_CHECKPOINTS.get(state, call.payer)
     if arguments.number != (0 if before is None else before.number + 1):
         raise ContractError("log.not_next", "number")
     if before is not None and call.time_ms < before.time_ms + PAUSE_MS:
         raise ContractError("log.too_soon", "number")
-    entry = SealEntry(arguments.number, call.time_ms, arguments.root)
-    return Changes(SEALS.put(entry, call.payer), (LogSealed(call.payer, arguments.number, arguments.root),))
+    entry = LogCheckpointEntry(arguments.number, call.time_ms, arguments.root)
+    return StateChanges(
+        LOG_CHECKPOINTS.put(entry, call.payer), (LogSealed(call.payer, arguments.number, arguments.root),)
+    )

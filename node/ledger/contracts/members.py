@@ -72,36 +72,36 @@ from node.ledger.contracts.entries import (
     SUCCESSORS,
     VALIDATORS,
     Ballot,
-    Entry,
     KeyEntry,
     KeyKind,
     MemberEntry,
     ProposalEntry,
-    Proposals,
+    ProposalIndex,
+    StateEntry,
     SuccessorEntry,
-    all_names,
+    current_member_name,
     load_validators,
-    present_name,
+    member_and_predecessors,
 )
-from node.ledger.contracts.product import check_right, give_right
+from node.ledger.contracts.product import apply_product_right, check_product_right
 from node.ledger.contracts.protocol import PROTOCOL, ProtocolEntry, version_in_force
-from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, rule
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     OFFICERS,
     OfficersEntry,
     acting_member,
     acting_organisation,
-    is_awaited,
+    is_key_in_recovery,
+    load_key_owner,
     load_officers,
-    load_speaker,
 )
 from node.ledger.contracts.study import appoint_to_board, check_appointment
 from node.ledger.contracts.treatment import (
-    all_treating,
-    check_ground,
     check_treating,
-    set_ground,
+    check_treatment_ground,
+    mark_all_treating,
     set_treating,
+    set_treatment_ground,
     treating_by_default,
 )
 
@@ -122,9 +122,9 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
     if genesis.body.version > 0:
         state |= PROTOCOL.put(ProtocolEntry(genesis.body.version, 0))
     if genesis.body.version >= 3:
-        state |= all_treating(member.name for member in genesis.body.members)
+        state |= mark_all_treating(member.name for member in genesis.body.members)
     for member in genesis.body.members:
-        state |= member_state(
+        state |= new_member_writes(
             MemberEntry(
                 name=member.name,
                 organisation_key=member.organisation_key,
@@ -142,7 +142,7 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
 @rule(ProposeJoining)
 @rule(ProposeAnyChange)
 @rule(Propose)
-def propose(call: Call, state: StateReader) -> Changes:
+def propose_change(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Propose a change of the network. This also counts as the proposer's approval."""
     arguments: ProposalCall = call.arguments
     member = _voter(call, state)
@@ -173,16 +173,16 @@ def propose(call: Call, state: StateReader) -> Changes:
         ended_ms=None,
         previous=listed.newest,
     )
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     draft.apply(PROPOSALS.put(entry, proposal))
-    draft.apply(PROPOSAL_LIST.put(Proposals(proposal, (*listed.open, proposal))))
+    draft.apply(PROPOSAL_LIST.put(ProposalIndex(proposal, (*listed.open, proposal))))
     about = member.name if isinstance(arguments.change, SetTreatmentGround) else arguments.change.name
     code = arguments.change.kind.replace("_", "-")  # A code in an event has no underscore.
     return _settled(draft, call, ProposalMade(proposal, member.name, code, about))
 
 
 @rule(VoteOn)
-def vote(call: Call, state: StateReader) -> Changes:
+def vote_on_proposal(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Approve or reject an open proposal. Each current validator has one vote, and cannot change it."""
     arguments: VoteOn = call.arguments
     member = _voter(call, state)
@@ -193,13 +193,13 @@ def vote(call: Call, state: StateReader) -> Changes:
         raise ContractError("proposal.closed", "proposal", ending=entry.ending or "expired")
     if any(ballot.member == member.name for ballot in entry.ballots):
         raise ContractError("proposal.already_voted", "proposal")
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     voted = replace(entry, ballots=(*entry.ballots, Ballot(member.name, arguments.approve)))
     draft.apply(PROPOSALS.put(voted, arguments.proposal))
     return _settled(draft, call, ProposalVoted(arguments.proposal, member.name, arguments.approve))
 
 
-def _voter(call: Call, state: StateReader) -> MemberEntry:
+def _voter(call: ExecutionContext, state: StateReader) -> MemberEntry:
     member = acting_organisation(call, state)
     if load_validators(state).position(member.name) is None:
         raise ContractError("network.not_validator", "signers")
@@ -213,7 +213,7 @@ def _open_proposals(state: StateReader) -> Iterator[tuple[bytes, ProposalEntry]]
         yield proposal, entry
 
 
-def _settled(draft: Overlay, call: Call, *told: Event) -> Changes:
+def _settled(draft: StateOverlay, call: ExecutionContext, *told: Event) -> StateChanges:
     """End all proposals that are over, and carry out those that are accepted.
 
     Each change may affect other proposals.
@@ -227,16 +227,16 @@ def _settled(draft: Overlay, call: Call, *told: Event) -> Changes:
         draft.apply(PROPOSALS.put(replace(entry, ending=ending, ended_ms=call.time_ms), proposal))
         listed = PROPOSAL_LIST.get(draft)
         still_open = tuple(other for other in listed.open if other != proposal)
-        draft.apply(PROPOSAL_LIST.put(Proposals(listed.newest, still_open)))
+        draft.apply(PROPOSAL_LIST.put(ProposalIndex(listed.newest, still_open)))
         events.append(ProposalEnded(proposal, ending))
         if ending == "accepted":
             done = _carry_out(entry.change, call, draft)
             draft.apply(done.writes)
             events += done.events
-    return Changes(draft.writes(), tuple(events))
+    return StateChanges(draft.writes(), tuple(events))
 
 
-def _next_ending(draft: Overlay, call: Call) -> tuple[bytes, ProposalEntry, ProposalEnding] | None:
+def _next_ending(draft: StateOverlay, call: ExecutionContext) -> tuple[bytes, ProposalEntry, ProposalEnding] | None:
     """Find an accepted proposal, or else the first one that has ended differently.
 
     So accepted proposals never wait for others.
@@ -252,7 +252,9 @@ def _next_ending(draft: Overlay, call: Call) -> tuple[bytes, ProposalEntry, Prop
     return first
 
 
-def _ending(entry: ProposalEntry, validators: ValidatorSet, call: Call, state: StateReader) -> ProposalEnding | None:
+def _ending(
+    entry: ProposalEntry, validators: ValidatorSet, call: ExecutionContext, state: StateReader
+) -> ProposalEnding | None:
     if entry.until_ms < call.time_ms:
         return "expired"
     if not _is_possible(entry, state, call.parameters):
@@ -274,8 +276,10 @@ def _is_possible(entry: ProposalEntry, state: StateReader, parameters: Parameter
 # --- Changes of members -----------------------------------------------------------------------------------------------
 
 
-SEAT_MS = 14 * 24 * 3600 * 1000
-SEATS = Table(Key("seat").by_name("member"), int, "Until when a member's node may start validating, in milliseconds")
+VALIDATOR_OFFER_MS = 14 * 24 * 3600 * 1000
+VALIDATOR_OFFERS = Table(
+    Key("seat").by_name("member"), int, "Until when a member's node may start validating, in milliseconds"
+)
 
 
 def _check_change(change: Change, state: StateReader, parameters: Parameters) -> None:
@@ -285,16 +289,16 @@ def _check_change(change: Change, state: StateReader, parameters: Parameters) ->
         ContractError: it is not possible. An open proposal for it then ends.
     """
     if isinstance(change, Admit):
-        _check_newcomer(change, state)
+        _check_new_member(change, state)
         return
     if isinstance(change, SetTreatmentGround):
-        check_ground(change, state)
+        check_treatment_ground(change, state)
         return
     if isinstance(change, AssignPrefix | SetRegulator):
         # A right can be ended even if its member was removed. Otherwise, nobody else could ever use the company prefix.
         if change.holds if isinstance(change, AssignPrefix) else change.regulates:
             _present_member(change.name, state)
-        check_right(change, state)
+        check_product_right(change, state)
         return
     member = _check_succession(change, state) if isinstance(change, Succeed) else _present_member(change.name, state)
     if isinstance(change, Appoint):
@@ -314,7 +318,7 @@ def _check_change(change: Change, state: StateReader, parameters: Parameters) ->
 
 def _check_role(change: SetRole, member: MemberEntry, state: StateReader) -> None:
     validates = "validator" in member.roles
-    ends_an_offer = not validates and SEATS.get(state, member.name) is not None
+    ends_an_offer = not validates and VALIDATOR_OFFERS.get(state, member.name) is not None
     if (change.role == "validator") is validates and not ends_an_offer:
         raise ContractError("member.role_same", "change.role")
 
@@ -333,7 +337,7 @@ def _present_member(name: str, state: StateReader) -> MemberEntry:
     return member
 
 
-def _check_newcomer(card: Admit, state: StateReader) -> None:
+def _check_new_member(card: Admit, state: StateReader) -> None:
     if MEMBERS.get(state, card.name) is not None:
         raise ContractError("member.name_used", "change.name")
     most = MEMBERS_MAX if version_in_force(state) >= 3 else VALIDATORS_MAX
@@ -368,7 +372,7 @@ def _check_unused(keys: dict[KeyKind, bytes], state: StateReader, where: str = "
     """
     for kind, key in keys.items():
         is_shared = list(keys.values()).count(key) > 1
-        if is_shared or MEMBER_KEYS.get(state, key) is not None or load_speaker(state, key) is not None:
+        if is_shared or MEMBER_KEYS.get(state, key) is not None or load_key_owner(state, key) is not None:
             raise ContractError("member.key_used", f"{where}{kind}_key")
 
 
@@ -378,61 +382,67 @@ def _check_fewer(validators: ValidatorSet, least: int) -> None:
         raise ContractError("network.too_few_validators", "change", least=least, count=count)
 
 
-def _carry_out(change: Change, call: Call, state: StateReader) -> Changes:
+def _carry_out(change: Change, call: ExecutionContext, state: StateReader) -> StateChanges:
     """Apply an accepted change. ``_check_change`` must have checked it."""
     if isinstance(change, Admit):
         return _admit(change, call, state)
     if isinstance(change, SetTreatmentGround):
-        return set_ground(change, call)
+        return set_treatment_ground(change, call)
     if isinstance(change, Appoint):
         return appoint_to_board(change, state)
     if isinstance(change, AssignPrefix | SetRegulator):
-        return give_right(change, state)
+        return apply_product_right(change, state)
     if isinstance(change, Succeed):
         return _succeed(change, call, state)
     before = _present_member(change.name, state)
     if isinstance(change, SetTreating):
         return set_treating(change, before)
     if isinstance(change, Reappoint):
-        return _with_seat(_reappoint(change, before, call.time_ms, state), before, call, state)
+        return _with_validator_change(_reappoint(change, before, call.time_ms, state), before, call, state)
     if isinstance(change, SetRole):
         return _set_role(change, before, call, state)
     return _remove(before, call, state)
 
 
-def _set_role(change: SetRole, member: MemberEntry, call: Call, state: StateReader) -> Changes:
+def _set_role(change: SetRole, member: MemberEntry, call: ExecutionContext, state: StateReader) -> StateChanges:
     if call.version < 3 or change.role != "validator":
         return _with_roles(member, (change.role,), call, state)
     # A node that is switched off never accepts the validator role. So this vote cannot raise the quorum above the
     # number of running validators.
-    until_ms = call.time_ms + SEAT_MS
-    return Changes(SEATS.put(until_ms, member.name), (SeatOffered(member.name, member.organisation_key, until_ms),))
+    until_ms = call.time_ms + VALIDATOR_OFFER_MS
+    return StateChanges(
+        VALIDATOR_OFFERS.put(until_ms, member.name), (SeatOffered(member.name, member.organisation_key, until_ms),)
+    )
 
 
-def _remove(member: MemberEntry, call: Call, state: StateReader) -> Changes:
+def _remove(member: MemberEntry, call: ExecutionContext, state: StateReader) -> StateChanges:
     done = _with_roles(member, (), call, state)
     names = tuple(name for name in MEMBER_NAMES.get(state) if name != member.name)
     retired = _retire(_keys_of(member), member.name, call.time_ms) | _retire_officers(member, call.time_ms, state)
-    return Changes(done.writes | MEMBER_NAMES.put(names) | retired, done.events)
+    return StateChanges(done.writes | MEMBER_NAMES.put(names) | retired, done.events)
 
 
-def _with_roles(before: MemberEntry, roles: tuple[Role, ...], call: Call, state: StateReader) -> Changes:
+def _with_roles(
+    before: MemberEntry, roles: tuple[Role, ...], call: ExecutionContext, state: StateReader
+) -> StateChanges:
     after = replace(before, roles=roles)
     writes = MEMBERS.put(after, after.name)
     if call.version >= 3:
-        writes |= treating_by_default(after, state) | SEATS.put(None, after.name)
-    return _with_seat(Changes(writes, (MemberChanged(after.name, after.organisation_key, roles),)), after, call, state)
+        writes |= treating_by_default(after, state) | VALIDATOR_OFFERS.put(None, after.name)
+    return _with_validator_change(
+        StateChanges(writes, (MemberChanged(after.name, after.organisation_key, roles),)), after, call, state
+    )
 
 
-def _succeed(change: Succeed, call: Call, state: StateReader) -> Changes:
+def _succeed(change: Succeed, call: ExecutionContext, state: StateReader) -> StateChanges:
     handed = _hand_over(change, call, state)
     if change.name not in MEMBER_NAMES.get(state):
         return handed
     removed = _carry_out(Remove(change.name), call, state)
-    return Changes(removed.writes | handed.writes, (*removed.events, *handed.events))
+    return StateChanges(removed.writes | handed.writes, (*removed.events, *handed.events))
 
 
-def _admit(card: Admit, call: Call, state: StateReader) -> Changes:
+def _admit(card: Admit, call: ExecutionContext, state: StateReader) -> StateChanges:
     member = MemberEntry(
         name=card.name,
         organisation_key=card.organisation_key,
@@ -444,16 +454,16 @@ def _admit(card: Admit, call: Call, state: StateReader) -> Changes:
         rekeyed_ms=None,
     )
     writes = MEMBER_NAMES.put(tuple(sorted((*MEMBER_NAMES.get(state), card.name))))
-    writes |= member_state(member)
+    writes |= new_member_writes(member)
     events: tuple[Event, ...] = (MemberChanged(member.name, member.organisation_key, member.roles),)
     if isinstance(card, Join):
         seat = [_set_role(SetRole(card.name, card.role), member, call, state)] if card.role == "validator" else []
         for done in (set_treating(SetTreating(card.name, card.treats), member), *seat):
             writes, events = writes | done.writes, (*events, *done.events)
-    return Changes(writes, events)
+    return StateChanges(writes, events)
 
 
-def member_state(member: MemberEntry) -> Writes:
+def new_member_writes(member: MemberEntry) -> Writes:
     """Return the writes for a new member: its entry, and the owner of each of its keys."""
     state = MEMBERS.put(member, member.name)
     for kind, key in _keys_of(member).items():
@@ -463,7 +473,7 @@ def member_state(member: MemberEntry) -> Writes:
 
 def _rekeyed_state(member: MemberEntry) -> Writes:
     """Return the writes for a member with new keys for its node. Its organisation key may be retired, and stays so."""
-    state = member_state(member)
+    state = new_member_writes(member)
     del state[MEMBER_KEYS.key(member.organisation_key)]
     return state
 
@@ -473,12 +483,14 @@ def _retire(keys: dict[KeyKind, bytes], member: str, time_ms: int) -> Writes:
     return {MEMBER_KEYS.key(key): encode(KeyEntry(kind, member, time_ms)) for kind, key in keys.items()}
 
 
-def _with_seat(done: Changes, member: MemberEntry, call: Call, state: StateReader) -> Changes:
+def _with_validator_change(
+    done: StateChanges, member: MemberEntry, call: ExecutionContext, state: StateReader
+) -> StateChanges:
     """Add the change of the validator set to a change of a member. The set names its first officer.
 
     Even if a block changes the set several times, the next set belongs to the current epoch plus one.
     """
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     draft.apply(done.writes)
     draft.apply(_settle_officers(member, call.time_ms, draft))
     first = load_officers(member, draft).officers.keys[0]
@@ -487,8 +499,8 @@ def _with_seat(done: Changes, member: MemberEntry, call: Call, state: StateReade
     seats = [Validator(member.name, first, member.node_key)] if "validator" in member.roles else []
     after = _set_of((*others, *seats), call.validators)
     if after == before:
-        return Changes(draft.writes(), done.events)
-    return Changes(draft.writes() | VALIDATORS.put(after), (*done.events, ValidatorsChanged(after.epoch)))
+        return StateChanges(draft.writes(), done.events)
+    return StateChanges(draft.writes() | VALIDATORS.put(after), (*done.events, ValidatorsChanged(after.epoch)))
 
 
 def _set_of(validators: Iterable[Validator], in_force: ValidatorSet) -> ValidatorSet:
@@ -499,7 +511,7 @@ def _set_of(validators: Iterable[Validator], in_force: ValidatorSet) -> Validato
 
 
 @rule(ReplaceKeys)
-def replace_keys(call: Call, state: StateReader) -> Changes:
+def replace_keys(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace keys of a member without a vote. Its officers sign, at most once in 24 hours."""
     arguments: ReplaceKeys = call.arguments
     before = acting_organisation(call, state)
@@ -517,7 +529,7 @@ def replace_keys(call: Call, state: StateReader) -> Changes:
     event = KeysReplaced(
         before.name, before.organisation_key, arguments.node_key, arguments.service_key, arguments.encryption_key
     )
-    return _with_seat(Changes(writes, (event,)), after, call, state)
+    return _with_validator_change(StateChanges(writes, (event,)), after, call, state)
 
 
 def _is_too_soon(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
@@ -529,30 +541,30 @@ def _is_too_soon(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
 
 
 @rule(SetOfficers)
-def set_officers(call: Call, state: StateReader) -> Changes:
+def set_officers(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace a member's officers without a vote. This ends an appointment for lost keys that has not begun yet."""
     member = MEMBERS.get(state, call.payer)
     if member is None or not member.roles:
         raise ContractError("member.removed", "payer")
-    return _with_seat(_change_officers(call, member, state), member, call, state)
+    return _with_validator_change(_change_officers(call, member, state), member, call, state)
 
 
 @rule(TakeSeat)
-def take_seat(call: Call, state: StateReader) -> Changes:
+def accept_validator_role(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Begin to validate after the members have voted for it, or retire officers whose time for objections is over."""
     member = acting_member(call, state, position=0, count=1)
-    if has_offer(member, call.time_ms, state):
+    if has_validator_offer(member, call.time_ms, state):
         return _with_roles(member, ("validator",), call, state)
     if not _settle_officers(member, call.time_ms, state):
         raise ContractError("member.no_seat", "payer")
-    return _with_seat(
-        Changes({}, (MemberChanged(member.name, member.organisation_key, member.roles),)), member, call, state
+    return _with_validator_change(
+        StateChanges({}, (MemberChanged(member.name, member.organisation_key, member.roles),)), member, call, state
     )
 
 
-def has_offer(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
+def has_validator_offer(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
     """Tell whether an observer may become a validator at this time. An offer waits while the validator set is full."""
-    is_offered = "validator" not in member.roles and time_ms <= (SEATS.get(state, member.name) or -1)
+    is_offered = "validator" not in member.roles and time_ms <= (VALIDATOR_OFFERS.get(state, member.name) or -1)
     return is_offered and len(load_validators(state).validators) < VALIDATORS_MAX
 
 
@@ -567,7 +579,7 @@ def _check_not_awaited(keys: dict[KeyKind, bytes], time_ms: int, state: StateRea
     officers = {key for change in changes if isinstance(change, Reappoint) for key in change.officers.keys}
     for kind, key in keys.items():
         proposal = "admission" if key in named else "appointment" if key in officers else ""
-        pending = proposal or ("recovery" if is_awaited(state, key, time_ms) else "")
+        pending = proposal or ("recovery" if is_key_in_recovery(state, key, time_ms) else "")
         if pending:
             raise ContractError("member.key_used", f"{kind}_key", pending=pending)
 
@@ -580,7 +592,7 @@ REKEY_PAUSE_MS = 24 * 3600 * 1000
 OBJECTION_MS = 7 * 24 * 3600 * 1000
 
 
-def _change_officers(call: Call, member: MemberEntry, state: StateReader) -> Changes:
+def _change_officers(call: ExecutionContext, member: MemberEntry, state: StateReader) -> StateChanges:
     """Replace a member's officers, as its current ones and each new one have signed.
 
     Raises:
@@ -601,7 +613,9 @@ def _change_officers(call: Call, member: MemberEntry, state: StateReader) -> Cha
     if entry.next is None and not entry.by_vote and call.time_ms < entry.since_ms + REKEY_PAUSE_MS:
         raise ContractError("member.keys_too_soon")
     after = OfficersEntry(officers=wanted, since_ms=call.time_ms, by_vote=False, next=None, next_ms=0)
-    return Changes(_with_officers(member, stored, after, call.time_ms), (_officers_set(member, wanted, call.time_ms),))
+    return StateChanges(
+        _with_officers(member, stored, after, call.time_ms), (_officers_set(member, wanted, call.time_ms),)
+    )
 
 
 def _check_reappointment(change: Reappoint, member: MemberEntry, state: StateReader) -> None:
@@ -617,12 +631,14 @@ def _check_reappointment(change: Reappoint, member: MemberEntry, state: StateRea
         raise ContractError("officers.same", "change.officers")
 
 
-def _reappoint(change: Reappoint, member: MemberEntry, time_ms: int, state: StateReader) -> Changes:
+def _reappoint(change: Reappoint, member: MemberEntry, time_ms: int, state: StateReader) -> StateChanges:
     """Store the officers that the members have voted for."""
     stored = load_officers(member, state)
     from_ms = time_ms if change.at_once else time_ms + OBJECTION_MS
     after = replace(stored.at(time_ms), next=change.officers, next_ms=from_ms).at(time_ms)
-    return Changes(_with_officers(member, stored, after, time_ms), (_officers_set(member, change.officers, from_ms),))
+    return StateChanges(
+        _with_officers(member, stored, after, time_ms), (_officers_set(member, change.officers, from_ms),)
+    )
 
 
 def _settle_officers(member: MemberEntry, time_ms: int, state: StateReader) -> Writes:
@@ -645,7 +661,7 @@ def _check_officers(officers: Officers, entry: OfficersEntry, state: StateReader
     for key in (key for key in keys if key not in own):
         if not is_sound_signing_key(key):
             raise ContractError("member.key_unsound", f"{where}keys")
-        if MEMBER_KEYS.get(state, key) is not None or load_speaker(state, key) is not None:
+        if MEMBER_KEYS.get(state, key) is not None or load_key_owner(state, key) is not None:
             raise ContractError("member.key_used", f"{where}keys")
 
 
@@ -685,20 +701,20 @@ def _check_succession(change: Succeed, state: StateReader) -> MemberEntry:
     if member is None:
         raise ContractError("member.unknown", "change.name")
     if SUCCESSORS.get(state, change.name) is not None:
-        raise ContractError("succession.done", "change.name", successor=present_name(change.name, state))
+        raise ContractError("succession.done", "change.name", successor=current_member_name(change.name, state))
     successor = MEMBERS.get(state, change.successor)
     if change.successor == change.name or successor is None or not successor.roles:
         raise ContractError("succession.no_successor", "change.successor")
     return member
 
 
-def _hand_over(change: Succeed, call: Call, state: StateReader) -> Changes:
+def _hand_over(change: Succeed, call: ExecutionContext, state: StateReader) -> StateChanges:
     """Make the successor act for a member. The writes do not grow with the number of its people or records."""
     left, successor = MEMBERS.get(state, change.name), MEMBERS.get(state, change.successor)
     assert left is not None, "the change was checked"
     assert successor is not None, "the change was checked"
     writes = SUCCESSORS.put(SuccessorEntry(successor.name, call.height, call.time_ms), left.name)
-    former = (*PREDECESSORS.get(state, successor.name), *all_names(left.name, state))
+    former = (*PREDECESSORS.get(state, successor.name), *member_and_predecessors(left.name, state))
     writes |= PREDECESSORS.put(former, successor.name) | PREDECESSORS.put(None, left.name)
     prefixes = COMPANY_PREFIXES.get(state)
     moved = tuple(replace(each, member=successor.name) if each.member == left.name else each for each in prefixes)
@@ -708,7 +724,7 @@ def _hand_over(change: Succeed, call: Call, state: StateReader) -> Changes:
     if (case := UNJUSTIFIED.get(state, left.organisation_key)) is not None:
         writes |= UNJUSTIFIED.put(case, successor.organisation_key) | UNJUSTIFIED.put(None, left.organisation_key)
     event = MemberSucceeded(left.name, left.organisation_key, successor.name, successor.organisation_key)
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
 # --- Evidence ---------------------------------------------------------------------------------------------------------
@@ -720,7 +736,7 @@ def _hand_over(change: Succeed, call: Call, state: StateReader) -> Changes:
 HEIGHTS_BACK_MAX = 10_000
 
 
-class EvidenceEntry(Entry, frozen=True, kw_only=True):
+class EvidenceEntry(StateEntry, frozen=True, kw_only=True):
     """Proof of two contradicting votes: the member, the key, the place, the transaction, and the previous evidence."""
 
     member: str
@@ -739,7 +755,7 @@ NEWEST_EVIDENCE = Table(Key("newest-evidence"), bytes, "The id of the newest evi
 
 
 @rule(Evidence)
-def prove_equivocation(call: Call, state: StateReader) -> Changes:
+def prove_equivocation(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a current or former node key of a member signed two contradicting votes."""
     arguments: Evidence = call.arguments
     reporter = acting_member(call, state, position=0, count=1)
@@ -770,7 +786,7 @@ def prove_equivocation(call: Call, state: StateReader) -> Changes:
         time_ms=call.time_ms,
         previous=previous,
     )
-    return Changes(
+    return StateChanges(
         EVIDENCE.put(entry, evidence) | NEWEST_EVIDENCE.put(evidence),
         (EquivocationProven(evidence, key.member, reporter.name, *place),),
     )
@@ -803,7 +819,7 @@ def check_reopened_members(reopening: Reopening, state: StateReader) -> None:
             raise ReopeningError(f"the new keys of {validator.name} cannot be used: {why}") from None
 
 
-def reopened_state(reopening: Reopening, state: StateReader, time_ms: int) -> Writes:
+def reopening_writes(reopening: Reopening, state: StateReader, time_ms: int) -> Writes:
     """Return the writes of a reopening. ``check_reopened_members`` must have checked it.
 
     Validators that the reopening leaves out become observers. The members can vote to let them validate again.

@@ -57,17 +57,17 @@ from node.ledger.contracts.entries import (
     NEWEST_PRACTITIONERS,
     PATIENT_MOVES,
     PEOPLE,
-    Entry,
-    Move,
     Patient,
     PatientMoves,
     Practitioner,
+    PractitionerMove,
+    StateEntry,
     acts_for,
-    all_names,
-    are_one,
-    present_name,
+    are_same_member,
+    current_member_name,
+    member_and_predecessors,
 )
-from node.ledger.contracts.rule import Call, Changes, ContractError, missing, rule
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, missing_entry_finder, rule
 from node.ledger.contracts.signers import (
     AWAITED_KEYS,
     DELEGATES,
@@ -75,26 +75,26 @@ from node.ledger.contracts.signers import (
     FORMER_GUARDIANS,
     GUARDIANS,
     KEPT_KEYS,
+    KEY_OWNERS,
     RECOVERIES,
     RECOVERY_LIFETIME_MS,
-    SPEAKERS,
     DelegationEntry,
+    KeyOwnerEntry,
     RecoveryCase,
     RecoveryEntry,
-    SpeakerEntry,
     acting_member,
     acting_patient,
     confirmed_recovery,
     is_recovery_confirmed,
     is_unclaimed,
-    known_patient,
-    load_speaker,
+    load_key_owner,
     pending_recoveries,
     require_current_key,
+    require_patient,
     signing_patient,
     signing_person,
 )
-from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, listed_at
+from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, index_sealed_rule
 
 # --- Registration and keys --------------------------------------------------------------------------------------------
 # A person's DID is the key with which they were registered, and never changes. Their entry has the current key. Only
@@ -102,15 +102,15 @@ from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, listed_at
 
 
 @rule(RegisterPatient, registers_signer=True)
-def register_patient(call: Call, state: StateReader) -> Changes:
+def register_patient(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a patient. The patient's new key signs first, then the service key of the sponsoring member.
 
     From protocol version 4 on, a member's key as the encryption key (``sealing_key``) says that the patient has no key
     yet.
     """
     arguments: RegisterPatient = call.arguments
-    did = _newcomer(call, arguments.sealing_key, state)
-    if load_speaker(state, did) is not None:
+    did = _new_person_key(call, arguments.sealing_key, state)
+    if load_key_owner(state, did) is not None:
         raise ContractError("identity.already_registered", "signers")
     entry = Patient(
         member=call.payer, signing_key=did, sealing_key=arguments.sealing_key, newest_consent=None, newest_record=None
@@ -119,19 +119,19 @@ def register_patient(call: Call, state: StateReader) -> Changes:
     # A member's replaced keys stay in that table, so a transaction that was signed before a replacement still counts.
     if call.version >= 4 and MEMBER_KEYS.get(state, arguments.sealing_key) is not None:
         writes |= KEPT_KEYS.put(True, did)
-    return Changes(writes, (PatientRegistered(did, call.payer),))
+    return StateChanges(writes, (PatientRegistered(did, call.payer),))
 
 
 @rule(EnrolWithKeeper, registers_signer=True)
 @rule(EnrolPractitioner, registers_signer=True)
-def enrol_practitioner(call: Call, state: StateReader) -> Changes:
+def enrol_practitioner(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Enrol a practitioner. The practitioner signs first, then the member's service key.
 
     The same member can renew an enrolment, with another role, period or encryption key. From protocol version 3 on,
     another member can take the practitioner over. After a revocation, the practitioner needs a new DID.
     """
     arguments: EnrolPractitioner = call.arguments
-    key = _newcomer(call, arguments.sealing_key, state)
+    key = _new_person_key(call, arguments.sealing_key, state)
     if arguments.role not in ROLES:
         raise ContractError("role.unknown", "role")
     if arguments.valid_from_s > arguments.valid_until_s:
@@ -139,7 +139,7 @@ def enrol_practitioner(call: Call, state: StateReader) -> Changes:
     if arguments.valid_until_s < call.time_s:
         raise ContractError("identity.period_over", "valid_until_s")
     times = (arguments.valid_from_s, arguments.valid_until_s)
-    spoken = load_speaker(state, key)
+    spoken = load_key_owner(state, key)
     moved: tuple[PractitionerMoved, ...] = ()
     if spoken is None:
         did, member, previous = key, call.payer, NEWEST_PRACTITIONERS.get(state, call.payer)
@@ -165,16 +165,16 @@ def enrol_practitioner(call: Call, state: StateReader) -> Changes:
         previous=previous,
     )
     writes |= PEOPLE.put(entry, did)
-    return Changes(writes, (PractitionerEnrolled(did, call.payer, arguments.role, *times), *moved))
+    return StateChanges(writes, (PractitionerEnrolled(did, call.payer, arguments.role, *times), *moved))
 
 
-def _moved(call: Call, state: StateReader, did: bytes, before: Practitioner) -> Writes:
+def _moved(call: ExecutionContext, state: StateReader, did: bytes, before: Practitioner) -> Writes:
     """Return the writes that record a practitioner's move to the paying member."""
     # Attack: the old hospital still has the key that it kept, and reads with it in the new one's name.
     if KEPT_KEYS.get(state, did):
         raise ContractError("identity.kept_key", "signers")
     last, arrivals = MOVES.get(state, did), ARRIVAL_COUNTS.get(state, call.payer)
-    writes = MOVES.put(Move(before.member, call.time_ms, last.number + 1 if last else 1), did)
+    writes = MOVES.put(PractitionerMove(before.member, call.time_ms, last.number + 1 if last else 1), did)
     writes |= ARRIVALS.put(did, arrivals, call.payer) | ARRIVAL_COUNTS.put(arrivals + 1, call.payer)
     # The members have appointed this person at the old hospital.
     if did in (boards := ETHICS_BOARDS.get(state)):
@@ -182,7 +182,7 @@ def _moved(call: Call, state: StateReader, did: bytes, before: Practitioner) -> 
     return writes
 
 
-def has_enrolled(member: str, state: StateReader) -> bool:
+def has_enrolled_practitioners(member: str, state: StateReader) -> bool:
     """Tell whether a member has ever enrolled a practitioner."""
     return NEWEST_PRACTITIONERS.get(state, member) is not None or ARRIVAL_COUNTS.get(state, member) > 0
 
@@ -197,7 +197,7 @@ def _kept(arguments: EnrolWithKeeper, state: StateReader, did: bytes, *, is_new:
     return {}
 
 
-def _renewed(before: Patient | Practitioner, key: bytes, call: Call, state: StateReader) -> Practitioner:
+def _renewed(before: Patient | Practitioner, key: bytes, call: ExecutionContext, state: StateReader) -> Practitioner:
     if isinstance(before, Patient) or (call.version < 3 and not acts_for(call.payer, before.member, state)):
         raise ContractError("identity.already_registered", "signers")
     if before.revoked_ms is not None:
@@ -206,8 +206,8 @@ def _renewed(before: Patient | Practitioner, key: bytes, call: Call, state: Stat
     return before
 
 
-@rule(RevokePractitioner, lacks=missing(PEOPLE, lambda call: call.practitioner))
-def revoke_practitioner(call: Call, state: StateReader) -> Changes:
+@rule(RevokePractitioner, lacks=missing_entry_finder(PEOPLE, lambda call: call.practitioner))
+def revoke_practitioner(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End a practitioner's enrolment. The service key of the member that enrolled them signs. Open permits end too."""
     arguments: RevokePractitioner = call.arguments
     acting_member(call, state, position=0, count=1)
@@ -220,11 +220,11 @@ def revoke_practitioner(call: Call, state: StateReader) -> Changes:
         raise ContractError("identity.revoked", "practitioner")
     entry = replace(person, revoked_ms=call.time_ms)
     event = PractitionerRevoked(arguments.practitioner, call.payer)
-    return Changes(PEOPLE.put(entry, arguments.practitioner), (event,))
+    return StateChanges(PEOPLE.put(entry, arguments.practitioner), (event,))
 
 
 @rule(RotateKey)
-def rotate_key(call: Call, state: StateReader) -> Changes:
+def rotate_key(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace a person's keys. The DID stays.
 
     The current key signs first, then the new one, which proves that it exists.
@@ -237,14 +237,14 @@ def rotate_key(call: Call, state: StateReader) -> Changes:
         raise ContractError("identity.revoked", "signers")
     new = call.signers[1]
     _check_keys(new, arguments.sealing_key, state)
-    if load_speaker(state, new) is not None:
+    if load_key_owner(state, new) is not None:
         raise ContractError("identity.key_in_use", "signers")
     after = replace(person, signing_key=new, sealing_key=arguments.sealing_key)
-    writes = PEOPLE.put(after, did) | SPEAKERS.put(SpeakerEntry(did, call.signers[0]), new)
-    return Changes(writes, (KeyRotated(did, person.member),))
+    writes = PEOPLE.put(after, did) | KEY_OWNERS.put(KeyOwnerEntry(did, call.signers[0]), new)
+    return StateChanges(writes, (KeyRotated(did, person.member),))
 
 
-def _newcomer(call: Call, sealing_key: bytes, state: StateReader) -> bytes:
+def _new_person_key(call: ExecutionContext, sealing_key: bytes, state: StateReader) -> bytes:
     acting_member(call, state, position=1, count=2)
     _check_keys(call.signers[0], sealing_key, state)
     return call.signers[0]
@@ -277,14 +277,14 @@ RECOVERY_WAIT_MS = 7 * 24 * 3600 * 1000
 
 
 @rule(SetRecovery)
-def set_recovery(call: Call, state: StateReader) -> Changes:
+def set_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Choose the people who can together replace the signing patient's key. This replaces an earlier choice."""
     arguments: SetRecovery = call.arguments
     did, _ = signing_patient(call, state)
     _check_parties(arguments.parties, did, state)
     if pending_recoveries(RECOVERIES.get(state, did), call.time_ms):
         raise ContractError("recovery.under_way")
-    return Changes(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
+    return StateChanges(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
 
 
 def _check_parties(parties: tuple[bytes, ...], patient: bytes, state: StateReader) -> None:
@@ -297,12 +297,15 @@ def _check_parties(parties: tuple[bytes, ...], patient: bytes, state: StateReade
         # Else the servers of two hospitals could take a patient over.
         if KEPT_KEYS.get(state, parties[place]):
             raise ContractError("recovery.kept_key", f"parties[{place}]")
-    if len({present_name(person.member, state) for person in people if person is not None}) < RECOVERY_PARTIES_MIN:
+    if (
+        len({current_member_name(person.member, state) for person in people if person is not None})
+        < RECOVERY_PARTIES_MIN
+    ):
         raise ContractError("recovery.one_member", "parties")
 
 
 @rule(StartRecovery)
-def start_recovery(call: Call, state: StateReader) -> Changes:
+def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Start a recovery: name a new key for a patient who lost theirs. One of the chosen people signs.
 
     Attack: one of them keeps naming other keys, so that no recovery can be confirmed. So each person has one pending
@@ -315,7 +318,7 @@ def start_recovery(call: Call, state: StateReader) -> Changes:
     if confirmed_recovery(cases) is not None:
         raise ContractError("recovery.under_way", "patient")
     if (
-        load_speaker(state, arguments.signing_key) is not None
+        load_key_owner(state, arguments.signing_key) is not None
         or MEMBER_KEYS.get(state, arguments.signing_key) is not None
     ):
         raise ContractError("identity.key_in_use", "signing_key")
@@ -326,11 +329,11 @@ def start_recovery(call: Call, state: StateReader) -> Changes:
     others = (other for other in cases if other.first != party)
     writes = _with_recoveries(arguments.patient, entry, *others, case)
     writes |= AWAITED_KEYS.put(call.time_ms + RECOVERY_LIFETIME_MS, case.signing_key)
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
 @rule(ConfirmRecovery)
-def confirm_recovery(call: Call, state: StateReader) -> Changes:
+def confirm_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm a recovery as the second person, from another member. The waiting time begins."""
     arguments: ConfirmRecovery = call.arguments
     party, person = signing_person(call, state)
@@ -339,26 +342,28 @@ def confirm_recovery(call: Call, state: StateReader) -> Changes:
     same = [case for case in cases if case.signing_key == arguments.signing_key]
     if not same or confirmed_recovery(cases) is not None:
         raise ContractError("recovery.not_found", "signing_key")
-    case = next((case for case in same if not are_one(_member_of(case.first, state), person.member, state)), None)
+    case = next(
+        (case for case in same if not are_same_member(_member_of(case.first, state), person.member, state)), None
+    )
     if case is None:
         raise ContractError("recovery.one_member", "signers", member=person.member)
     confirmed = replace(case, second=party, confirmed_ms=call.time_ms)
     event = RecoveryConfirmed(arguments.patient, party, call.time_ms + RECOVERY_WAIT_MS)
-    return Changes(_with_recoveries(arguments.patient, entry, confirmed), (event,))
+    return StateChanges(_with_recoveries(arguments.patient, entry, confirmed), (event,))
 
 
 @rule(ObjectToRecovery)
-def object_to_recovery(call: Call, state: StateReader) -> Changes:
+def object_to_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Stop a pending recovery. The patient's current key signs, so it is not lost."""
     did, _ = signing_patient(call, state)
     entry = RECOVERIES.get(state, did)
     if entry is None or not pending_recoveries(entry, call.time_ms):
         raise ContractError("recovery.not_found")
-    return Changes(_with_recoveries(did, entry), (RecoveryEnded(did),))
+    return StateChanges(_with_recoveries(did, entry), (RecoveryEnded(did),))
 
 
 @rule(FinishRecovery)
-def finish_recovery(call: Call, state: StateReader) -> Changes:
+def finish_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace the patient's lost key after the waiting time. The new key signs, then a member's service key."""
     arguments: FinishRecovery = call.arguments
     if is_unclaimed(state, arguments.patient):
@@ -371,7 +376,7 @@ def finish_recovery(call: Call, state: StateReader) -> Changes:
     if call.time_ms < case.confirmed_ms + RECOVERY_WAIT_MS:
         raise ContractError("recovery.too_soon")
     _check_keys(case.signing_key, arguments.sealing_key, state)
-    if load_speaker(state, case.signing_key) is not None:
+    if load_key_owner(state, case.signing_key) is not None:
         raise ContractError("identity.key_in_use", "signers")
     patient = PEOPLE.get(state, arguments.patient)
     assert isinstance(patient, Patient), "only patients choose who recovers them"
@@ -379,9 +384,9 @@ def finish_recovery(call: Call, state: StateReader) -> Changes:
     writes = (
         _with_recoveries(arguments.patient, entry)
         | PEOPLE.put(after, arguments.patient)
-        | SPEAKERS.put(SpeakerEntry(arguments.patient, patient.signing_key), case.signing_key)
+        | KEY_OWNERS.put(KeyOwnerEntry(arguments.patient, patient.signing_key), case.signing_key)
     )
-    return Changes(writes, (RecoveryEnded(arguments.patient), KeyRotated(arguments.patient, patient.member)))
+    return StateChanges(writes, (RecoveryEnded(arguments.patient), KeyRotated(arguments.patient, patient.member)))
 
 
 def _recovery_by(patient: bytes, party: bytes, state: StateReader) -> RecoveryEntry:
@@ -409,31 +414,33 @@ def _with_recoveries(patient: bytes, entry: RecoveryEntry, *cases: RecoveryCase)
 CLAIMS = Table(Key("claimed").by_id("patient"), int, "The height at which a patient without a key got their first one")
 
 
-def began_without_key(state: StateReader, patient: bytes) -> bool:
+def was_registered_without_key(state: StateReader, patient: bytes) -> bool:
     """Tell whether a hospital has registered a patient without a key. They may have claimed the chart since."""
     return is_unclaimed(state, patient) or CLAIMS.get(state, patient) is not None
 
 
-def _claim(call: Call, state: StateReader) -> Changes:
+def _claim(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Give an unclaimed patient their first key. It signs first, then the members that have checked who they are."""
     arguments: FinishRecovery = call.arguments
     did, key = arguments.patient, call.signers[0]
     _attesting_member(call, state, did, first=1)
     _check_keys(key, arguments.sealing_key, state)
-    if load_speaker(state, key) is not None:
+    if load_key_owner(state, key) is not None:
         raise ContractError("identity.key_in_use", "signers")
-    before = known_patient(state, did)
+    before = require_patient(state, did)
     writes = PEOPLE.put(replace(before, signing_key=key, sealing_key=arguments.sealing_key), did)
-    writes |= SPEAKERS.put(SpeakerEntry(did, before.signing_key), key)
-    return Changes(writes | KEPT_KEYS.put(None, did) | CLAIMS.put(call.height, did), (KeyRotated(did, call.payer),))
+    writes |= KEY_OWNERS.put(KeyOwnerEntry(did, before.signing_key), key)
+    return StateChanges(
+        writes | KEPT_KEYS.put(None, did) | CLAIMS.put(call.height, did), (KeyRotated(did, call.payer),)
+    )
 
 
-def concerned_members(state: StateReader, patient: bytes) -> set[str]:
+def sponsor_and_custodians(state: StateReader, patient: bytes) -> set[str]:
     """Return a patient's hospital, and the members that have registered records of them."""
-    return {known_patient(state, patient).member, *CUSTODIANS.get(state, patient)}
+    return {require_patient(state, patient).member, *CUSTODIANS.get(state, patient)}
 
 
-def _attesting_member(call: Call, state: StateReader, patient: bytes, *, first: int) -> str:
+def _attesting_member(call: ExecutionContext, state: StateReader, patient: bytes, *, first: int) -> str:
     """Check the members that sign for a patient, from the position ``first`` on. Return the first of them.
 
     One is enough for an unclaimed patient if it holds all their records, because it gains access to nothing new.
@@ -442,8 +449,8 @@ def _attesting_member(call: Call, state: StateReader, patient: bytes, *, first: 
     count = first + (1 if is_alone else 2)
     acting_member(call, state, position=count - 1, count=count)
     other = call.payer if is_alone else _other_member(call, state, first)
-    concerned = concerned_members(state, patient)
-    attesting = {*all_names(other, state), *all_names(call.payer, state)}
+    concerned = sponsor_and_custodians(state, patient)
+    attesting = {*member_and_predecessors(other, state), *member_and_predecessors(call.payer, state)}
     # Attack: members without any relation to a patient appoint somebody who reads for them.
     if not attesting & concerned:
         raise ContractError("identity.other_hospital" if first or is_alone else "guardian.not_concerned", "patient")
@@ -461,7 +468,7 @@ DELEGATES_MAX = 16
 
 
 @rule(Delegate, makes=lambda transaction: transaction.arguments.delegate)
-def delegate(call: Call, state: StateReader) -> Changes:
+def appoint_delegate(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let a person act for the signing patient, in some matters, until a time.
 
     This replaces an earlier delegation to them.
@@ -472,10 +479,12 @@ def delegate(call: Call, state: StateReader) -> Changes:
     if is_recovery_confirmed(state, did, call.time_ms):
         raise ContractError("recovery.under_way")
     writes = _delegated(call, state, did, arguments)
-    return Changes(writes, (DelegationMade(did, arguments.delegate, arguments.scopes, arguments.until_s),))
+    return StateChanges(writes, (DelegationMade(did, arguments.delegate, arguments.scopes, arguments.until_s),))
 
 
-def _delegated(call: Call, state: StateReader, patient: bytes, arguments: Delegate | AppointGuardian) -> Writes:
+def _delegated(
+    call: ExecutionContext, state: StateReader, patient: bytes, arguments: Delegate | AppointGuardian
+) -> Writes:
     """Return the writes that let a person act for a patient.
 
     Raises:
@@ -522,17 +531,17 @@ def _lacks_delegation(arguments: EndDelegation, state: StateReader) -> bytes | N
 
 
 @rule(EndDelegation, lacks=_lacks_delegation)
-def end_delegation(call: Call, state: StateReader) -> Changes:
+def end_delegation(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End a delegation. The patient signs, or the delegate."""
     arguments: EndDelegation = call.arguments
     did, _ = signing_person(call, state)
     if did not in (arguments.patient, arguments.delegate):
         raise ContractError("delegation.not_yours", "signers")
     writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
-    return Changes(writes, (DelegationEnded(arguments.patient, arguments.delegate, did),))
+    return StateChanges(writes, (DelegationEnded(arguments.patient, arguments.delegate, did),))
 
 
-def _ended_delegation(call: Call, state: StateReader, patient: bytes, delegate_did: bytes) -> Writes:
+def _ended_delegation(call: ExecutionContext, state: StateReader, patient: bytes, delegate_did: bytes) -> Writes:
     """Return the writes that end a person's right to act for a patient.
 
     Raises:
@@ -550,7 +559,9 @@ def _ended_delegation(call: Call, state: StateReader, patient: bytes, delegate_d
     )
 
 
-def _without_guardian(call: Call, state: StateReader, patient: bytes, did: bytes, *, is_former: bool) -> Writes:
+def _without_guardian(
+    call: ExecutionContext, state: StateReader, patient: bytes, did: bytes, *, is_former: bool
+) -> Writes:
     """Return the writes after which a person is no guardian: a former one, or else somebody with a new delegation."""
     attested = GUARDIANS.get(state, patient, did)
     writes = GUARDIANS.put(None, patient, did) if attested else {}
@@ -569,7 +580,7 @@ def _without_guardian(call: Call, state: StateReader, patient: bytes, did: bytes
 
 
 @rule(AppointGuardian)
-def appoint_guardian(call: Call, state: StateReader) -> Changes:
+def appoint_guardian(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let a guardian act for a patient. The service keys of two members sign, and one of them must know the patient."""
     arguments: AppointGuardian = call.arguments
     other = _attesting_member(call, state, arguments.patient, first=0)
@@ -583,10 +594,10 @@ def appoint_guardian(call: Call, state: StateReader) -> Changes:
     event = GuardianAppointed(
         arguments.patient, arguments.delegate, call.payer, other, arguments.scopes, arguments.until_s
     )
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
-def _other_member(call: Call, state: StateReader, position: int) -> str:
+def _other_member(call: ExecutionContext, state: StateReader, position: int) -> str:
     """Return the member whose current service key signed at a position; the payer's signed last."""
     signer = call.signers[position]
     key = MEMBER_KEYS.get(state, signer)
@@ -597,14 +608,16 @@ def _other_member(call: Call, state: StateReader, position: int) -> str:
 
 
 @rule(EndGuardianship)
-def end_guardianship(call: Call, state: StateReader) -> Changes:
+def end_guardianship(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End a guardian's rights. The service key of one of the two members that attested the guardian signs."""
     arguments: EndGuardianship = call.arguments
     acting_member(call, state, position=0, count=1)
-    if not {*all_names(call.payer, state)} & {*GUARDIANS.get(state, arguments.patient, arguments.delegate)}:
+    if not {*member_and_predecessors(call.payer, state)} & {
+        *GUARDIANS.get(state, arguments.patient, arguments.delegate)
+    }:
         raise ContractError("guardian.not_found", "delegate")
     writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
-    return Changes(writes, (GuardianshipEnded(arguments.patient, arguments.delegate, call.payer),))
+    return StateChanges(writes, (GuardianshipEnded(arguments.patient, arguments.delegate, call.payer),))
 
 
 # --- Links ------------------------------------------------------------------------------------------------------------
@@ -615,7 +628,7 @@ def end_guardianship(call: Call, state: StateReader) -> Changes:
 LINKS_MAX = 8
 
 
-class LinkEntry(Entry, frozen=True):
+class LinkEntry(StateEntry, frozen=True):
     """A link of a patient: the same message for each reader, in an order that reveals nothing."""
 
     link: bytes
@@ -627,7 +640,7 @@ LINKS = Table(Key("links").by_id("patient"), tuple[LinkEntry, ...], "A patient's
 
 
 @rule(LinkIdentity)
-def link(call: Call, state: StateReader) -> Changes:
+def link_identity(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Store a patient's message about another DID. Only its readers can decrypt it."""
     arguments: LinkIdentity = call.arguments
     did, _ = signing_patient(call, state)
@@ -635,11 +648,11 @@ def link(call: Call, state: StateReader) -> Changes:
     if len(links) >= LINKS_MAX:
         raise ContractError("link.too_many", "signers", most=LINKS_MAX)
     made = LinkEntry(derived_id(call.tx_id), arguments.sealed, call.time_ms)
-    return Changes(LINKS.put((*links, made), did), (IdentityLinked(made.link, did),))
+    return StateChanges(LINKS.put((*links, made), did), (IdentityLinked(made.link, did),))
 
 
 @rule(UnlinkIdentity)
-def unlink(call: Call, state: StateReader) -> Changes:
+def unlink_identity(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End a link. From now on, no member treats the two DIDs as one patient."""
     arguments: UnlinkIdentity = call.arguments
     did, _ = signing_patient(call, state)
@@ -647,14 +660,14 @@ def unlink(call: Call, state: StateReader) -> Changes:
     left = tuple(each for each in links if each.link != arguments.link)
     if left == links:
         raise ContractError("link.not_found", "link")
-    return Changes(LINKS.put(left or None, did), (IdentityUnlinked(arguments.link, did),))
+    return StateChanges(LINKS.put(left or None, did), (IdentityUnlinked(arguments.link, did),))
 
 
 # --- Changing hospital ------------------------------------------------------------------------------------------------
 
 
 @rule(ChooseMember)
-def choose_member(call: Call, state: StateReader) -> Changes:
+def change_patient_hospital(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Make another member a patient's hospital. The patient or a delegate signs, then that member's service key.
 
     The old hospital need not agree, or exist. It keeps the records that it has.
@@ -672,14 +685,14 @@ def choose_member(call: Call, state: StateReader) -> Changes:
     if SEALED_RULES.get(state, did) is not None:
         listing = listing or (patient.member,)
         if not any(acts_for(call.payer, member, state) for member in listing):
-            writes, listing = writes | listed_at(state, did, call.payer, call.height), (*listing, call.payer)
+            writes, listing = writes | index_sealed_rule(state, did, call.payer, call.height), (*listing, call.payer)
     before = (patient.member, *(member for member in moves.before if member != call.payer))
     writes |= PATIENT_MOVES.put(PatientMoves(before, listing), did)
-    return Changes(writes, (PatientMoved(did, call.payer, patient.member, delegate),))
+    return StateChanges(writes, (PatientMoved(did, call.payer, patient.member, delegate),))
 
 
 @rule(Follow)
-def follow(call: Call, state: StateReader) -> Changes:
+def extend_grants_after_move(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Extend everything that a patient has granted a practitioner by name to the practitioner's new hospital."""
     arguments: Follow = call.arguments
     did, _, delegate = acting_patient(call, state, arguments.patient, "consent")
@@ -692,4 +705,4 @@ def follow(call: Call, state: StateReader) -> Changes:
     if person.member != arguments.member:
         raise ContractError("identity.moved", "member")
     event = PractitionerFollowed(did, arguments.practitioner, person.member, delegate)
-    return Changes(FOLLOWED.put(move.number, did, arguments.practitioner), (event,))
+    return StateChanges(FOLLOWED.put(move.number, did, arguments.practitioner), (event,))

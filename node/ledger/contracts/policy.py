@@ -47,12 +47,12 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     is_partial: bool = False
     marks: tuple[bytes, ...] = ()
 
-    def without_doubts(self) -> "RecordFacts":
+    def without_uncertain_links(self) -> "RecordFacts":
         """Return the facts with only the wholes and parts that are certain."""
         return replace(self, together=tuple(each for each in self.together if each not in self.doubtful), doubtful=())
 
 
-class Aspects:
+class RecordAspects:
     """The aspects of a record as a bit mask: each category together with each label, and the record as a whole.
 
     So one comparison with a provision is enough to find all matching aspects.
@@ -137,7 +137,7 @@ _DIFFERENCES = {
 _PLURALS = {"study": "studies"}
 
 
-class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """An access request for the policy: who wants to do what with which record, for what purpose, and when.
 
     If a member acts by itself, ``practitioner`` is None and ``role`` is empty. ``role`` has the form of provisions,
@@ -164,14 +164,14 @@ class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     time_s: int
     care_teams: tuple[bytes, ...] = ()
     study: bytes | None = None
-    aspects: Aspects | None = None
+    aspects: RecordAspects | None = None
     wider_purposes: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
     asleep_until_ms: int = 0
     excluded_delegates: tuple[bytes, ...] = ()
 
     @classmethod
-    def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> "Request":
+    def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> "PolicyRequest":
         """Return the request of a member that acts by itself, still without a record."""
         return cls(
             practitioner=None,
@@ -186,7 +186,7 @@ class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             time_s=time_s,
         )
 
-    def of_colleague(self) -> "Request":
+    def of_colleague(self) -> "PolicyRequest":
         """Return the same request by somebody whom no consent names, with the same hospital and role."""
         return replace(self, practitioner=None, care_teams=())
 
@@ -195,11 +195,11 @@ class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         """All categories of the record, as far as they are known."""
         return {self.category} if self.aspects is None else {self.category, *self.aspects.categories}
 
-    def by(self, known: RecordFacts) -> "Request":
+    def with_facts(self, known: RecordFacts) -> "PolicyRequest":
         """Return this request for a decision with everything that is known of the record."""
-        return replace(self, aspects=Aspects(known, self.category, self.tags))
+        return replace(self, aspects=RecordAspects(known, self.category, self.tags))
 
-    def at_holder(self, known: RecordFacts | None) -> list["Request"]:
+    def at_holder(self, known: RecordFacts | None) -> list["PolicyRequest"]:
         """Return the further requests that a record's holder decides. The patient's consents must permit all of them.
 
         The first has everything that is ``known`` of the record. The second also counts the purposes above this one,
@@ -210,22 +210,22 @@ class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         if known is None:
             return [replace(self, wider_purposes=wider)] if wider or self.excluded_delegates else []
         if not (wider or known.together or known.suspected or known.marks):
-            return [self.by(known)]
+            return [self.with_facts(known)]
         records, tags = (*self.records, *known.together), (*self.tags, *known.suspected)
         return [
-            self.by(replace(known, marks=())),
-            replace(self, records=records, tags=tags, wider_purposes=wider).by(known),
+            self.with_facts(replace(known, marks=())),
+            replace(self, records=records, tags=tags, wider_purposes=wider).with_facts(known),
         ]
 
 
-def days_of(year: int, day: int = 0) -> tuple[int, int]:
+def day_range(year: int, day: int = 0) -> tuple[int, int]:
     """Return the earliest and the latest day (20261103) of a record, from its year or its day. 0 means unknown."""
     if day:
         return day, day
     return (year * 10_000 + 101, year * 10_000 + 1231) if year else UNDATED
 
 
-class Decision(msgspec.Struct, frozen=True, gc=False):
+class PolicyDecision(msgspec.Struct, frozen=True, gc=False):
     """The decision, the consent and the provision that decided, and the last second of the permission.
 
     ``path`` leads to the provision, counted from 1 at each level: () is the consent's root, and (2, 1) is the first
@@ -244,20 +244,22 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
         return "ok" if self.is_permitted else "consent.denied"
 
 
-OWN = Decision(True, "own")
+OWN = PolicyDecision(True, "own")
 BECAUSE_OWN = "patients may always read their own records"
-UNCOVERED = Decision(False, "uncovered")
-EMERGENCY = Decision(True, "emergency")
-CLAIM = Decision(True, "granted", BY_CLAIM)
+UNCOVERED = PolicyDecision(False, "uncovered")
+EMERGENCY = PolicyDecision(True, "emergency")
+CLAIM = PolicyDecision(True, "granted", BY_CLAIM)
 
 
-def decide(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request, spent: Container[bytes] = ()) -> Decision:
+def evaluate_consents(
+    consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest, spent: Container[bytes] = ()
+) -> PolicyDecision:
     """Decide one request by a patient's consents and exclusions, given with their ids.
 
     ``spent`` are the consents whose limits this practitioner has reached. If several grants permit, the first one
     without limits is chosen, so that no use is wasted; otherwise the first.
     """
-    granted: Decision | None = None
+    granted: PolicyDecision | None = None
     is_limited, is_narrowed = True, False
     refused = UNCOVERED
     for consent, entry in consents:
@@ -276,22 +278,25 @@ def decide(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request, spe
         _, effect, path, end_s = found
         if entry.is_exclusion:
             if effect == "deny":
-                return Decision(False, "excluded", consent, path)
+                return PolicyDecision(False, "excluded", consent, path)
         elif effect == "deny":
-            refused, is_narrowed = Decision(False, "narrowed", consent, path), True
+            refused, is_narrowed = PolicyDecision(False, "narrowed", consent, path), True
         elif entry.delegate in request.excluded_delegates:
-            refused = Decision(False, "hidden", consent, path)
+            refused = PolicyDecision(False, "hidden", consent, path)
         elif consent in spent:
-            refused = Decision(False, "spent", consent, path)
+            refused = PolicyDecision(False, "spent", consent, path)
         elif granted is None or (is_limited and not has_limits(entry)):
-            granted = Decision(True, "granted", consent, path, end_s)
+            granted = PolicyDecision(True, "granted", consent, path, end_s)
             is_limited = has_limits(entry)
     return granted or refused
 
 
 def decide_as_holder(
-    consents: Sequence[tuple[bytes, ConsentEntry]], request: Request, known: RecordFacts | None, ledgers: Decision
-) -> Decision:
+    consents: Sequence[tuple[bytes, ConsentEntry]],
+    request: PolicyRequest,
+    known: RecordFacts | None,
+    ledgers: PolicyDecision,
+) -> PolicyDecision:
     """Decide as a record's holder does, after the ledger has decided. The result is never less strict.
 
     All consents count, not only the one that the ledger chose: it may be too narrow for what is ``known``. Other
@@ -303,19 +308,25 @@ def decide_as_holder(
         if not decision.is_permitted:
             break
         # One grant must permit all requests. Otherwise a grant for a part would lift a denial of its whole.
-        counted = [each for each in counted if each[1].is_exclusion or decide([each], before).is_permitted]
-        decision = decide_emergency(consents, stricter) if ledgers is EMERGENCY else decide(counted, stricter)
+        counted = [each for each in counted if each[1].is_exclusion or evaluate_consents([each], before).is_permitted]
+        decision = (
+            decide_emergency(consents, stricter) if ledgers is EMERGENCY else evaluate_consents(counted, stricter)
+        )
         if decision.consent == BY_TREATMENT:
-            decision = decide(for_treatment(consents, stricter), stricter)
+            decision = evaluate_consents(consents_deciding_treatment(consents, stricter), stricter)
     return decision
 
 
-def for_treatment(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request) -> list[tuple[bytes, ConsentEntry]]:
+def consents_deciding_treatment(
+    consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest
+) -> list[tuple[bytes, ConsentEntry]]:
     """Return what decides whether a treatment permits a request: the treatment, exclusions, and grants that deny it."""
     return [
         (name, entry)
         for name, entry in consents
-        if name == BY_TREATMENT or entry.is_exclusion or decide([(name, entry)], request).reason == "narrowed"
+        if name == BY_TREATMENT
+        or entry.is_exclusion
+        or evaluate_consents([(name, entry)], request).reason == "narrowed"
     ]
 
 
@@ -324,14 +335,14 @@ def has_limits(entry: ConsentEntry) -> bool:
     return entry.uses is not None or entry.records_max is not None
 
 
-def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request) -> Decision:
+def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: PolicyRequest) -> PolicyDecision:
     """Decide a request in an emergency. It needs no grant, and only exclusions that include emergencies apply."""
     shut = [(consent, entry) for consent, entry in consents if entry.is_exclusion and entry.emergency]
-    decision = decide(shut, request)
+    decision = evaluate_consents(shut, request)
     return EMERGENCY if decision is UNCOVERED else decision
 
 
-def _strictest(root: Provision, request: Request, aspects: Aspects) -> _Found | None:
+def _strictest(root: Provision, request: PolicyRequest, aspects: RecordAspects) -> _Found | None:
     """Return the decision of one consent about all aspects of a record.
 
     A denial if it denies any aspect, a permit if it permits all.
@@ -352,8 +363,8 @@ def _strictest(root: Provision, request: Request, aspects: Aspects) -> _Found | 
 
 def _match(
     provision: Provision,
-    request: Request,
-    aspects: Aspects,
+    request: PolicyRequest,
+    aspects: RecordAspects,
     bits: int,
     path: tuple[int, ...],
     end_s: int | None,
@@ -375,10 +386,10 @@ def _match(
         _match(child, request, aspects, bits, (*path, place), end_s, found)
 
 
-def _deciding(provision: Provision, request: Request) -> _Found | None:
+def _deciding(provision: Provision, request: PolicyRequest) -> _Found | None:
     # For each aspect, keep the deepest match with its effect, path and earliest end. At equal depth, keep the first
     # denial, or else the first.
-    if difference(provision, request):
+    if first_mismatch(provision, request):
         return None
     best: _Found = (0, provision.effect, (), provision.period.end)
     for place, child in enumerate(provision.provisions, start=1):
@@ -397,7 +408,7 @@ def _earlier(one: int | None, other: int | None) -> int | None:
     return min(one, other)
 
 
-def difference(provision: Provision, request: Request) -> str:
+def first_mismatch(provision: Provision, request: PolicyRequest) -> str:
     """Return the first criterion of a provision, without its parents, that does not match a request.
 
     Empty if all match.
@@ -414,7 +425,7 @@ def difference(provision: Provision, request: Request) -> str:
     return "" if _is_of_days(provision, request.days, certainly=provision.effect == "deny") else "day"
 
 
-def _differs_for_all(provision: Provision, request: Request) -> str:
+def _differs_for_all(provision: Provision, request: PolicyRequest) -> str:
     """Return the first criterion of a provision that matches no aspect of the record."""
     period = provision.period
     if (period.end is not None and request.time_s > period.end) or (
@@ -432,7 +443,7 @@ def _differs_for_all(provision: Provision, request: Request) -> str:
     return "record" if is_other else ""
 
 
-def _is_for(provision: Provision, request: Request) -> bool:
+def _is_for(provision: Provision, request: PolicyRequest) -> bool:
     if request.practitioner in provision.practitioners or request.member in provision.members:
         return True
     if request.role in provision.roles or request.study in provision.studies:
@@ -460,7 +471,9 @@ def _is_of_days(provision: Provision, days: tuple[int, int], *, certainly: bool)
     return latest >= first and earliest <= last
 
 
-def explain(decision: Decision, consents: Sequence[tuple[bytes, ConsentEntry]], request: Request) -> str:
+def explain_decision(
+    decision: PolicyDecision, consents: Sequence[tuple[bytes, ConsentEntry]], request: PolicyRequest
+) -> str:
     """Explain a decision in words. Only the patient and their delegates may see this."""
     if decision.reason == "own":
         return BECAUSE_OWN
@@ -482,10 +495,10 @@ def explain(decision: Decision, consents: Sequence[tuple[bytes, ConsentEntry]], 
     return f"{where}, {verbs[decision.reason]}: {_describe(_provision_at(entry.provision, decision.path))}"
 
 
-def _why_uncovered(consents: Sequence[tuple[bytes, ConsentEntry]], request: Request) -> str:
+def _why_uncovered(consents: Sequence[tuple[bytes, ConsentEntry]], request: PolicyRequest) -> str:
     reasons = [
         f"{'the treatment' if consent == BY_TREATMENT else IdKind.CONSENT.id(consent)} "
-        f"{_DIFFERENCES[difference(entry.provision, request) or 'kind']}"
+        f"{_DIFFERENCES[first_mismatch(entry.provision, request) or 'kind']}"
         for consent, entry in consents
         if not entry.is_exclusion and entry.ended_ms is None
     ]
@@ -529,11 +542,11 @@ def _describe(provision: Provision) -> str:
         if count:
             parts.append(f"{count} {word if count == 1 else _PLURALS.get(word, f'{word}s')}")
     if provision.days.start is not None or provision.days.end is not None:
-        first, last = show_day(provision.days.start), show_day(provision.days.end)
+        first, last = format_day_number(provision.days.start), format_day_number(provision.days.end)
         parts.append(f"records of {first or '...'} to {last or '...'}")
     return "; ".join(parts)
 
 
-def show_day(day: int | None) -> str | None:
+def format_day_number(day: int | None) -> str | None:
     """Write a day such as 20261103 as 2026-11-03. An open end is None."""
     return None if day is None else f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}"

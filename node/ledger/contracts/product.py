@@ -95,15 +95,22 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.signatures import is_sound_signing_key
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.entries import acts_for, are_one, load_member
-from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, missing, rule
+from node.ledger.contracts.entries import acts_for, are_same_member, load_member
+from node.ledger.contracts.rule import (
+    ContractError,
+    ExecutionContext,
+    StateChanges,
+    StateOverlay,
+    missing_entry_finder,
+    rule,
+)
 from node.ledger.contracts.signers import acting_member
 
 # --- Commissioning ----------------------------------------------------------------------------------------------------
 
 
 @rule(Commission, makes=lambda transaction: lot_id(transaction.arguments.gtin, transaction.arguments.lot))
-def commission(call: Call, state: StateReader) -> Changes:
+def commission(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Register new units of a lot. They are in one open holding of the maker."""
     arguments: Commission = call.arguments
     member = acting_member(call, state, position=0, count=1)
@@ -144,16 +151,16 @@ def commission(call: Call, state: StateReader) -> Changes:
         others = LOT_SERIES.get(state, lot) if LOTS.get(state, lot) else 0
         writes |= {} if others is None else LOT_SERIES.put(others + 1, lot)
     event = UnitsCommissioned(series, holding, member.name, arguments.gtin, arguments.lot, arguments.count)
-    changes = Changes(writes, (event,))
+    changes = StateChanges(writes, (event,))
     return changes if call.version < 3 or LOTS.get(state, lot) else _with_missed_recall(changes, lot, call, state)
 
 
-def _with_missed_recall(changes: Changes, lot: bytes, call: Call, state: StateReader) -> Changes:
+def _with_missed_recall(changes: StateChanges, lot: bytes, call: ExecutionContext, state: StateReader) -> StateChanges:
     """Recall a new lot if it existed before, and one of its sources was recalled since. It keeps its connections."""
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     draft.apply(changes.writes)
     recalls = _inherit_recall(draft, lot, call)
-    return Changes(draft.writes(), (*changes.events, *recalls))
+    return StateChanges(draft.writes(), (*changes.events, *recalls))
 
 
 def _check_prefix(member: str, gtin: str, state: StateReader) -> None:
@@ -166,12 +173,12 @@ def _check_prefix(member: str, gtin: str, state: StateReader) -> None:
 
 
 @rule(Uncommission)
-def uncommission(call: Call, state: StateReader) -> Changes:
+def uncommission(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Remove a series as if it was never made. Its serial numbers can be used again."""
     arguments: Uncommission = call.arguments
-    member, draft = acting_member(call, state, position=0, count=1), Overlay(state)
+    member, draft = acting_member(call, state, position=0, count=1), StateOverlay(state)
     name = arguments.parts[0].series
-    series = known_series(state, name)
+    series = require_series(state, name)
     lot = lot_of(series, state)
     if not acts_for(member.name, lot.member, state):
         raise ContractError("product.not_authority", "signers")
@@ -186,13 +193,13 @@ def uncommission(call: Call, state: StateReader) -> Changes:
     for part in arguments.parts:
         if part.series != name:
             raise ContractError("product.runs", "parts", series=name.hex())
-        take_part(draft, part, (maker,), call)
+        take_units(draft, part, (maker,), call)
         found = joined(found, part.runs)
     if found != (Run(0, series.count),):
         raise ContractError("product.not_all", "parts", count=series.count)
     draft.apply(SERIES.put(None, name))
     _leave_lot(draft, series.lot)
-    return Changes(draft.writes(), (UnitsWithdrawn(name, member.name, lot.gtin, lot.lot, series.count),))
+    return StateChanges(draft.writes(), (UnitsWithdrawn(name, member.name, lot.gtin, lot.lot, series.count),))
 
 
 # --- Dispensing and decommissioning, and undoing both -----------------------------------------------------------------
@@ -208,11 +215,11 @@ _DISPENSED_MAX = 512
 
 
 @rule(Dispense)
-def dispense(call: Call, state: StateReader) -> Changes:
+def dispense(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Dispense one unit to a patient, unless something forbids it in this block."""
     arguments: Dispense = call.arguments
     draft, event = _given_out(arguments, call.time_ms, call, state)
-    series = known_series(state, arguments.series)
+    series = require_series(state, arguments.series)
     lot = lot_of(series, state)
     match _fault(lot, series, arguments.number, call):
         case "recalled":
@@ -221,11 +228,11 @@ def dispense(call: Call, state: StateReader) -> Changes:
             raise ContractError("product.expired", "number")
         case "quarantined":
             raise ContractError("product.quarantined", "number")
-    return Changes(draft.writes(), (event,))
+    return StateChanges(draft.writes(), (event,))
 
 
 @rule(DispenseLate)
-def dispense_late(call: Call, state: StateReader) -> Changes:
+def dispense_late(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record a unit that was dispensed earlier. A recall or quarantine does not stop this: the patient has the unit.
 
     Attack: a holder sells recalled units, and claims that it was offline. So the lot's trail shows each such report.
@@ -234,17 +241,17 @@ def dispense_late(call: Call, state: StateReader) -> Changes:
     if not call.time_s - REPORT_DAYS * 86_400 <= arguments.given_s <= call.time_s + CLOCK_AHEAD_S:
         raise ContractError("product.given_time", "given_s", days=REPORT_DAYS)
     draft, event = _given_out(arguments, min(arguments.given_s * 1000, call.time_ms), call, state)
-    series = known_series(state, arguments.series)
+    series = require_series(state, arguments.series)
     lot = lot_of(series, state)
     if lot.expiry_s < arguments.given_s:
         raise ContractError("product.expired", "number")
     if (fault := _fault(lot, series, arguments.number, call)) is None:
-        return Changes(draft.writes(), (event,))
+        return StateChanges(draft.writes(), (event,))
     warning = UnusableDispensed(arguments.series, arguments.number, lot.gtin, lot.lot, fault, arguments.given_s)
-    return Changes(draft.writes(), (event, warning))
+    return StateChanges(draft.writes(), (event, warning))
 
 
-def _fault(lot: LotEntry, series: SeriesEntry, number: int, call: Call) -> Fault | None:
+def _fault(lot: LotEntry, series: SeriesEntry, number: int, call: ExecutionContext) -> Fault | None:
     """Return why a unit may not be dispensed in this block; None if it may."""
     if lot.level is not None or holds(series.recalled, number):
         return "recalled"
@@ -254,17 +261,17 @@ def _fault(lot: LotEntry, series: SeriesEntry, number: int, call: Call) -> Fault
 
 
 def _given_out(
-    arguments: Dispense | DispenseLate, time_ms: int, call: Call, state: StateReader
-) -> tuple[Overlay, UnitDispensed]:
+    arguments: Dispense | DispenseLate, time_ms: int, call: ExecutionContext, state: StateReader
+) -> tuple[StateOverlay, UnitDispensed]:
     """Move a unit from its holding to a patient, without checking whether it may be used."""
-    keys, draft = _signing_holders(call, state), Overlay(state)
-    known_series(state, arguments.series)
+    keys, draft = _signing_holders(call, state), StateOverlay(state)
+    require_series(state, arguments.series)
     unit = unit_id(arguments.series, arguments.number)
     entry = UNITS.get(state, unit)
     if entry.dispensed is not None:
         raise ContractError("product.already_dispensed", "number", transaction=entry.dispensed.transaction.hex())
-    take_part(draft, Part(arguments.holding, arguments.series, (Run(arguments.number, 1),)), keys, call)
-    holder = outermost(state, _known_holding(state, arguments.holding)).holder
+    take_units(draft, Part(arguments.holding, arguments.series, (Run(arguments.number, 1),)), keys, call)
+    holder = load_outermost_holding(state, _known_holding(state, arguments.holding)).holder
     assert holder is not None, "the outermost holding has a holder"
     given = Dispensing(holder, arguments.patient, call.tx_id, time_ms)
     draft.apply(UNITS.put(replace(entry, dispensed=given, seen=None), unit))
@@ -272,14 +279,14 @@ def _given_out(
 
 
 @rule(TakeBack)
-def take_back(call: Call, state: StateReader) -> Changes:
+def take_back_dispensed_unit(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Take back a dispensed unit at the place that dispensed it.
 
     It stays in quarantine until its maker has verified it.
     """
     arguments: TakeBack = call.arguments
-    keys, draft = _signing_holders(call, state), Overlay(state)
-    series = known_series(state, arguments.series)
+    keys, draft = _signing_holders(call, state), StateOverlay(state)
+    series = require_series(state, arguments.series)
     unit = unit_id(arguments.series, arguments.number)
     entry = UNITS.get(state, unit)
     if entry.dispensed is None or entry.dispensed.holder not in keys:
@@ -289,33 +296,33 @@ def take_back(call: Call, state: StateReader) -> Changes:
     draft.apply(HOLDINGS.put(holding, made) | UNITS.put(replace(entry, dispensed=None), unit))
     event = UnitTakenBack(arguments.series, arguments.number, made)
     if holds(series.quarantined, arguments.number):
-        return Changes(draft.writes(), (event,))
-    told = _put_aside(draft, arguments.series, runs, "returned", None, call, index=1)
-    return Changes(draft.writes(), (event, told))
+        return StateChanges(draft.writes(), (event,))
+    told = _open_quarantine(draft, arguments.series, runs, "returned", None, call, index=1)
+    return StateChanges(draft.writes(), (event, told))
 
 
 @rule(Decommission)
-def decommission(call: Call, state: StateReader) -> Changes:
+def decommission(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Take units out of use permanently, because they were destroyed or will never be used."""
     arguments: Decommission = call.arguments
-    keys, draft, part = _signing_holders(call, state), Overlay(state), arguments.part
-    take_part(draft, part, keys, call)
-    series = known_series(state, part.series)
+    keys, draft, part = _signing_holders(call, state), StateOverlay(state), arguments.part
+    take_units(draft, part, keys, call)
+    series = require_series(state, part.series)
     draft.apply(SERIES.put(replace(series, ended=joined(series.ended, part.runs)), part.series))
     if call.version > 0 and arguments.ending == "decommissioned":
-        holder = outermost(state, _known_holding(state, part.holding)).holder
+        holder = load_outermost_holding(state, _known_holding(state, part.holding)).holder
         assert holder is not None, "the outermost holding has a holder"
         draft.apply(ENDINGS.put(EndingEntry(part, holder, call.time_ms), derived_id(call.tx_id)))
     count = unit_count(part.runs)
-    return Changes(draft.writes(), (UnitsEnded(part.series, part.holding, count, arguments.ending),))
+    return StateChanges(draft.writes(), (UnitsEnded(part.series, part.holding, count, arguments.ending),))
 
 
 @rule(Undo)
-def undo(call: Call, state: StateReader) -> Changes:
+def restore_units_to_stock(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Return units to stock that never left the premises. They need no quarantine."""
     arguments: Undo = call.arguments
-    holder, draft, made = _signing_holders(call, state)[0], Overlay(state), derived_id(call.tx_id)
-    known_series(state, arguments.series)
+    holder, draft, made = _signing_holders(call, state)[0], StateOverlay(state), derived_id(call.tx_id)
+    require_series(state, arguments.series)
     if not is_orderly(arguments.runs):
         raise ContractError("product.runs", "runs")
     if arguments.ending is None:
@@ -325,10 +332,10 @@ def undo(call: Call, state: StateReader) -> Changes:
         sources = (_undo_ending(draft, arguments, holder, call),)
     draft.apply(HOLDINGS.put(_new_holding(holder, arguments.series, arguments.runs, call), made))
     event = UnitsRestored(arguments.series, made, sources, unit_count(arguments.runs))
-    return Changes(draft.writes(), (event,))
+    return StateChanges(draft.writes(), (event,))
 
 
-def _undo_dispensing(draft: Overlay, series: bytes, runs: Runs, holder: bytes, call: Call) -> None:
+def _undo_dispensing(draft: StateOverlay, series: bytes, runs: Runs, holder: bytes, call: ExecutionContext) -> None:
     if unit_count(runs) > _DISPENSED_MAX:
         raise ContractError("product.too_many_units", "runs", most=_DISPENSED_MAX)
     for number in (number for run in runs for number in range(run.first, run.first + run.count)):
@@ -340,7 +347,7 @@ def _undo_dispensing(draft: Overlay, series: bytes, runs: Runs, holder: bytes, c
         draft.apply(UNITS.put(replace(entry, dispensed=None, seen=None), unit))
 
 
-def _undo_ending(draft: Overlay, arguments: Undo, holder: bytes, call: Call) -> bytes:
+def _undo_ending(draft: StateOverlay, arguments: Undo, holder: bytes, call: ExecutionContext) -> bytes:
     assert arguments.ending is not None, "the caller has checked this"
     ending = ENDINGS.get(draft, arguments.ending)
     if ending is None or ending.holder != holder or ending.part.series != arguments.series:
@@ -349,7 +356,7 @@ def _undo_ending(draft: Overlay, arguments: Undo, holder: bytes, call: Call) -> 
         raise ContractError("product.not_ended", "runs")
     _check_in_time(ending.time_ms, call)
     left = replace(ending, part=replace(ending.part, runs=without(ending.part.runs, arguments.runs)))
-    series = known_series(draft, arguments.series)
+    series = require_series(draft, arguments.series)
     restored = replace(series, ended=without(series.ended, arguments.runs))
     draft.apply(
         ENDINGS.put(left if left.part.runs else None, arguments.ending) | SERIES.put(restored, arguments.series)
@@ -357,7 +364,7 @@ def _undo_ending(draft: Overlay, arguments: Undo, holder: bytes, call: Call) -> 
     return ending.part.holding
 
 
-def _check_in_time(time_ms: int, call: Call) -> None:
+def _check_in_time(time_ms: int, call: ExecutionContext) -> None:
     if call.time_ms > time_ms + _UNDO_MS:
         raise ContractError("product.undo_too_late", "runs", days=UNDO_DAYS)
 
@@ -373,17 +380,17 @@ CONTAINERS_MAX = 2048
 
 
 @rule(Pack)
-def pack(call: Call, state: StateReader) -> Changes:
+def pack(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Close units and containers into a new container. From now on, they move together."""
     arguments: Pack = call.arguments
-    keys, draft, made = _signing_holders(call, state), Overlay(state), derived_id(call.tx_id)
-    container = take(draft, arguments.goods, keys, call, made)
+    keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
+    container = take_goods(draft, arguments.goods, keys, call, made)
     draft.apply(HOLDINGS.put(container, made))
-    return Changes(draft.writes(), (GoodsPacked(made, _sources_of(arguments.goods)),))
+    return StateChanges(draft.writes(), (GoodsPacked(made, _sources_of(arguments.goods)),))
 
 
 @rule(Unpack)
-def unpack(call: Call, state: StateReader) -> Changes:
+def unpack(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Open a container. Its content stays where it is, and can be taken out."""
     arguments: Unpack = call.arguments
     keys = _signing_holders(call, state)
@@ -392,11 +399,11 @@ def unpack(call: Call, state: StateReader) -> Changes:
     if not entry.is_closed:
         raise ContractError("product.open", "holding")
     after = replace(entry, is_closed=False, transfer=None, transaction=call.tx_id)
-    return Changes(HOLDINGS.put(after, arguments.holding), (GoodsUnpacked(arguments.holding),))
+    return StateChanges(HOLDINGS.put(after, arguments.holding), (GoodsUnpacked(arguments.holding),))
 
 
 @rule(Ship)
-def ship(call: Call, state: StateReader) -> Changes:
+def ship(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ship goods to the holder of the receiver's key. Nobody can move them until the receiver answers."""
     changes = _shipped(call.arguments, call, state)
     if call.version >= 3 and (lots := unusable_lots(call.arguments.goods, call.time_s, state)):
@@ -405,7 +412,7 @@ def ship(call: Call, state: StateReader) -> Changes:
 
 
 @rule(SendBack)
-def send_back(call: Call, state: StateReader) -> Changes:
+def return_unusable_goods(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ship goods that nobody may use, if their maker or a regulator pays. The ledger does not learn who sends them."""
     changes = _shipped(call.arguments, call, state)
     lots = unusable_lots(call.arguments.goods, call.time_s, state)
@@ -435,7 +442,7 @@ def unusable_lots(goods: Goods, time_s: int, state: StateReader) -> list[LotEntr
             units[stock.series] += stock.runs
     lots: dict[bytes, LotEntry] = {}
     for name, found in units.items():
-        series, runs = known_series(state, name), joined((), tuple(found))
+        series, runs = require_series(state, name), joined((), tuple(found))
         lot = lot_of(series, state)
         is_stopped = meet(series.recalled, runs) or meet(series.quarantined, runs)
         if is_stopped or lot.level is not None or lot.expiry_s < time_s:
@@ -443,21 +450,21 @@ def unusable_lots(goods: Goods, time_s: int, state: StateReader) -> list[LotEntr
     return list(lots.values())
 
 
-def _shipped(arguments: Ship | SendBack, call: Call, state: StateReader) -> Changes:
-    keys, draft, made = _signing_holders(call, state), Overlay(state), derived_id(call.tx_id)
+def _shipped(arguments: Ship | SendBack, call: ExecutionContext, state: StateReader) -> StateChanges:
+    keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
     _check_holder_key(arguments.receiver, "receiver")
     if not call.time_s < arguments.until_s <= call.time_s + ACCEPTANCE_S_MAX:
         raise ContractError("product.acceptance_limit", "until_s", days=ACCEPTANCE_S_MAX // 86_400)
-    shipment = take(draft, arguments.goods, keys, call, made)
+    shipment = take_goods(draft, arguments.goods, keys, call, made)
     until_ms = arguments.until_s * 1000
     transfer = Transfer(arguments.receiver, until_ms)
     on_its_way = replace(shipment, is_closed=False, terms=arguments.terms, transfer=transfer)
     draft.apply(HOLDINGS.put(on_its_way, made))
-    return Changes(draft.writes(), (GoodsShipped(made, _sources_of(arguments.goods), until_ms),))
+    return StateChanges(draft.writes(), (GoodsShipped(made, _sources_of(arguments.goods), until_ms),))
 
 
 @rule(Receive)
-def receive(call: Call, state: StateReader) -> Changes:
+def receive_shipment(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Accept a shipment, or send it back. Only the key to which it was shipped can do this, and only in time."""
     arguments: Receive = call.arguments
     keys = _signing_holders(call, state)
@@ -470,14 +477,14 @@ def receive(call: Call, state: StateReader) -> Changes:
     if arguments.accept:
         after = replace(after, holder=entry.transfer.receiver, since_ms=call.time_ms)
     event = ShipmentAnswered(arguments.holding, arguments.accept)
-    return Changes(HOLDINGS.put(after, arguments.holding), (event,))
+    return StateChanges(HOLDINGS.put(after, arguments.holding), (event,))
 
 
 @rule(Split)
-def split(call: Call, state: StateReader) -> Changes:
+def split_shipment(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Take goods out of a shipment that is in transit. The rest stays in transit."""
     arguments: Split = call.arguments
-    keys, draft, made = _signing_holders(call, state), Overlay(state), derived_id(call.tx_id)
+    keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
     shipment = _known_holding(state, arguments.holding)
     if shipment.transfer is None:
         raise ContractError("product.not_receiver", "holding")
@@ -490,7 +497,7 @@ def split(call: Call, state: StateReader) -> Changes:
     _check_inside(arguments.goods, arguments.holding, state)
     # Only the holder of a holding can take goods out of it. So the signer holds the shipment for this moment.
     draft.apply(HOLDINGS.put(replace(shipment, holder=taker, transfer=None), arguments.holding))
-    taken = take(draft, arguments.goods, (taker,), call, made)
+    taken = take_goods(draft, arguments.goods, (taker,), call, made)
     is_accepted = taker == receiver
     rest = _known_holding(draft, arguments.holding)
     if rest.stock or rest.holdings:
@@ -500,7 +507,7 @@ def split(call: Call, state: StateReader) -> Changes:
         | HOLDINGS.put(replace(taken, is_closed=False, terms=shipment.terms if is_accepted else None), made)
     )
     sources = tuple(dict.fromkeys((arguments.holding, *_sources_of(arguments.goods))))
-    return Changes(draft.writes(), (ShipmentSplit(made, sources, is_accepted),))
+    return StateChanges(draft.writes(), (ShipmentSplit(made, sources, is_accepted),))
 
 
 def _check_inside(goods: Goods, shipment: bytes, state: StateReader) -> None:
@@ -521,10 +528,10 @@ QUARANTINE_DUE_MS = 24 * 3600 * 1000
 
 
 @rule(Quarantine)
-def quarantine(call: Call, state: StateReader) -> Changes:
+def quarantine(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Put units into quarantine. Holders can do this with their own units, makers and regulators with any."""
     arguments: Quarantine = call.arguments
-    series = known_series(state, arguments.series)
+    series = require_series(state, arguments.series)
     member = None
     if arguments.holding is None:
         member = acting_member(call, state, position=0, count=1).name
@@ -532,7 +539,7 @@ def quarantine(call: Call, state: StateReader) -> Changes:
     else:
         keys = _signing_holders(call, state)
         holding = _known_holding(state, arguments.holding)
-        if call.version < 3 or not _is_party(outermost(state, holding, into_closed=True), keys, call):
+        if call.version < 3 or not _is_party(load_outermost_holding(state, holding, into_closed=True), keys, call):
             check_held(state, holding, keys, call)
         if not contain(holding.runs_of(arguments.series), arguments.runs):
             raise ContractError("product.not_holder", "runs")
@@ -540,22 +547,28 @@ def quarantine(call: Call, state: StateReader) -> Changes:
         raise ContractError("product.runs", "runs")
     if meet(series.quarantined, arguments.runs):
         raise ContractError("product.quarantined", "runs")
-    draft = Overlay(state)
-    event = _put_aside(draft, arguments.series, arguments.runs, arguments.reason, member, call)
-    return Changes(draft.writes(), (event,))
+    draft = StateOverlay(state)
+    event = _open_quarantine(draft, arguments.series, arguments.runs, arguments.reason, member, call)
+    return StateChanges(draft.writes(), (event,))
 
 
-def _is_party(shipment: HoldingEntry, keys: tuple[bytes, ...], call: Call) -> bool:
+def _is_party(shipment: HoldingEntry, keys: tuple[bytes, ...], call: ExecutionContext) -> bool:
     """Tell whether a holding is in transit from or to one of these keys. They are the first to learn of a loss."""
     transfer = shipment.on_its_way(call.time_ms)
     return transfer is not None and (transfer.receiver in keys or shipment.holder in keys)
 
 
-def _put_aside(
-    draft: Overlay, series: bytes, runs: tuple[Run, ...], reason: Reason, member: str | None, call: Call, index: int = 0
+def _open_quarantine(
+    draft: StateOverlay,
+    series: bytes,
+    runs: tuple[Run, ...],
+    reason: Reason,
+    member: str | None,
+    call: ExecutionContext,
+    index: int = 0,
 ) -> UnitsQuarantined:
     """Open a quarantine as the ``index``-th thing that the transaction creates. No unit may already be in one."""
-    made, before = derived_id(call.tx_id, index), known_series(draft, series)
+    made, before = derived_id(call.tx_id, index), require_series(draft, series)
     due_ms = call.time_ms + QUARANTINE_DUE_MS
     entry = QuarantineEntry(
         series=series,
@@ -575,14 +588,14 @@ def _put_aside(
 
 
 @rule(Resolve)
-def resolve(call: Call, state: StateReader) -> Changes:
+def resolve_quarantine(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Decide about units in quarantine. Cleared units can be dispensed again, illegitimate ones never."""
     arguments: Resolve = call.arguments
     member = acting_member(call, state, position=0, count=1)
     entry = QUARANTINES.get(state, arguments.quarantine)
     if entry is None:
         raise ContractError("product.no_quarantine", "quarantine")
-    series = known_series(state, entry.series)
+    series = require_series(state, entry.series)
     _check_authority(lot_of(series, state), member.name, state)
     if entry.finding is not None:
         raise ContractError("product.resolved", "quarantine", finding=entry.finding)
@@ -592,11 +605,11 @@ def resolve(call: Call, state: StateReader) -> Changes:
         left = replace(series, quarantined=without(series.quarantined, entry.runs))
         writes |= SERIES.put(left, entry.series)
     event = QuarantineResolved(arguments.quarantine, entry.series, arguments.finding, member.name)
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
 @rule(ExposeSerial)
-def expose_serial(call: Call, state: StateReader) -> Changes:
+def report_duplicate_serial(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Prove that two units of one product have the same serial number.
 
     Both go into quarantine, because one may be a copy.
@@ -611,18 +624,18 @@ def expose_serial(call: Call, state: StateReader) -> Changes:
     lots = [_lot_at(place, arguments.serial, state) for place in places]
     if lots[0].gtin != lots[1].gtin:
         raise ContractError("product.not_double", "second", gtin=lots[1].gtin)
-    draft, events = Overlay(state), []
+    draft, events = StateOverlay(state), []
     for index, place in enumerate(places):
-        if not holds(known_series(draft, place.series).quarantined, place.number):
+        if not holds(require_series(draft, place.series).quarantined, place.number):
             runs = (Run(place.number, 1),)
-            events.append(_put_aside(draft, place.series, runs, "serial-twice", member, call, index))
+            events.append(_open_quarantine(draft, place.series, runs, "serial-twice", member, call, index))
     if not events:
         raise ContractError("product.quarantined", "first")
-    return Changes(draft.writes(), tuple(events))
+    return StateChanges(draft.writes(), tuple(events))
 
 
 def _lot_at(place: SerialPosition, serial: str, state: StateReader) -> LotEntry:
-    series = known_series(state, place.series)
+    series = require_series(state, place.series)
     leaf = list_tree.leaf_hash(serial.encode())
     try:
         is_there = list_tree.root_from_path(leaf, place.number, series.count, place.path) == series.root
@@ -634,14 +647,14 @@ def _lot_at(place: SerialPosition, serial: str, state: StateReader) -> LotEntry:
 
 
 @rule(Scan)
-def scan(call: Call, state: StateReader) -> Changes:
+def report_scan(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Report that somebody has a unit in hand. If this contradicts an earlier report, the unit goes into quarantine.
 
     Units only move between members by shipments, which the ledger knows. If somebody has a unit that is elsewhere
     according to the ledger, one of the two is a copy.
     """
     arguments: Scan = call.arguments
-    series = known_series(state, arguments.series)
+    series = require_series(state, arguments.series)
     if arguments.number >= series.count:
         raise ContractError("product.runs", "number", count=series.count)
     since_ms = None
@@ -652,26 +665,26 @@ def scan(call: Call, state: StateReader) -> Changes:
         key, since_ms = _in_hand(arguments, _signing_holders(call, state), call, state)
         seen = Sighting(key, None, call.time_ms)
     unit = unit_id(arguments.series, arguments.number)
-    entry, draft = UNITS.get(state, unit), Overlay(state)
+    entry, draft = UNITS.get(state, unit), StateOverlay(state)
     events: tuple[UnitScanned | UnitsQuarantined, ...] = (UnitScanned(arguments.series, arguments.number, seen.member),)
     is_ended = holds(series.ended, arguments.number)
     is_double = is_ended or (entry.dispensed is None and _contradict(entry.seen, seen, since_ms, state))
     if is_double and not holds(series.quarantined, arguments.number):
         runs = (Run(arguments.number, 1),)
-        told = _put_aside(draft, arguments.series, runs, "scanned-twice", seen.member, call)
+        told = _open_quarantine(draft, arguments.series, runs, "scanned-twice", seen.member, call)
         events = (*events, told)
         entry = replace(entry, doubled=told.quarantine)
     draft.apply(UNITS.put(replace(entry, seen=seen), unit))
-    return Changes(draft.writes(), events)
+    return StateChanges(draft.writes(), events)
 
 
-def _in_hand(arguments: Scan, keys: tuple[bytes, ...], call: Call, state: StateReader) -> tuple[bytes, int]:
+def _in_hand(arguments: Scan, keys: tuple[bytes, ...], call: ExecutionContext, state: StateReader) -> tuple[bytes, int]:
     """Return the key of the person who has a unit in hand, as its holder or as its next receiver, and since when."""
     assert arguments.holding is not None, "only a holder names a holding"
     holding = _known_holding(state, arguments.holding)
     if not holds(holding.runs_of(arguments.series), arguments.number):
         raise ContractError("product.not_holder", "number")
-    outer = outermost(state, holding, into_closed=True)
+    outer = load_outermost_holding(state, holding, into_closed=True)
     transfer = outer.on_its_way(call.time_ms)
     if transfer is not None and transfer.receiver in keys:
         return transfer.receiver, call.time_ms
@@ -690,7 +703,7 @@ def _contradict(before: Sighting | None, now: Sighting, since_ms: int | None, st
         return False
     if now.holder is not None:
         return since_ms is None or since_ms <= before.time_ms
-    return before.member is None or now.member is None or not are_one(before.member, now.member, state)
+    return before.member is None or now.member is None or not are_same_member(before.member, now.member, state)
 
 
 # --- Recalls, and lots that come from other lots ----------------------------------------------------------------------
@@ -703,8 +716,8 @@ DIRECT_SOURCES_MAX = 256
 """Each correction of a source adds a source to a lot. This bounds the lot's entry."""
 
 
-@rule(Recall, lacks=missing(LOTS, lambda call: lot_id(call.gtin, call.lot)))
-def recall(call: Call, state: StateReader) -> Changes:
+@rule(Recall, lacks=missing_entry_finder(LOTS, lambda call: lot_id(call.gtin, call.lot)))
+def recall(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Recall a lot, or some of its units. From this block on, nobody can dispense them."""
     arguments: Recall = call.arguments
     member = acting_member(call, state, position=0, count=1)
@@ -720,24 +733,24 @@ def recall(call: Call, state: StateReader) -> Changes:
         if entry.level is not None and entry.level <= arguments.level:
             raise ContractError("product.already_recalled", "level")
         after = replace(entry, level=arguments.level, recaller=member.name, recalled_ms=call.time_ms)
-        draft = Overlay(state)
+        draft = StateOverlay(state)
         draft.apply(LOTS.put(after, lot))
         derived = _pass_recall_on(draft, after, lot, call) if call.version >= 3 else []
-        return Changes(draft.writes(), (event, *derived))
-    series = known_series(state, arguments.series)
+        return StateChanges(draft.writes(), (event, *derived))
+    series = require_series(state, arguments.series)
     if series.lot != lot or not arguments.runs or not is_orderly(arguments.runs):
         raise ContractError("product.runs", "runs", series=arguments.series.hex())
     if contain(series.recalled, arguments.runs):
         raise ContractError("product.already_recalled", "runs")
     recalled = replace(series, recalled=joined(series.recalled, arguments.runs))
-    return Changes(SERIES.put(recalled, arguments.series), (event,))
+    return StateChanges(SERIES.put(recalled, arguments.series), (event,))
 
 
 @rule(Derive)
-def derive(call: Call, state: StateReader) -> Changes:
+def link_source_lots(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Connect a lot with the lots that it was made from. If one of them is already recalled, it is recalled too."""
     arguments: Derive = call.arguments
-    member, draft = acting_member(call, state, position=0, count=1).name, Overlay(state)
+    member, draft = acting_member(call, state, position=0, count=1).name, StateOverlay(state)
     lot = LOTS.get(state, arguments.lot)
     if lot is None:
         raise ContractError("product.no_lot", "lot")
@@ -748,15 +761,15 @@ def derive(call: Call, state: StateReader) -> Changes:
         raise ContractError("product.no_lot", "sources")
     _connect(draft, member, arguments.sources, arguments.lot, (), state)
     recalls = _inherit_recall(draft, arguments.lot, call)
-    return Changes(draft.writes(), (LotDerived(member, lot.gtin, lot.lot, arguments.sources), *recalls))
+    return StateChanges(draft.writes(), (LotDerived(member, lot.gtin, lot.lot, arguments.sources), *recalls))
 
 
 @rule(CorrectLot)
-def correct_lot(call: Call, state: StateReader) -> Changes:
+def correct_lot(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Move a series to another lot. Its units stay recalled, and later recalls of their sources still reach them."""
     arguments: CorrectLot = call.arguments
-    member, draft = acting_member(call, state, position=0, count=1).name, Overlay(state)
-    series = known_series(state, arguments.series)
+    member, draft = acting_member(call, state, position=0, count=1).name, StateOverlay(state)
+    series = require_series(state, arguments.series)
     old = lot_of(series, state)
     _check_maker_of_lot(old, member, state)
     name = lot_id(old.gtin, arguments.lot)
@@ -785,10 +798,10 @@ def correct_lot(call: Call, state: StateReader) -> Changes:
     recalls = [LotRecalled(member, new.gtin, new.lot, arguments.series, min(levels))] if levels else []
     _connect(draft, member, SOURCE_LOTS.get(state, series.lot), name, DERIVED_LOTS.get(state, series.lot), state)
     recalls += _inherit_recall(draft, name, call)
-    return Changes(draft.writes(), (LotCorrected(arguments.series, member, old.gtin, old.lot, new.lot), *recalls))
+    return StateChanges(draft.writes(), (LotCorrected(arguments.series, member, old.gtin, old.lot, new.lot), *recalls))
 
 
-def _leave_lot(draft: Overlay, name: bytes) -> None:
+def _leave_lot(draft: StateOverlay, name: bytes) -> None:
     """Count one series less in a lot. Remove the lot with its last series, unless it is recalled."""
     count, lot = LOT_SERIES.get(draft, name), LOTS.get(draft, name)
     if count is not None and lot is not None:
@@ -797,7 +810,7 @@ def _leave_lot(draft: Overlay, name: bytes) -> None:
             draft.apply(LOTS.put(None, name))
 
 
-def _pass_recall_on(draft: Overlay, source: LotEntry, name: bytes, call: Call) -> list[LotRecalled]:
+def _pass_recall_on(draft: StateOverlay, source: LotEntry, name: bytes, call: ExecutionContext) -> list[LotRecalled]:
     """Give the recall of ``source`` to a lot, and to all lots that were made from it, directly or in steps."""
     assert source.level is not None, "the source is recalled"
     assert source.recaller is not None, "the source is recalled"
@@ -811,7 +824,7 @@ def _pass_recall_on(draft: Overlay, source: LotEntry, name: bytes, call: Call) -
     return events
 
 
-def _inherit_recall(draft: Overlay, name: bytes, call: Call) -> list[LotRecalled]:
+def _inherit_recall(draft: StateOverlay, name: bytes, call: ExecutionContext) -> list[LotRecalled]:
     """Give the most severe recall among a lot and its origins to the lot, and to all lots that were made from it.
 
     Raises:
@@ -829,7 +842,12 @@ def _check_maker_of_lot(lot: LotEntry, member: str, state: StateReader) -> None:
 
 
 def _connect(
-    draft: Overlay, member: str, sources: Iterable[bytes], name: bytes, products: Iterable[bytes], before: StateReader
+    draft: StateOverlay,
+    member: str,
+    sources: Iterable[bytes],
+    name: bytes,
+    products: Iterable[bytes],
+    before: StateReader,
 ) -> None:
     """Record that a lot of ``member`` was made from ``sources``, and ``products`` from it.
 
@@ -848,7 +866,7 @@ def _connect(
     _check_places(draft, member, name, before)
 
 
-def _check_places(draft: Overlay, member: str, name: bytes, before: StateReader) -> None:
+def _check_places(draft: StateOverlay, member: str, name: bytes, before: StateReader) -> None:
     """Check that a lot and its products fit among the lots that come from each of its origins.
 
     Attack: a maker uses up the places of another maker's lot, so that a recall does not reach honest makers' lots.
@@ -897,7 +915,7 @@ def _reached(start: bytes, neighbours: Callable[[bytes], Iterable[bytes]]) -> li
 DEPTH_MAX = 8
 
 
-def known_series(state: StateReader, series: bytes) -> SeriesEntry:
+def require_series(state: StateReader, series: bytes) -> SeriesEntry:
     """Return a series of units.
 
     Raises:
@@ -936,7 +954,7 @@ def _check_holder_key(key: bytes, field: str) -> None:
         raise ContractError("product.key_unsound", field)
 
 
-def _signing_holders(call: Call, state: StateReader) -> tuple[bytes, ...]:
+def _signing_holders(call: ExecutionContext, state: StateReader) -> tuple[bytes, ...]:
     """Return the signing holders' keys: all signers except the last, which is the paying member's service key.
 
     Raises:
@@ -947,7 +965,7 @@ def _signing_holders(call: Call, state: StateReader) -> tuple[bytes, ...]:
     return call.signers[:-1]
 
 
-def _new_holding(holder: bytes, series: bytes, runs: Runs, call: Call) -> HoldingEntry:
+def _new_holding(holder: bytes, series: bytes, runs: Runs, call: ExecutionContext) -> HoldingEntry:
     """Return an open holding with units of one series."""
     return HoldingEntry(
         holder=holder,
@@ -975,7 +993,7 @@ def _known_holding(state: StateReader, holding: bytes, field: str = "holding") -
     return entry
 
 
-def outermost(state: StateReader, entry: HoldingEntry, *, into_closed: bool = False) -> HoldingEntry:
+def load_outermost_holding(state: StateReader, entry: HoldingEntry, *, into_closed: bool = False) -> HoldingEntry:
     """Return the outermost holding around this one. Its holder holds everything inside it.
 
     Raises:
@@ -989,21 +1007,21 @@ def outermost(state: StateReader, entry: HoldingEntry, *, into_closed: bool = Fa
     return entry
 
 
-def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...], call: Call) -> None:
+def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...], call: ExecutionContext) -> None:
     """Check that one of these keys holds a holding now.
 
     Raises:
         ContractError: another key holds it, or it is in transit to one. The refusal names the transaction that caused
             this.
     """
-    outer = outermost(state, entry)
+    outer = load_outermost_holding(state, entry)
     if outer.on_its_way(call.time_ms) is not None:
         raise ContractError("product.not_holder", "holding", shipped=outer.transaction.hex())
     if outer.holder not in keys:
         raise ContractError("product.not_holder", "holding", taken=outer.transaction.hex())
 
 
-def take_part(draft: Overlay, part: Part, keys: tuple[bytes, ...], call: Call) -> None:
+def take_units(draft: StateOverlay, part: Part, keys: tuple[bytes, ...], call: ExecutionContext) -> None:
     """Take units out of an open holding.
 
     Raises:
@@ -1023,7 +1041,9 @@ def take_part(draft: Overlay, part: Part, keys: tuple[bytes, ...], call: Call) -
     draft.apply(HOLDINGS.put(replace(left, transfer=None, transaction=call.tx_id), part.holding))
 
 
-def take(draft: Overlay, goods: Goods, keys: tuple[bytes, ...], call: Call, made: bytes) -> HoldingEntry:
+def take_goods(
+    draft: StateOverlay, goods: Goods, keys: tuple[bytes, ...], call: ExecutionContext, made: bytes
+) -> HoldingEntry:
     """Take goods out of their holdings, and return the closed holding ``made`` with them, held by the first key.
 
     Raises:
@@ -1047,7 +1067,7 @@ def take(draft: Overlay, goods: Goods, keys: tuple[bytes, ...], call: Call, made
     # found in a closed container.
     draft.apply(HOLDINGS.put(filled, made))
     for part in goods.parts:
-        take_part(draft, part, keys, call)
+        take_units(draft, part, keys, call)
         filled = filled.with_runs(part.series, joined(filled.runs_of(part.series), part.runs))
     depths = [_move(draft, holding, keys, call, made) for holding in goods.holdings]
     depth = 1 + max(depths) if depths else 0
@@ -1056,7 +1076,7 @@ def take(draft: Overlay, goods: Goods, keys: tuple[bytes, ...], call: Call, made
     return replace(filled, depth=depth)
 
 
-def _move(draft: Overlay, holding: bytes, keys: tuple[bytes, ...], call: Call, made: bytes) -> int:
+def _move(draft: StateOverlay, holding: bytes, keys: tuple[bytes, ...], call: ExecutionContext, made: bytes) -> int:
     entry = _known_holding(draft, holding, "goods.holdings")
     check_held(draft, entry, keys, call)
     if not entry.is_closed:
@@ -1083,7 +1103,7 @@ def _sources_of(goods: Goods) -> tuple[bytes, ...]:
 PREFIXES_MAX = 1024
 
 
-def check_right(change: AssignPrefix | SetRegulator, state: StateReader) -> None:
+def check_product_right(change: AssignPrefix | SetRegulator, state: StateReader) -> None:
     """Check that a right can be given or ended now.
 
     Raises:
@@ -1106,16 +1126,16 @@ def check_right(change: AssignPrefix | SetRegulator, state: StateReader) -> None
         raise ContractError("right.too_many", "change.prefix", most=PREFIXES_MAX)
 
 
-def give_right(change: AssignPrefix | SetRegulator, state: StateReader) -> Changes:
-    """Give or end a right. ``check_right`` must have checked it."""
+def apply_product_right(change: AssignPrefix | SetRegulator, state: StateReader) -> StateChanges:
+    """Give or end a right. ``check_product_right`` must have checked it."""
     member = load_member(state, change.name)
     if isinstance(change, SetRegulator):
         others = [name for name in REGULATORS.get(state) if name != change.name]
         names = tuple(sorted([*others, change.name] if change.regulates else others))
         told = RegulatorAppointed(change.name, member.organisation_key, change.regulates)
-        return Changes(REGULATORS.put(names or None), (told,))
+        return StateChanges(REGULATORS.put(names or None), (told,))
     line = CompanyPrefix(change.prefix, change.name)
     kept = [each for each in COMPANY_PREFIXES.get(state) if each != line]
     lines = tuple(sorted([*kept, line] if change.holds else kept, key=lambda each: each.prefix))
     event = PrefixAssigned(change.name, member.organisation_key, change.prefix, change.holds)
-    return Changes(COMPANY_PREFIXES.put(lines or None), (event,))
+    return StateChanges(COMPANY_PREFIXES.put(lines or None), (event,))

@@ -4,11 +4,11 @@ from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.members import AssignPrefix, Upgrade, upgrade_of
 from caretrace.protocol.product_state import COMPANY_PREFIXES
 from caretrace.protocol.versions import FORM
-from node.ledger.contracts.entries import MEMBER_NAMES, PROPOSAL_LIST, PROPOSALS, Entry
-from node.ledger.contracts.treatment import all_treating
+from node.ledger.contracts.entries import MEMBER_NAMES, PROPOSAL_LIST, PROPOSALS, StateEntry
+from node.ledger.contracts.treatment import mark_all_treating
 
 
-class ProtocolEntry(Entry, frozen=True):
+class ProtocolEntry(StateEntry, frozen=True):
     """The version in force from version 1 on, and the height of the newest block.
 
     Each block writes its height here. A release that only knows version 0 does not do this. So it computes another
@@ -52,7 +52,7 @@ def header_version(state: StateReader, time_ms: int) -> int:
     return version if version > version_in_force(state) else min(version, FORM)
 
 
-def is_fence(stated_version: int) -> bool:
+def is_upgrade_fence(stated_version: int) -> bool:
     """Tell whether a header is a fence. The next block follows at once, so that proofs of the state do not end here."""
     return stated_version > FORM
 
@@ -85,7 +85,7 @@ def begin_block(state: StateReader, version: int, height: int) -> Writes:
         kept = tuple(each for each in prefixes if not _has_served(upgrade_of(each.prefix), version))
         writes |= COMPANY_PREFIXES.put(kept or None)
         if version == 3:
-            writes |= all_treating(MEMBER_NAMES.get(state))
+            writes |= mark_all_treating(MEMBER_NAMES.get(state))
     return writes
 
 

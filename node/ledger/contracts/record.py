@@ -47,64 +47,64 @@ from caretrace.protocol.record import (
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from caretrace.protocol.transaction import Transaction, derived_id, joint_ids
 from node.ledger.contracts.access_decisions import (
-    about_record,
+    applicable_consents,
     decide_at_holder,
-    decided_at_once,
     exclusions_naming,
-    standing_consents,
+    max_decisions_per_transaction,
+    with_record_facts,
 )
 from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBERS,
     PEOPLE,
     RECORDS,
-    Entry,
     Patient,
     Practitioner,
     RecordEntry,
+    StateEntry,
     acts_for,
-    all_names,
+    current_member_name,
     former_hospitals,
     load_member,
-    present_name,
+    member_and_predecessors,
     successors_of,
 )
-from node.ledger.contracts.policy import RecordFacts, Request, days_of, decide
+from node.ledger.contracts.policy import PolicyRequest, RecordFacts, day_range, evaluate_consents
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import (
     KINDS,
     PAGED_VERSIONS_MAX,
     VERSIONS_MAX,
-    custodians_record,
-    is_owed,
-    join_kinds,
-    keeping_members,
+    add_pending_erasure,
+    facts_from_kinds,
+    holder_entries_of,
+    is_erasure_pending,
     kinds_of,
-    known_by,
-    known_record,
     load_holders,
-    load_known,
+    load_record_facts,
     load_versions,
-    owed,
-    own_holders,
+    members_with_revoked_copy,
+    members_with_valid_copy,
+    merge_record_facts,
+    new_version_writes,
+    remove_pending_erasure,
+    require_custodians_record,
+    require_record,
     serving_members,
-    settled,
-    taken_back_from,
-    with_version,
 )
-from node.ledger.contracts.rule import Call, Changes, ConsentCheck, ContractError, Overlay, rule
+from node.ledger.contracts.rule import ConsentCheck, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     KEPT_KEYS,
     acting_member,
+    enrolment_refusal_code,
     is_guardian,
     is_removed,
-    known_patient,
-    load_speaker,
-    may_act,
+    load_key_owner,
+    may_act_for_patient,
     reads_as_patient,
+    require_patient,
     signing_patient,
     signing_person,
-    validity,
 )
 
 # --- Registration, corrections and copies -----------------------------------------------------------------------------
@@ -145,7 +145,7 @@ class _Description(msgspec.Struct, frozen=True, kw_only=True):
 
 @rule(RegisterRecordOfKinds, checks_consents=_check_to_register)
 @rule(RegisterRecord, checks_consents=_check_to_register)
-def register(call: Call, state: StateReader) -> Changes:
+def register_record(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a record of a patient, as its custodian.
 
     The patient's sponsor may do this. Another member needs a consent for the action ``correct`` and the purpose
@@ -154,15 +154,17 @@ def register(call: Call, state: StateReader) -> Changes:
     arguments: RegisterRecord | RegisterRecordOfKinds = call.arguments
     acting_member(call, state, position=0, count=1)
     stated = _stated(call)
-    patient = known_patient(state, arguments.patient)
+    patient = require_patient(state, arguments.patient)
     if not acts_for(call.payer, patient.member, state) and not _may_add(call, state, arguments.patient, stated):
         raise ContractError("record.not_permitted", "patient")
     record = derived_id(call.tx_id)
     event = RecordRegistered(record, arguments.patient, call.payer, stated.category)
-    return Changes(_added(call, state, arguments.patient, stated, record), (event,))
+    return StateChanges(_added(call, state, arguments.patient, stated, record), (event,))
 
 
-def records_at_once(state: StateReader, patient: bytes, member: str, *, call: Call | None = None) -> int:
+def max_records_per_transaction(
+    state: StateReader, patient: bytes, member: str, *, call: ExecutionContext | None = None
+) -> int:
     """Return how many records of a patient a member may register in one transaction.
 
     Pass ``call`` while executing the transaction.
@@ -172,23 +174,23 @@ def records_at_once(state: StateReader, patient: bytes, member: str, *, call: Ca
     person = PEOPLE.get(state, patient)
     if person is None or acts_for(member, person.member, state):
         return REGISTERED_MAX
-    return max(1, min(REGISTERED_MAX, decided_at_once(state, patient, None, member, call=call)))
+    return max(1, min(REGISTERED_MAX, max_decisions_per_transaction(state, patient, None, member, call=call)))
 
 
 @rule(RegisterRepeatingRecords, checks_consents=_check_to_register, reads=lambda call: len(call.records))
 @rule(RegisterRecords, checks_consents=_check_to_register, reads=lambda call: len(call.records))
-def register_together(call: Call, state: StateReader) -> Changes:
+def register_records(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Register several records of a patient, under the same rules as single records."""
     arguments: RegisterRecords = call.arguments
     acting_member(call, state, position=0, count=1)
-    patient = known_patient(state, arguments.patient)
-    most = records_at_once(state, arguments.patient, call.payer, call=call)
+    patient = require_patient(state, arguments.patient)
+    most = max_records_per_transaction(state, arguments.patient, call.payer, call=call)
     if len(arguments.records) > most:
         raise ContractError("record.too_many", "records", most=most)
     ids = joint_ids(call.signers[0], arguments.salt, len(arguments.records))
     if RECORDS.get(state, ids[0]) is not None:
         raise ContractError("record.salt_used", "salt")
-    draft, events = Overlay(state), list[RecordRegistered]()
+    draft, events = StateOverlay(state), list[RecordRegistered]()
     is_sponsor = acts_for(call.payer, patient.member, state)
     for place, (record, said) in enumerate(zip(ids, arguments.records, strict=True)):
         stated = _stated_kinds(said, call, f"records[{place}].")
@@ -201,7 +203,7 @@ def register_together(call: Call, state: StateReader) -> Changes:
             events.append(RecordAddedAgain(*told, said.repeats))
         else:
             events.append(RecordRegistered(*told))
-    return Changes(draft.writes(), tuple(events))
+    return StateChanges(draft.writes(), tuple(events))
 
 
 def _check_erased(state: StateReader, record: bytes, patient: bytes, field: str) -> None:
@@ -222,7 +224,7 @@ def _consent_check(transaction: Transaction, state: StateReader, _: int) -> Cons
 
 @rule(AmendRecordOfKinds, checks_consents=_consent_check)
 @rule(AmendRecord, checks_consents=_consent_check)
-def amend(call: Call, state: StateReader) -> Changes:
+def amend_record(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a correction of a record's newest version; both stay.
 
     The custodian of the first version, or of one of the newest 64, may do this. Another member needs a consent for the
@@ -231,7 +233,7 @@ def amend(call: Call, state: StateReader) -> Changes:
     arguments: AmendRecord | AmendRecordOfKinds = call.arguments
     acting_member(call, state, position=0, count=1)
     stated = _stated(call)
-    before = known_record(state, arguments.record)
+    before = require_record(state, arguments.record)
     versions = load_versions(state, arguments.record)
     # If two corrections of the same version were possible, one would hide the other.
     if versions[-1] != arguments.record:
@@ -240,20 +242,22 @@ def amend(call: Call, state: StateReader) -> Changes:
     if len(versions) >= most:
         raise ContractError("record.too_many_versions", "record", most=most)
     _check_not_erased(state, arguments.record, before)
-    asked = about_record(state, _wish(call.payer, "correct", call.time_s), arguments.record, before)
+    asked = with_record_facts(state, _member_request(call.payer, "correct", call.time_s), arguments.record, before)
     if call.version:
         # Attack: a member that may only correct laboratory results adds something else as a "correction" of one.
-        asked = asked.by(join_kinds((load_known(state, arguments.record, before), known_by(stated.kinds))))
+        asked = asked.with_facts(
+            merge_record_facts((load_record_facts(state, arguments.record, before), facts_from_kinds(stated.kinds)))
+        )
     if not _is_custodian(state, versions, call.payer) and not _is_permitted(state, before.patient, asked):
         raise ContractError("record.not_permitted", "record")
     record = derived_id(call.tx_id)
-    writes = _added(call, state, before.patient, stated, record) | with_version(versions, record)
+    writes = _added(call, state, before.patient, stated, record) | new_version_writes(versions, record)
     event = RecordAmended(record, arguments.record, before.patient, call.payer, stated.category)
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
 @rule(HoldRecord, checks_consents=_consent_check)
-def hold(call: Call, state: StateReader) -> Changes:
+def add_record_holder(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let another member have a copy of a record and its data key, to serve it while the custodian is offline.
 
     The member needs a consent for the action ``share``, for treatment. From now on, the ledger lists it as a holder,
@@ -262,11 +266,11 @@ def hold(call: Call, state: StateReader) -> Changes:
     """
     arguments: HoldRecord = call.arguments
     acting_member(call, state, position=0, count=1)
-    record = known_record(state, arguments.record)
+    record = require_record(state, arguments.record)
     holders = _check_not_erased(state, arguments.record, record)
-    kept = (holder for holder in own_holders(state, holders, call.payer) if holder.destroyed_ms is None)
+    kept = (holder for holder in holder_entries_of(state, holders, call.payer) if holder.destroyed_ms is None)
     before = next(kept, None) or next((holder for holder in holders.holders if holder.member == call.payer), None)
-    is_taken_back = call.payer in taken_back_from(state, arguments.record, holders)
+    is_taken_back = call.payer in members_with_revoked_copy(state, arguments.record, holders)
     if before and before.destroyed_ms is None and not is_taken_back:
         raise ContractError("record.held_before", "record")
     others = tuple(holder for holder in holders.holders if holder is not before)
@@ -280,25 +284,25 @@ def hold(call: Call, state: StateReader) -> Changes:
     holder = before if before and is_taken_back else Holder(call.payer)
     writes = HOLDERS.put(HoldersEntry((*others, holder), None, None), arguments.record)
     if is_taken_back:
-        writes |= settled(state, arguments.record, holder.member)
-    return Changes(writes, (RecordHeld(arguments.record, record.patient, call.payer),))
+        writes |= remove_pending_erasure(state, arguments.record, holder.member)
+    return StateChanges(writes, (RecordHeld(arguments.record, record.patient, call.payer),))
 
 
 @rule(ReleaseLabels)
-def release_labels(call: Call, state: StateReader) -> Changes:
+def log_label_key_release(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a patient's hospital, an earlier one, or a custodian gives a member the patient's label key."""
     arguments: ReleaseLabels = call.arguments
     acting_member(call, state, position=0, count=1)
-    patient = known_patient(state, arguments.patient)
+    patient = require_patient(state, arguments.patient)
     with_key = {patient.member, *CUSTODIANS.get(state, arguments.patient), *former_hospitals(state, arguments.patient)}
-    if with_key.isdisjoint(all_names(call.payer, state)):
+    if with_key.isdisjoint(member_and_predecessors(call.payer, state)):
         raise ContractError("access.not_custodian", "patient")
     if MEMBERS.get(state, arguments.member) is None or is_removed(arguments.member, state):
         raise ContractError("member.unknown", "member")
-    return Changes({}, (LabelsReleased(arguments.patient, call.payer, arguments.member),))
+    return StateChanges({}, (LabelsReleased(arguments.patient, call.payer, arguments.member),))
 
 
-def must_give_back(
+def must_destroy_copy(
     state: StateReader,
     member: str,
     record_id: bytes,
@@ -314,11 +318,14 @@ def must_give_back(
     if version_in_force(state) < 3 or acts_for(member, record.custodian, state):
         return False
     holders = load_holders(state, record_id, record)
-    if member in taken_back_from(state, record_id, holders):
+    if member in members_with_revoked_copy(state, record_id, holders):
         return True
-    is_copy = holders.requested_ms is None and member in keeping_members(state, record_id, holders)[1:]
+    is_copy = holders.requested_ms is None and member in members_with_valid_copy(state, record_id, holders)[1:]
     # A copy that came with a merger stays under the consent for the old hospital.
-    names = {member, *(holder.member for holder in own_holders(state, holders, member) if holder.destroyed_ms is None)}
+    names = {
+        member,
+        *(holder.member for holder in holder_entries_of(state, holders, member) if holder.destroyed_ms is None),
+    }
     return is_copy and not any(may_have_copy(state, name, record_id, record, time_s, known=known) for name in names)
 
 
@@ -336,31 +343,33 @@ def may_have_copy(
     The holder that gives the copy decides with everything that is ``known``.
     """
     version = version_in_force(state)
-    wish = replace(_wish(member, "share", time_s), successors=successors_of(member, state) if version >= 3 else ())
-    sharing = about_record(state, wish, record_id, record)
+    wish = replace(
+        _member_request(member, "share", time_s), successors=successors_of(member, state) if version >= 3 else ()
+    )
+    sharing = with_record_facts(state, wish, record_id, record)
     reading = replace(sharing, action="read")
-    consents = standing_consents(state, record.patient, sharing)
-    decision = decide(consents, sharing)
+    consents = applicable_consents(state, record.patient, sharing)
+    decision = evaluate_consents(consents, sharing)
     if not (decision if known is None else decide_at_holder(state, consents, sharing, known, decision)).is_permitted:
         return False
     # A member that may not read a record may not have a copy either. Version 0 does not check this.
     readings = reading.at_holder(known) if known else [reading] if version else []
-    return all(decide(consents, each).reason != "excluded" for each in readings)
+    return all(evaluate_consents(consents, each).reason != "excluded" for each in readings)
 
 
-def _wish(member: str, action: str, time_s: int) -> Request:
+def _member_request(member: str, action: str, time_s: int) -> PolicyRequest:
     """Return a member's own request for the policy, without a record."""
-    return Request.of_member(member, action=action, purpose="TREAT", time_s=time_s)
+    return PolicyRequest.of_member(member, action=action, purpose="TREAT", time_s=time_s)
 
 
-def _may_add(call: Call, state: StateReader, patient: bytes, stated: _Description) -> bool:
-    wish = _wish(call.payer, "correct", call.time_s)
-    asked = replace(wish, category=stated.category, tags=stated.tags, days=days_of(stated.year))
-    return _is_permitted(state, patient, asked.by(known_by(stated.kinds)) if call.version else asked)
+def _may_add(call: ExecutionContext, state: StateReader, patient: bytes, stated: _Description) -> bool:
+    wish = _member_request(call.payer, "correct", call.time_s)
+    asked = replace(wish, category=stated.category, tags=stated.tags, days=day_range(stated.year))
+    return _is_permitted(state, patient, asked.with_facts(facts_from_kinds(stated.kinds)) if call.version else asked)
 
 
-def _is_permitted(state: StateReader, patient: bytes, asked: Request) -> bool:
-    return decide(standing_consents(state, patient, asked), asked).is_permitted
+def _is_permitted(state: StateReader, patient: bytes, asked: PolicyRequest) -> bool:
+    return evaluate_consents(applicable_consents(state, patient, asked), asked).is_permitted
 
 
 def _is_custodian(state: StateReader, versions: tuple[bytes, ...], member: str) -> bool:
@@ -377,7 +386,7 @@ def _check_not_erased(state: StateReader, record: bytes, entry: RecordEntry) -> 
     return holders
 
 
-def _stated(call: Call) -> _Description:
+def _stated(call: ExecutionContext) -> _Description:
     """Return the description of a new record in a transaction.
 
     Raises:
@@ -396,7 +405,7 @@ def _stated(call: Call) -> _Description:
 
 
 def _stated_kinds(
-    said: RegisterRecordOfKinds | AmendRecordOfKinds | NewRecord, call: Call, where: str = ""
+    said: RegisterRecordOfKinds | AmendRecordOfKinds | NewRecord, call: ExecutionContext, where: str = ""
 ) -> _Description:
     """Return the description of a new record that states its kinds. ``where`` is the prefix of the argument names."""
     kinds = said.kinds
@@ -406,7 +415,7 @@ def _stated_kinds(
     return _Description(kinds=kinds, tags=said.tags, commitment=said.commitment, pointer=said.pointer)
 
 
-def _check_stated(categories: dict[str, str], years: dict[str, int], call: Call) -> None:
+def _check_stated(categories: dict[str, str], years: dict[str, int], call: ExecutionContext) -> None:
     """Check the stated categories and years."""
     known = categories_in(call.version)
     for field, category in categories.items():
@@ -421,7 +430,7 @@ def _check_stated(categories: dict[str, str], years: dict[str, int], call: Call)
         earliest = max(earliest, year)
 
 
-def _added(call: Call, state: StateReader, did: bytes, stated: _Description, record: bytes) -> Writes:
+def _added(call: ExecutionContext, state: StateReader, did: bytes, stated: _Description, record: bytes) -> Writes:
     """Return the writes that make the transaction's member the custodian of a new record of a patient."""
     patient = PEOPLE.get(state, did)
     assert isinstance(patient, Patient), "only patients have records"
@@ -452,7 +461,7 @@ def _added(call: Call, state: StateReader, did: bytes, stated: _Description, rec
 # request.
 
 
-class CorrectionEntry(Entry, frozen=True, kw_only=True):
+class CorrectionEntry(StateEntry, frozen=True, kw_only=True):
     """The newest request to correct a record: the delegate, if any, the time, the transaction, and the refusal."""
 
     delegate: bytes | None
@@ -484,17 +493,17 @@ def correction_of(state: StateReader, record: bytes) -> bytes | None:
     return next(iter(versions[versions.index(record) + 1 :]), None)
 
 
-def is_pending(state: StateReader, record: bytes, entry: CorrectionEntry) -> bool:
+def is_correction_pending(state: StateReader, record: bytes, entry: CorrectionEntry) -> bool:
     """Tell whether a correction request still waits for the custodian's answer."""
     return entry.refusal is None and correction_of(state, record) is None
 
 
 @rule(RequestCorrection)
-def request_correction(call: Call, state: StateReader) -> Changes:
+def request_correction(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask the custodian to correct the newest version of a record: the patient signs, or a delegate who may read."""
     arguments: RequestCorrection = call.arguments
     did, _ = signing_person(call, state)
-    record = known_record(state, arguments.record)
+    record = require_record(state, arguments.record)
     if not reads_as_patient(state, record.patient, did, call.time_s):
         raise ContractError("record.not_yours", "record")
     if load_holders(state, arguments.record, record).requested_ms is not None:
@@ -513,11 +522,11 @@ def request_correction(call: Call, state: StateReader) -> Changes:
     writes = CORRECTIONS.put(entry, arguments.record)
     if before is None:
         writes |= _with_correction_request(state, arguments.record, record.patient, record.custodian)
-    return Changes(writes, (CorrectionRequested(arguments.record, record.patient, delegate, record.custodian),))
+    return StateChanges(writes, (CorrectionRequested(arguments.record, record.patient, delegate, record.custodian),))
 
 
 def _with_correction_request(state: StateReader, record: bytes, patient: bytes, custodian: str) -> Writes:
-    member = load_member(state, present_name(custodian, state))
+    member = load_member(state, current_member_name(custodian, state))
     writes: Writes = {}
     for subject in (patient, member.organisation_key):
         number = CORRECTION_COUNTS.get(state, subject)
@@ -526,16 +535,16 @@ def _with_correction_request(state: StateReader, record: bytes, patient: bytes, 
 
 
 @rule(RefuseCorrection)
-def refuse_correction(call: Call, state: StateReader) -> Changes:
+def refuse_correction(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Refuse a correction that a patient has asked for: the custodian's service key signs."""
     arguments: RefuseCorrection = call.arguments
-    record = custodians_record(call, state, arguments.record)
+    record = require_custodians_record(call, state, arguments.record)
     entry = CORRECTIONS.get(state, arguments.record)
-    if entry is None or not is_pending(state, arguments.record, entry):
+    if entry is None or not is_correction_pending(state, arguments.record, entry):
         raise ContractError("correction.not_found", "record")
     refused = replace(entry, ended_ms=call.time_ms, refusal=call.tx_id)
     event = CorrectionRefused(arguments.record, record.patient, call.payer)
-    return Changes(CORRECTIONS.put(refused, arguments.record), (event,))
+    return StateChanges(CORRECTIONS.put(refused, arguments.record), (event,))
 
 
 # --- Releases ---------------------------------------------------------------------------------------------------------
@@ -545,31 +554,31 @@ def refuse_correction(call: Call, state: StateReader) -> Changes:
 RELEASES = Table(Key("released").by_id("record"), bytes, "The clinician who released a record to its patient")
 
 
-def clinician_of(state: StateReader, member: str, signing_key: bytes, time_s: int) -> bytes | None:
+def clinician_by_key(state: StateReader, member: str, signing_key: bytes, time_s: int) -> bytes | None:
     """Return the DID of a member's physician, nurse, midwife or paramedic by their current key; None for all others.
 
     Keys that the hospital keeps do not count, because the hospital itself could sign with them.
     """
-    did, person = load_speaker(state, signing_key) or (b"", None)
+    did, person = load_key_owner(state, signing_key) or (b"", None)
     is_clinician = (
         isinstance(person, Practitioner)
         and person.signing_key == signing_key
         and acts_for(member, person.member, state)
         and person.role in EMERGENCY_ROLES
-        and not validity(person, time_s, state)
+        and not enrolment_refusal_code(person, time_s, state)
         and not KEPT_KEYS.get(state, did)
     )
     return did if is_clinician else None
 
 
 @rule(ReleaseRecord)
-def release(call: Call, state: StateReader) -> Changes:
+def release_to_patient(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a clinician of the custodian released a record to its patient. The custodian's service key signs."""
     arguments: ReleaseRecord = call.arguments
-    record = custodians_record(call, state, arguments.record)
+    record = require_custodians_record(call, state, arguments.record)
     if RELEASES.get(state, arguments.record) is not None:
         raise ContractError("release.known", "record")
-    clinician = clinician_of(state, call.payer, arguments.signing_key, call.time_s)
+    clinician = clinician_by_key(state, call.payer, arguments.signing_key, call.time_s)
     if clinician is None:
         raise ContractError("release.not_permitted", "signing_key")
     try:
@@ -577,7 +586,7 @@ def release(call: Call, state: StateReader) -> Changes:
     except SignatureError:
         raise ContractError("release.not_signed", "signature") from None
     event = RecordReleased(arguments.record, record.patient, clinician, call.payer)
-    return Changes(RELEASES.put(clinician, arguments.record), (event,))
+    return StateChanges(RELEASES.put(clinician, arguments.record), (event,))
 
 
 # --- Erasure ----------------------------------------------------------------------------------------------------------
@@ -586,7 +595,7 @@ def release(call: Call, state: StateReader) -> Changes:
 
 
 @rule(RequestErasure)
-def request_erasure(call: Call, state: StateReader) -> Changes:
+def request_erasure(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask every holder of a record to destroy its data key. From now on, nobody is served the record."""
     arguments: RequestErasure = call.arguments
     did, _ = signing_person(call, state) if call.version >= 5 else signing_patient(call, state)
@@ -599,17 +608,17 @@ def request_erasure(call: Call, state: StateReader) -> Changes:
     writes = HOLDERS.put(asked, arguments.record)
     members = tuple(holder.member for holder in holders.holders if holder.destroyed_ms is None)
     for member in members:
-        if not is_owed(state, arguments.record, member):
-            writes |= owed(state, arguments.record, member)
-    return Changes(writes, (ErasureRequested(arguments.record, record.patient, members),))
+        if not is_erasure_pending(state, arguments.record, member):
+            writes |= add_pending_erasure(state, arguments.record, member)
+    return StateChanges(writes, (ErasureRequested(arguments.record, record.patient, members),))
 
 
-def _check_erasing_guardian(call: Call, state: StateReader, patient: bytes, did: bytes) -> None:
+def _check_erasing_guardian(call: ExecutionContext, state: StateReader, patient: bytes, did: bytes) -> None:
     """From version 5 on, a guardian who decides about consents may ask for an erasure. Other delegates may not."""
     if (
         call.version < 5
         or not is_guardian(state, patient, did)
-        or not may_act(state, patient, did, "consent", call.time_s)
+        or not may_act_for_patient(state, patient, did, "consent", call.time_s)
     ):
         raise ContractError("record.not_yours", "record")
     # Attack: a guardian destroys what the patient hides from them.
@@ -618,33 +627,33 @@ def _check_erasing_guardian(call: Call, state: StateReader, patient: bytes, did:
 
 
 @rule(TakeBackCopy)
-def take_back(call: Call, state: StateReader) -> Changes:
+def take_back_copy(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask one member to destroy its copy of a record. From now on, that member serves the record to nobody."""
     arguments: TakeBackCopy = call.arguments
     did, _ = signing_person(call, state)
     record, holders = _held(state, arguments.record)
-    if did != record.patient and not may_act(state, record.patient, did, "consent", call.time_s):
+    if did != record.patient and not may_act_for_patient(state, record.patient, did, "consent", call.time_s):
         raise ContractError("record.not_yours", "record")
     if holders.requested_ms is not None:
         raise ContractError("record.erased", "record")
-    member = present_name(arguments.member, state)
-    if member in taken_back_from(state, arguments.record, holders):
+    member = current_member_name(arguments.member, state)
+    if member in members_with_revoked_copy(state, arguments.record, holders):
         raise ContractError("record.taken_back_before", "member")
-    keeping = keeping_members(state, arguments.record, holders)
+    keeping = members_with_valid_copy(state, arguments.record, holders)
     if member not in keeping:
         raise ContractError("record.no_copy", "member")
     if acts_for(member, record.custodian, state) or len(keeping) == 1:
         raise ContractError("record.original", "member")
     event = CopyTakenBack(arguments.record, record.patient, member, None if did == record.patient else did)
     writes: Writes = {}
-    for holder in own_holders(state, holders, member):
-        if holder.destroyed_ms is None and not is_owed(state, arguments.record, holder.member):
-            writes |= owed(state, arguments.record, holder.member)
-    return Changes(writes, (event,))
+    for holder in holder_entries_of(state, holders, member):
+        if holder.destroyed_ms is None and not is_erasure_pending(state, arguments.record, holder.member):
+            writes |= add_pending_erasure(state, arguments.record, holder.member)
+    return StateChanges(writes, (event,))
 
 
 @rule(DestroyedRecord)
-def destroyed(call: Call, state: StateReader) -> Changes:
+def confirm_key_destroyed(call: ExecutionContext, state: StateReader) -> StateChanges:
     """State that the signing member no longer has a data key of a record that its patient wants erased.
 
     From version 3 on, a member may also state this of any copy, for example after the patient has revoked the consent.
@@ -653,7 +662,7 @@ def destroyed(call: Call, state: StateReader) -> Changes:
     acting_member(call, state, position=0, count=1)
     record, holders = _held(state, arguments.record)
     own = _answering_for(call, holders, state)
-    due = [member for member in own if is_owed(state, arguments.record, member)]
+    due = [member for member in own if is_erasure_pending(state, arguments.record, member)]
     # After a merger, a member may have to erase one copy, and keep the original or another copy.
     answering = due if due and holders.requested_ms is None else own
     if holders.requested_ms is None and (call.version < 3 or record.custodian in answering):
@@ -661,12 +670,12 @@ def destroyed(call: Call, state: StateReader) -> Changes:
     gone = [Holder(member, destroyed_ms=call.time_ms, transaction=call.tx_id) for member in answering]
     writes = _answered(arguments.record, holders, gone)
     for member in due:
-        writes |= settled(state, arguments.record, member)
-    return Changes(writes, (RecordDestroyed(arguments.record, record.patient, call.payer),))
+        writes |= remove_pending_erasure(state, arguments.record, member)
+    return StateChanges(writes, (RecordDestroyed(arguments.record, record.patient, call.payer),))
 
 
 @rule(RetainRecord)
-def retained(call: Call, state: StateReader) -> Changes:
+def declare_retention(call: ExecutionContext, state: StateReader) -> StateChanges:
     """State the law that requires the signing member to keep a record, and until when.
 
     This is possible before a request too.
@@ -686,17 +695,17 @@ def retained(call: Call, state: StateReader) -> Changes:
         holders, own = replace(holders, holders=(*others, Holder(call.payer))), [*own, call.payer]
     kept = [Holder(member, arguments.basis, arguments.until_s, None, call.tx_id) for member in own]
     event = RecordRetained(arguments.record, record.patient, call.payer, arguments.basis, arguments.until_s)
-    return Changes(_answered(arguments.record, holders, kept), (event,))
+    return StateChanges(_answered(arguments.record, holders, kept), (event,))
 
 
 def _held(state: StateReader, record: bytes) -> tuple[RecordEntry, HoldersEntry]:
-    entry = known_record(state, record)
+    entry = require_record(state, record)
     return entry, load_holders(state, record, entry)
 
 
-def _answering_for(call: Call, holders: HoldersEntry, state: StateReader) -> list[str]:
+def _answering_for(call: ExecutionContext, holders: HoldersEntry, state: StateReader) -> list[str]:
     """Return the names under which the signing member still has a key: its own, and those of its predecessors."""
-    own = own_holders(state, holders, call.payer)
+    own = holder_entries_of(state, holders, call.payer)
     if not own:
         raise ContractError("record.not_holder", "record")
     names = [holder.member for holder in own if holder.destroyed_ms is None]

@@ -8,11 +8,19 @@ from caretrace.protocol.codes import CLAIM_PURPOSE, CLAIM_ROLES
 from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.erasure_certificate import HOLDERS, Holder, HoldersEntry
 from caretrace.protocol.record import Kinds
-from node.ledger.contracts.entries import RECORDS, Entry, Person, Practitioner, RecordEntry, acts_for, present_name
-from node.ledger.contracts.policy import DAY_MAX, Aspects, RecordFacts
+from node.ledger.contracts.entries import (
+    RECORDS,
+    Person,
+    Practitioner,
+    RecordEntry,
+    StateEntry,
+    acts_for,
+    current_member_name,
+)
+from node.ledger.contracts.policy import DAY_MAX, RecordAspects, RecordFacts
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.rule import Call, ContractError
-from node.ledger.contracts.signers import acting_member, acting_names
+from node.ledger.contracts.rule import ContractError, ExecutionContext
+from node.ledger.contracts.signers import acting_member, active_member_names
 
 # --- Versions ---------------------------------------------------------------------------------------------------------
 # A record and its corrections, in order. The id of any version identifies the same document.
@@ -24,7 +32,7 @@ PAGED_VERSIONS_MAX = 4096
 """The versions of a record from protocol version 3 on. Each decision about the record reads them all."""
 
 
-class VersionsEntry(Entry, frozen=True):
+class VersionsEntry(StateEntry, frozen=True):
     """For a correction, the ``first`` version. For the first version, the first 64 ``records``, with itself."""
 
     first: bytes | None
@@ -55,7 +63,7 @@ def load_versions(state: StateReader, record: bytes) -> tuple[bytes, ...]:
     return entry.records if len(pages) == 1 else tuple(chain.from_iterable(pages))
 
 
-def with_version(versions: tuple[bytes, ...], correction: bytes) -> Writes:
+def new_version_writes(versions: tuple[bytes, ...], correction: bytes) -> Writes:
     """Return the writes that add a correction after all earlier versions."""
     first, page = versions[0], len(versions) // VERSIONS_MAX
     listed = (*versions[page * VERSIONS_MAX :], correction)
@@ -82,33 +90,35 @@ def load_kinds(state: StateReader, record_id: bytes, record: RecordEntry) -> Kin
     return KINDS.get(state, record_id) or kinds_of(record.category, record.tags, record.year)
 
 
-def load_known(state: StateReader, record_id: bytes, record: RecordEntry) -> RecordFacts:
+def load_record_facts(state: StateReader, record_id: bytes, record: RecordEntry) -> RecordFacts:
     """Return what the ledger knows of a record. The statements of its newest correction also apply to it.
 
     Attack: somebody corrects a record 64 times, each time with other labels. If all corrections counted, every request
     would have to read them.
     """
-    known, newest = known_by(load_kinds(state, record_id, record)), load_versions(state, record_id)[-1]
+    known, newest = facts_from_kinds(load_kinds(state, record_id, record)), load_versions(state, record_id)[-1]
     if newest == record_id:
         return known
     correction = RECORDS.get(state, newest)
     assert correction is not None, "a correction is a record"
-    return join_kinds((known, known_by(load_kinds(state, newest, correction))))
+    return merge_record_facts((known, facts_from_kinds(load_kinds(state, newest, correction))))
 
 
-def load_aspects(state: StateReader, versions: tuple[bytes, ...], record_id: bytes, record: RecordEntry) -> Aspects:
+def load_aspects(
+    state: StateReader, versions: tuple[bytes, ...], record_id: bytes, record: RecordEntry
+) -> RecordAspects:
     """Return the aspects of a record that has these versions. Most records have only a category and a year."""
     if len(versions) == 1 and not record.tags and KINDS.get(state, record_id) is None:
         return _plain_aspects(record.category, record.year)
-    return Aspects(load_known(state, record_id, record), record.category, record.tags)
+    return RecordAspects(load_record_facts(state, record_id, record), record.category, record.tags)
 
 
 @lru_cache(maxsize=1024)
-def _plain_aspects(category: str, year: int) -> Aspects:
-    return Aspects(known_by(kinds_of(category, (), year)), category, ())
+def _plain_aspects(category: str, year: int) -> RecordAspects:
+    return RecordAspects(facts_from_kinds(kinds_of(category, (), year)), category, ())
 
 
-def known_by(kinds: Kinds) -> RecordFacts:
+def facts_from_kinds(kinds: Kinds) -> RecordFacts:
     """Turn the statements about a record into facts for the policy.
 
     The days follow from the years, as far as they are certain.
@@ -122,13 +132,13 @@ def known_by(kinds: Kinds) -> RecordFacts:
     return RecordFacts(categories=kinds.categories, labels=kinds.labels, days=(first, last))
 
 
-def days_within(kinds: Kinds) -> tuple[int, int]:
+def possible_day_range(kinds: Kinds) -> tuple[int, int]:
     """Return the earliest and the latest possible day of a record, from its years."""
     last = kinds.last_year * 10_000 + 1231 if kinds.last_year else DAY_MAX
     return (kinds.first_year * 10_000 + 101 if kinds.first_year else 0), last
 
 
-def join_kinds(known: Iterable[RecordFacts]) -> RecordFacts:
+def merge_record_facts(known: Iterable[RecordFacts]) -> RecordFacts:
     """Combine the facts from several sources."""
     sources = list(known)
     return RecordFacts(
@@ -163,7 +173,7 @@ def load_holders(state: StateReader, record: bytes, entry: RecordEntry) -> Holde
     return found or HoldersEntry((Holder(entry.custodian),), None, None)
 
 
-def known_record(state: StateReader, record: bytes) -> RecordEntry:
+def require_record(state: StateReader, record: bytes) -> RecordEntry:
     """Return the record that a transaction names in its argument ``record``.
 
     Raises:
@@ -175,16 +185,16 @@ def known_record(state: StateReader, record: bytes) -> RecordEntry:
     return entry
 
 
-def custodians_record(call: Call, state: StateReader, record: bytes) -> RecordEntry:
+def require_custodians_record(call: ExecutionContext, state: StateReader, record: bytes) -> RecordEntry:
     """Return the record of a transaction, if only its custodian's service key has signed the transaction."""
     acting_member(call, state, position=0, count=1)
-    entry = known_record(state, record)
+    entry = require_record(state, record)
     if not acts_for(call.payer, entry.custodian, state):
         raise ContractError("access.not_custodian", "record")
     return entry
 
 
-def own_holders(state: StateReader, holders: HoldersEntry, member: str) -> tuple[Holder, ...]:
+def holder_entries_of(state: StateReader, holders: HoldersEntry, member: str) -> tuple[Holder, ...]:
     """Return the record holders for which a member is responsible: itself, and its predecessors."""
     return tuple(holder for holder in holders.holders if acts_for(member, holder.member, state))
 
@@ -195,10 +205,10 @@ def serving_members(state: StateReader, holders: HoldersEntry) -> tuple[str, ...
 
 
 def _serving(state: StateReader, holders: Iterable[Holder]) -> tuple[str, ...]:
-    return acting_names([holder.member for holder in holders if holder.destroyed_ms is None], state)
+    return active_member_names([holder.member for holder in holders if holder.destroyed_ms is None], state)
 
 
-def keeping_members(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[str, ...]:
+def members_with_valid_copy(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[str, ...]:
     """Return the serving members whose copy the patient has not taken back.
 
     The first has the original: the custodian, or the oldest copy if the custodian has left the network.
@@ -207,21 +217,21 @@ def keeping_members(state: StateReader, record: bytes, holders: HoldersEntry) ->
     return _serving(state, (holder for holder in holders.holders if holder not in taken_back))
 
 
-def taken_back_from(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[str, ...]:
+def members_with_revoked_copy(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[str, ...]:
     """Return the members that still have a copy which the patient has taken back."""
     taken_back = _taken_back(state, record, holders)
-    keeping = keeping_members(state, record, holders) if taken_back else ()
-    names = dict.fromkeys(present_name(holder.member, state) for holder in taken_back)
+    keeping = members_with_valid_copy(state, record, holders) if taken_back else ()
+    names = dict.fromkeys(current_member_name(holder.member, state) for holder in taken_back)
     return tuple(name for name in names if name not in keeping)
 
 
 def _taken_back(state: StateReader, record: bytes, holders: HoldersEntry) -> tuple[Holder, ...]:
     if holders.requested_ms is not None:
         return ()
-    return tuple(holder for holder in holders.holders[1:] if is_owed(state, record, holder.member))
+    return tuple(holder for holder in holders.holders[1:] if is_erasure_pending(state, record, holder.member))
 
 
-def is_shut(holders: HoldersEntry, *, is_own: bool) -> bool:
+def is_blocked_by_erasure(holders: HoldersEntry, *, is_own: bool) -> bool:
     """Tell whether nobody may read a record any more, because its patient wants it erased.
 
     If a law requires a holder to keep it, only the patient may still read it (GDPR, article 18).
@@ -231,7 +241,7 @@ def is_shut(holders: HoldersEntry, *, is_own: bool) -> bool:
     return not (is_own and any(_is_kept(holder) for holder in holders.holders))
 
 
-def claim_ends_s(state: StateReader, record: bytes, person: Person, purpose: str, time_s: int) -> int | None:
+def legal_claim_ends_s(state: StateReader, record: bytes, person: Person, purpose: str, time_s: int) -> int | None:
     """Return until when somebody may read a record because their hospital holds it for a legal claim; else None.
 
     Neither an erasure that was asked for nor an exclusion prevents this (GDPR, article 18(2)).
@@ -249,19 +259,19 @@ def _is_kept(holder: Holder) -> bool:
     return holder.basis is not None and holder.destroyed_ms is None
 
 
-def load_erasure_place(state: StateReader, number: int, member: str) -> bytes:
+def load_pending_erasure_at(state: StateReader, number: int, member: str) -> bytes:
     """Return the record at this index among those that a member still has to erase."""
     record = ERASURE_PLACES.get(state, number, member)
     assert record is not None, "the list has as many entries as the count says"
     return record
 
 
-def is_owed(state: StateReader, record: bytes, member: str) -> bool:
+def is_erasure_pending(state: StateReader, record: bytes, member: str) -> bool:
     """Tell whether a member still has to erase a record, or its copy of one."""
     return ERASURE_NUMBERS.get(state, record, member) is not None
 
 
-def owed(state: StateReader, record: bytes, member: str) -> Writes:
+def add_pending_erasure(state: StateReader, record: bytes, member: str) -> Writes:
     """Return the writes that add a record to those that a member has to erase."""
     number = ERASURE_COUNTS.get(state, member)
     return (
@@ -271,7 +281,7 @@ def owed(state: StateReader, record: bytes, member: str) -> Writes:
     )
 
 
-def settled(state: StateReader, record: bytes, member: str) -> Writes:
+def remove_pending_erasure(state: StateReader, record: bytes, member: str) -> Writes:
     """Return the writes that remove a record from those that a member has to erase.
 
     The last record in the list takes its index.
@@ -279,7 +289,7 @@ def settled(state: StateReader, record: bytes, member: str) -> Writes:
     number = ERASURE_NUMBERS.get(state, record, member)
     assert number is not None, "each holder lists the requested erasures"
     last = ERASURE_COUNTS.get(state, member) - 1
-    moved = load_erasure_place(state, last, member)
+    moved = load_pending_erasure_at(state, last, member)
     return (
         ERASURE_PLACES.put(moved, number, member)
         | ERASURE_NUMBERS.put(number, moved, member)

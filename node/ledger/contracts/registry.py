@@ -16,13 +16,13 @@ from node.ledger.contracts import (  # noqa: F401 - they declare the rules
     study_export,
     treatment,
 )
-from node.ledger.contracts.rule import DECLARED, Call, Changes, Rule
+from node.ledger.contracts.rule import DECLARED, ContractRule, ExecutionContext, StateChanges
 
-RULES: dict[str, Rule] = DECLARED
+RULES: dict[str, ContractRule] = DECLARED
 assert RULES.keys() == METHODS.keys(), f"methods without a rule: {sorted(METHODS.keys() - RULES.keys())}"
 
 
-def execute(call: Call, state: StateReader) -> Changes:
+def execute_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Apply the rule of a transaction, and return its changes. The given state does not change.
 
     Raises:

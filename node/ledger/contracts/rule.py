@@ -13,7 +13,7 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.transaction import Transaction, derived_id
 
 
-class Call(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class ExecutionContext(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """A rule's input: a transaction with verified signatures and payer, and the facts of its block.
 
     Rules name this parameter ``call``. ``time_ms`` and ``version`` belong to the block. ``validators`` is the set that
@@ -38,7 +38,7 @@ class Call(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return self.time_ms // 1000
 
 
-class Changes(msgspec.Struct, frozen=True, gc=False):
+class StateChanges(msgspec.Struct, frozen=True, gc=False):
     """The result of a transaction: values by key (None removes an entry), and events for the trail."""
 
     writes: Writes
@@ -67,7 +67,7 @@ class ContractError(Exception):
         self.data = data
 
 
-class Overlay:
+class StateOverlay:
     """Reads from the previous state, and collects writes. To undo the writes, drop the overlay.
 
     Attributes:
@@ -86,7 +86,7 @@ class Overlay:
         return dict(self._writes)
 
 
-Execute = Callable[[Call, StateReader], Changes]
+Execute = Callable[[ExecutionContext, StateReader], StateChanges]
 
 
 class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -98,14 +98,14 @@ class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     study: bytes | None = None
 
 
-Makes = Callable[[Transaction], bytes]
-Lacks = Callable[[Any, StateReader], bytes | None]
+CreatedIdFinder = Callable[[Transaction], bytes]
+MissingIdFinder = Callable[[Any, StateReader], bytes | None]
 ChecksConsents = Callable[[Transaction, StateReader, int], ConsentCheck | None]
 PatientAskedAbout = Callable[[Any, StateReader], bytes | None]
 InEmergency = Callable[[Any, StateReader], bool]
 
 
-class Rule(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class ContractRule(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The rule of a transaction, and the facts that are needed to choose a block's transactions.
 
     Attributes:
@@ -124,15 +124,15 @@ class Rule(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     execute: Execute
     registers_signer: bool = False
-    makes: Makes | None = None
-    lacks: Lacks | None = None
+    makes: CreatedIdFinder | None = None
+    lacks: MissingIdFinder | None = None
     checks_consents: ChecksConsents | None = None
     patient_asked_about: PatientAskedAbout | None = None
     in_emergency: InEmergency | None = None
     reads: Callable[[Any], int] | None = None
 
 
-DECLARED: dict[str, Rule] = {}
+DECLARED: dict[str, ContractRule] = {}
 """The rules by method, as far as their modules are imported. ``node.ledger.contracts.registry`` imports all of them."""
 
 
@@ -140,8 +140,8 @@ def rule(
     arguments: type[Value],
     *,
     registers_signer: bool = False,
-    makes: Makes | None = None,
-    lacks: Lacks | None = None,
+    makes: CreatedIdFinder | None = None,
+    lacks: MissingIdFinder | None = None,
     checks_consents: ChecksConsents | None = None,
     patient_asked_about: PatientAskedAbout | None = None,
     in_emergency: InEmergency | None = None,
@@ -152,7 +152,7 @@ def rule(
     def declare(execute: Execute) -> Execute:
         name = METHODS[arguments].name
         assert name not in DECLARED, f"{name} has two rules"
-        DECLARED[name] = Rule(
+        DECLARED[name] = ContractRule(
             execute=execute,
             registers_signer=registers_signer,
             makes=makes,
@@ -167,13 +167,13 @@ def rule(
     return declare
 
 
-def reads_of(transaction: Transaction) -> int:
+def record_count_of(transaction: Transaction) -> int:
     """Return how many records a transaction is about."""
     reads = DECLARED[transaction.method.name].reads
     return 1 if reads is None else reads(transaction.arguments)
 
 
-def missing(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None]) -> Lacks:
+def missing_entry_finder(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None]) -> MissingIdFinder:
     """Return a ``lacks`` function for a transaction about one table entry, whose id ``id_of`` finds in the payload."""
 
     def lacks(arguments: Any, state: StateReader) -> bytes | None:
@@ -183,6 +183,6 @@ def missing(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None])
     return lacks
 
 
-def first_made(transaction: Transaction) -> bytes:
+def first_created_id(transaction: Transaction) -> bytes:
     """Return the id of the first thing that a transaction creates."""
     return derived_id(transaction.id)

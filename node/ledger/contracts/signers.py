@@ -10,21 +10,21 @@ from caretrace.protocol.people import RotateKey
 from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,
-    Entry,
     MemberEntry,
     Patient,
     Person,
     Practitioner,
-    asleep_until_ms,
+    StateEntry,
+    current_member_name,
+    grants_suspended_up_to_ms,
     load_member,
-    present_name,
 )
-from node.ledger.contracts.rule import Call, ContractError
+from node.ledger.contracts.rule import ContractError, ExecutionContext
 
 # --- Members and people -----------------------------------------------------------------------------------------------
 
 
-def acting_member(call: Call, state: StateReader, *, position: int, count: int) -> MemberEntry:
+def acting_member(call: ExecutionContext, state: StateReader, *, position: int, count: int) -> MemberEntry:
     """Return the member that pays for this transaction. Its service key must be the signer at ``position``.
 
     Raises:
@@ -37,7 +37,7 @@ def acting_member(call: Call, state: StateReader, *, position: int, count: int) 
     return _present(member)
 
 
-def acting_organisation(call: Call, state: StateReader) -> MemberEntry:
+def acting_organisation(call: ExecutionContext, state: StateReader) -> MemberEntry:
     """Return the member that pays for this transaction. Only its officers must have signed.
 
     Raises:
@@ -52,20 +52,20 @@ def acting_organisation(call: Call, state: StateReader) -> MemberEntry:
 
 def is_removed(member: str, state: StateReader) -> bool:
     """Tell whether a member has left the network without a successor. People and records may still name it."""
-    return acting_name(member, state) is None
+    return active_member_name(member, state) is None
 
 
-def acting_names(members: Iterable[str], state: StateReader) -> tuple[str, ...]:
+def active_member_names(members: Iterable[str], state: StateReader) -> tuple[str, ...]:
     """Return the current members that act for these members (themselves or successors), each once, in order."""
-    return tuple(dict.fromkeys(filter(None, [acting_name(member, state) for member in members])))
+    return tuple(dict.fromkeys(filter(None, [active_member_name(member, state) for member in members])))
 
 
-def acting_name(member: str, state: StateReader) -> str | None:
+def active_member_name(member: str, state: StateReader) -> str | None:
     """Return the current member that acts for a member: itself or its successor; None if there is none."""
     if load_member(state, member).roles:
         return member
-    successor = present_name(member, state)
-    return None if successor == member else acting_name(successor, state)
+    successor = current_member_name(member, state)
+    return None if successor == member else active_member_name(successor, state)
 
 
 def _present(member: MemberEntry) -> MemberEntry:
@@ -74,31 +74,33 @@ def _present(member: MemberEntry) -> MemberEntry:
     return member
 
 
-def _require_signers(call: Call, count: int) -> None:
+def _require_signers(call: ExecutionContext, count: int) -> None:
     """Refuse a transaction with more or fewer signatures than it requires."""
     if len(call.signers) != count:
         raise ContractError("signers.count", "signers", takes=count, given=len(call.signers))
 
 
-def signing_person(call: Call, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient | Practitioner]:
+def signing_person(
+    call: ExecutionContext, state: StateReader, *, count: int = 1
+) -> tuple[bytes, Patient | Practitioner]:
     """Return the DID and the person who signed first, of ``count`` signers.
 
     Raises:
         ContractError: nobody is registered under the key, it has been replaced, or the transaction lacks a login.
     """
     _require_signers(call, count)
-    did, person = person_behind(call.signers[0], state)
+    did, person = require_key_owner(call.signers[0], state)
     check_login(call, state, did)
     return did, person
 
 
-def person_behind(signer: bytes, state: StateReader) -> tuple[bytes, Patient | Practitioner]:
+def require_key_owner(signer: bytes, state: StateReader) -> tuple[bytes, Patient | Practitioner]:
     """Return the DID and the person behind a signing key.
 
     Raises:
         ContractError: nobody is registered under the key, or it has been replaced.
     """
-    spoken = load_speaker(state, signer)
+    spoken = load_key_owner(state, signer)
     if spoken is None:
         raise ContractError("identity.unknown", "signers")
     require_current_key(spoken[1], signer)
@@ -111,7 +113,7 @@ def require_current_key(person: Patient | Practitioner, key: bytes) -> None:
         raise ContractError("identity.key_replaced", "signers")
 
 
-def signing_patient(call: Call, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient]:
+def signing_patient(call: ExecutionContext, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient]:
     """Return the DID and the patient who signed first, of ``count`` signers.
 
     Raises:
@@ -123,7 +125,7 @@ def signing_patient(call: Call, state: StateReader, *, count: int = 1) -> tuple[
     return did, person
 
 
-def signing_practitioner(call: Call, state: StateReader) -> tuple[bytes, Practitioner]:
+def signing_practitioner(call: ExecutionContext, state: StateReader) -> tuple[bytes, Practitioner]:
     """Return the DID and the practitioner who signed.
 
     Raises:
@@ -132,12 +134,12 @@ def signing_practitioner(call: Call, state: StateReader) -> tuple[bytes, Practit
     did, person = signing_person(call, state)
     if not isinstance(person, Practitioner):
         raise ContractError("identity.not_practitioner", "signers")
-    if code := validity(person, call.time_s, state):
+    if code := enrolment_refusal_code(person, call.time_s, state):
         raise ContractError(code, "signers")
     return did, person
 
 
-def known_patient(state: StateReader, did: bytes) -> Patient:
+def require_patient(state: StateReader, did: bytes) -> Patient:
     """Return the patient whom a transaction names in its argument ``patient``.
 
     Raises:
@@ -149,7 +151,7 @@ def known_patient(state: StateReader, did: bytes) -> Patient:
     return patient
 
 
-def validity(person: Practitioner, time_s: int, state: StateReader) -> str:
+def enrolment_refusal_code(person: Practitioner, time_s: int, state: StateReader) -> str:
     """Return the code of the reason why a practitioner's enrolment is not valid at this block time.
 
     Empty if it is valid.
@@ -168,26 +170,26 @@ def validity(person: Practitioner, time_s: int, state: StateReader) -> str:
 # twice, and old signatures still lead to their person.
 
 
-class SpeakerEntry(Entry, frozen=True):
+class KeyOwnerEntry(StateEntry, frozen=True):
     """The owner of a signing key that has replaced the key ``previous``."""
 
     person: bytes
     previous: bytes
 
 
-SPEAKERS = Table(
+KEY_OWNERS = Table(
     Key("speaks").by_id("signing_key"),
-    SpeakerEntry,
+    KeyOwnerEntry,
     "The person whose signing key this is, or was; a first signing key has no entry",
 )
 
 
-def load_speaker(state: StateReader, signing_key: bytes) -> tuple[bytes, Person] | None:
+def load_key_owner(state: StateReader, signing_key: bytes) -> tuple[bytes, Person] | None:
     """Return the DID and the person for a current or replaced key. Return None for other keys."""
     did = signing_key
     person = PEOPLE.get(state, did)
     if person is None:
-        entry = SPEAKERS.get(state, signing_key)
+        entry = KEY_OWNERS.get(state, signing_key)
         if entry is None:
             return None
         did, person = entry.person, PEOPLE.get(state, entry.person)
@@ -203,7 +205,7 @@ def load_signing_keys(state: StateReader, did: bytes) -> list[bytes]:
     person = PEOPLE.get(state, did)
     keys = [person.signing_key if person else did]
     while keys[-1] != did:
-        entry = SPEAKERS.get(state, keys[-1])
+        entry = KEY_OWNERS.get(state, keys[-1])
         assert entry is not None, "every key except the first one names the key that it replaced"
         keys.append(entry.previous)
     return keys
@@ -233,7 +235,7 @@ def is_unclaimed(state: StateReader, did: bytes) -> bool:
     return KEPT_KEYS.get(state, did) and isinstance(PEOPLE.get(state, did), Patient)
 
 
-def check_login(call: Call, state: StateReader, did: bytes) -> None:
+def check_login(call: ExecutionContext, state: StateReader, did: bytes) -> None:
     """Check that a person's transaction names a login if, and only if, the hospital keeps the signer's key.
 
     Raises:
@@ -254,7 +256,7 @@ def check_login(call: Call, state: StateReader, did: bytes) -> None:
 # found. From protocol version 3 on, a separate entry says who signs.
 
 
-class OfficersEntry(Entry, frozen=True, kw_only=True):
+class OfficersEntry(StateEntry, frozen=True, kw_only=True):
     """A member's officers, since when they sign, and whether a vote appointed them.
 
     ``next`` are officers that the members have appointed for lost keys. They sign from ``next_ms`` on.
@@ -288,7 +290,7 @@ def load_officers(member: MemberEntry, state: StateReader) -> OfficersEntry:
     )
 
 
-def _require_officers(call: Call, member: MemberEntry, state: StateReader) -> None:
+def _require_officers(call: ExecutionContext, member: MemberEntry, state: StateReader) -> None:
     """Check that exactly as many officers have signed as the member requires.
 
     Raises:
@@ -305,7 +307,7 @@ def _require_officers(call: Call, member: MemberEntry, state: StateReader) -> No
 # --- Delegates --------------------------------------------------------------------------------------------------------
 
 
-class DelegationEntry(Entry, frozen=True, kw_only=True):
+class DelegationEntry(StateEntry, frozen=True, kw_only=True):
     """What a person may do for a patient, until which second, and when this was ended early."""
 
     scopes: tuple[str, ...]
@@ -314,7 +316,7 @@ class DelegationEntry(Entry, frozen=True, kw_only=True):
     ended_ms: int | None
 
 
-class Acting(NamedTuple):
+class ActingPatient(NamedTuple):
     """The patient of a transaction, and the delegate who signed it; None if the patient signed."""
 
     did: bytes
@@ -347,7 +349,7 @@ FORMER_GUARDIANS = Table(
 )
 
 
-def may_act(state: StateReader, patient: bytes, delegate: bytes, scope: str, time_s: int) -> bool:
+def may_act_for_patient(state: StateReader, patient: bytes, delegate: bytes, scope: str, time_s: int) -> bool:
     """Tell whether a person may do this for a patient at a block time."""
     entry = DELEGATIONS.get(state, patient, delegate)
     if entry is None or entry.ended_ms is not None or time_s > entry.until_s or scope not in entry.scopes:
@@ -357,7 +359,11 @@ def may_act(state: StateReader, patient: bytes, delegate: bytes, scope: str, tim
         return True
     # Attack: a physician's key is stolen, and the hospital revokes it. The thief still acts for a patient who trusted
     # the physician.
-    return not (person.revoked_ms or is_removed(person.member, state) or is_asleep(state, patient, delegate, entry))
+    return not (
+        person.revoked_ms
+        or is_removed(person.member, state)
+        or is_delegation_suspended(state, patient, delegate, entry)
+    )
 
 
 def is_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
@@ -365,20 +371,24 @@ def is_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
     return bool(GUARDIANS.get(state, patient, did))
 
 
-def is_asleep(state: StateReader, patient: bytes, delegate: bytes, entry: DelegationEntry) -> bool:
+def is_delegation_suspended(state: StateReader, patient: bytes, delegate: bytes, entry: DelegationEntry) -> bool:
     """Tell whether a delegation is suspended until the patient agrees, because the delegate changed hospital.
 
     A guardian's is not, because the patient may be unable to answer.
     """
-    return entry.time_ms <= asleep_until_ms(state, patient, delegate) and not is_guardian(state, patient, delegate)
+    return entry.time_ms <= grants_suspended_up_to_ms(state, patient, delegate) and not is_guardian(
+        state, patient, delegate
+    )
 
 
 def reads_as_patient(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:
     """Tell whether a person reads a patient's records without a consent: as the patient, or as a delegate."""
-    return not KEPT_KEYS.get(state, did) if did == patient else may_act(state, patient, did, "read", time_s)
+    return not KEPT_KEYS.get(state, did) if did == patient else may_act_for_patient(state, patient, did, "read", time_s)
 
 
-def acting_patient(call: Call, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1) -> Acting:
+def acting_patient(
+    call: ExecutionContext, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1
+) -> ActingPatient:
     """Return the patient for whom this transaction acts: the signer, or the ``patient`` that a delegate names.
 
     Raises:
@@ -386,14 +396,14 @@ def acting_patient(call: Call, state: StateReader, patient: bytes | None, scope:
     """
     if patient is None:
         did, signer = signing_patient(call, state, count=count)
-        return Acting(did=did, patient=signer, delegate=None)
+        return ActingPatient(did=did, patient=signer, delegate=None)
     did, _ = signing_person(call, state, count=count)
-    person = known_patient(state, patient)
+    person = require_patient(state, patient)
     if did == patient:
         raise ContractError("delegation.self", "patient")
-    if not may_act(state, patient, did, scope, call.time_s):
+    if not may_act_for_patient(state, patient, did, scope, call.time_s):
         raise ContractError("delegation.not_given", "signers", scope=scope)
-    return Acting(did=patient, patient=person, delegate=did)
+    return ActingPatient(did=patient, patient=person, delegate=did)
 
 
 # --- Pending key recoveries -------------------------------------------------------------------------------------------
@@ -401,7 +411,7 @@ def acting_patient(call: Call, state: StateReader, patient: bytes | None, scope:
 RECOVERY_LIFETIME_MS = 30 * 24 * 3600 * 1000
 
 
-class RecoveryCase(Entry, frozen=True, kw_only=True):
+class RecoveryCase(StateEntry, frozen=True, kw_only=True):
     """A pending recovery: the new key, the person who named it first, and when a second person confirmed it."""
 
     signing_key: bytes
@@ -411,7 +421,7 @@ class RecoveryCase(Entry, frozen=True, kw_only=True):
     confirmed_ms: int | None
 
 
-class RecoveryEntry(Entry, frozen=True):
+class RecoveryEntry(StateEntry, frozen=True):
     """The people whom a patient has chosen, and the pending recoveries, or only the confirmed one."""
 
     parties: tuple[bytes, ...]
@@ -426,7 +436,7 @@ AWAITED_KEYS = Table(
 )
 
 
-def is_awaited(state: StateReader, signing_key: bytes, time_ms: int) -> bool:
+def is_key_in_recovery(state: StateReader, signing_key: bytes, time_ms: int) -> bool:
     """Tell whether somebody has named this key in a pending recovery."""
     until_ms = AWAITED_KEYS.get(state, signing_key)
     return until_ms is not None and time_ms < until_ms

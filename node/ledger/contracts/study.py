@@ -61,14 +61,22 @@ from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,
     STUDIES,
-    Entry,
     Practitioner,
+    StateEntry,
     StudyEntry,
     acts_for,
-    all_names,
-    present_name,
+    current_member_name,
+    member_and_predecessors,
 )
-from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, first_made, missing, rule
+from node.ledger.contracts.rule import (
+    ContractError,
+    ExecutionContext,
+    StateChanges,
+    StateOverlay,
+    first_created_id,
+    missing_entry_finder,
+    rule,
+)
 from node.ledger.contracts.signers import (
     acting_member,
     is_recovery_confirmed,
@@ -79,7 +87,7 @@ from node.ledger.contracts.signers import (
 # --- Entries ----------------------------------------------------------------------------------------------------------
 
 
-class ParticipantEntry(Entry, frozen=True, kw_only=True):
+class ParticipantEntry(StateEntry, frozen=True, kw_only=True):
     """A patient's participation in one version of a study (0: none yet), with the reason and its end."""
 
     version: int
@@ -91,7 +99,7 @@ class ParticipantEntry(Entry, frozen=True, kw_only=True):
     ended_ms: int | None
 
 
-class RuleEntry(Entry, frozen=True, kw_only=True):
+class ResearchRuleEntry(StateEntry, frozen=True, kw_only=True):
     """A patient's research rule, and the patient's place in the list of all who ever had one."""
 
     rule: ResearchRule
@@ -101,14 +109,14 @@ class RuleEntry(Entry, frozen=True, kw_only=True):
     ended_ms: int | None
 
 
-class OpenStudy(Entry, frozen=True):
+class OpenStudy(StateEntry, frozen=True):
     """An entry in the list of approved studies: the study and its last second."""
 
     study: bytes
     end_s: int
 
 
-class Enrolment(Entry, frozen=True):
+class EnrolmentCursor(StateEntry, frozen=True):
     """A study whose enrolment continues: the next page, and the page before which it ends."""
 
     study: bytes
@@ -116,15 +124,15 @@ class Enrolment(Entry, frozen=True):
     pages: int
 
 
-class Enrolling(Entry, frozen=True, kw_only=True):
+class PendingEnrolments(StateEntry, frozen=True, kw_only=True):
     """All pending enrolments, and the number of portions that the block of ``height`` has carried out."""
 
     height: int
     portions: int
-    work: tuple[Enrolment, ...]
+    work: tuple[EnrolmentCursor, ...]
 
 
-class ResultsEntry(Entry, frozen=True, kw_only=True):
+class ResultsEntry(StateEntry, frozen=True, kw_only=True):
     """The last result returned to a participant: its digest, and its location, encrypted for the patient."""
 
     digest: bytes
@@ -133,7 +141,7 @@ class ResultsEntry(Entry, frozen=True, kw_only=True):
     time_ms: int
 
 
-class SealedRuleEntry(Entry, frozen=True, kw_only=True):
+class SealedRuleEntry(StateEntry, frozen=True, kw_only=True):
     """When a patient set and ended their sealed rule, and the number of their sealed withdrawals.
 
     ``revision`` rises with each of these changes, which makes all earlier tickets and admissions invalid.
@@ -146,21 +154,21 @@ class SealedRuleEntry(Entry, frozen=True, kw_only=True):
     ended_ms: int | None
 
 
-class ChoiceEntry(Entry, frozen=True):
+class SealedChoiceEntry(StateEntry, frozen=True):
     """A sealed rule or withdrawal."""
 
     choice: SealedChoice
     time_ms: int
 
 
-class SealedRules(Entry, frozen=True):
+class SealedRuleCount(StateEntry, frozen=True):
     """How many patients of a member ever had a sealed rule, and the height at which the last one was set."""
 
     count: int
     height: int
 
 
-class Admission(Entry, frozen=True, kw_only=True):
+class AcceptedTicket(StateEntry, frozen=True, kw_only=True):
     """A ticket that the ledger has accepted: for which version of the study, and which revision of the choices."""
 
     version: int
@@ -168,7 +176,7 @@ class Admission(Entry, frozen=True, kw_only=True):
     time_ms: int
 
 
-class Count(Entry, frozen=True, kw_only=True):
+class ParticipantCount(StateEntry, frozen=True, kw_only=True):
     """How many patients of a member had joined a version of a study by sealed rules at ``height``."""
 
     member: str
@@ -177,14 +185,14 @@ class Count(Entry, frozen=True, kw_only=True):
     count: int
 
 
-class Pull(Entry, frozen=True):
+class CohortPullEntry(StateEntry, frozen=True):
     """When a researcher last requested a study's participants or an export, and for which version."""
 
     version: int
     time_ms: int
 
 
-class SealedResults(Entry, frozen=True):
+class SealedResults(StateEntry, frozen=True):
     """A result for participants whom the ledger does not name: its digest, and its location, encrypted for each."""
 
     digest: bytes
@@ -204,9 +212,9 @@ OPEN_STUDIES = Table(
 )
 ENROLLING = Table(
     Key("enrolling"),
-    Enrolling,
+    PendingEnrolments,
     "The enrolments that are not finished",
-    default=Enrolling(height=0, portions=0, work=()),
+    default=PendingEnrolments(height=0, portions=0, work=()),
 )
 PARTICIPANTS = Table(
     Key("participant").by_id("study").by_id("patient"), ParticipantEntry, "How a patient takes part in a study"
@@ -221,7 +229,7 @@ RESULTS = Table(
     Key("results").by_id("study").by_id("patient"), ResultsEntry, "What a study returned to a participant last"
 )
 RESEARCH_RULES = Table(
-    Key("research-rule").by_id("patient"), RuleEntry, "A patient's research rule, also after it ended"
+    Key("research-rule").by_id("patient"), ResearchRuleEntry, "A patient's research rule, also after it ended"
 )
 RESEARCH_RULE_COUNT = Table(Key("research-rules"), int, "How many patients have, or had, a research rule", default=0)
 RESEARCH_RULE_PAGES = Table(
@@ -235,14 +243,14 @@ SEALED_RULES = Table(
 )
 CHOICES = Table(
     Key("sealed-choice").by_id("patient").by_number("number"),
-    ChoiceEntry,
+    SealedChoiceEntry,
     "A patient's sealed research rule (number 0), or one of their sealed withdrawals",
 )
 SEALED_RULE_COUNTS = Table(
     Key("sealed-rules").by_name("member"),
-    SealedRules,
+    SealedRuleCount,
     "How many patients of a member have, or had, a sealed research rule",
-    default=SealedRules(0, 0),
+    default=SealedRuleCount(0, 0),
 )
 SEALED_RULE_PAGES = Table(
     Key("sealed-page").by_number("page").by_name("member"),
@@ -251,16 +259,18 @@ SEALED_RULE_PAGES = Table(
     default=(),
 )
 ADMISSIONS = Table(
-    Key("admission").by_id("study").by_id("patient"), Admission, "That a study got a permit with a patient's ticket"
+    Key("admission").by_id("study").by_id("patient"),
+    AcceptedTicket,
+    "That a study got a permit with a patient's ticket",
 )
 COUNTS = Table(
     Key("study-counts").by_id("study"),
-    tuple[Count, ...],
+    tuple[ParticipantCount, ...],
     "Each member's newest count of a study's participants with sealed rules",
     default=(),
 )
 PLANS = Table(Key("study-plan").by_id("study").by_number("version"), Plan, "What custodians give a version of a study")
-PULLS = Table(Key("study-pull").by_id("study"), Pull, "A study's newest pull, from protocol version 3 on")
+PULLS = Table(Key("study-pull").by_id("study"), CohortPullEntry, "A study's newest pull, from protocol version 3 on")
 SEALED_RESULT_COUNTS = Table(
     Key("sealed-results").by_id("study"), int, "How many entries a study has under `sealed-result/`", default=0
 )
@@ -279,9 +289,9 @@ SEALED_RESULTS = Table(
 PORTIONS_PER_BLOCK_MAX = 8
 
 
-@rule(RegisterWithPlan, makes=first_made)
-@rule(RegisterStudy, makes=first_made)
-def register(call: Call, state: StateReader) -> Changes:
+@rule(RegisterWithPlan, makes=first_created_id)
+@rule(RegisterStudy, makes=first_created_id)
+def register_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Register a study, or a new version of one's own protocol.
 
     A new version starts without participants and approval.
@@ -308,8 +318,8 @@ def register(call: Call, state: StateReader) -> Changes:
     )
     writes = NEWEST_STUDY.put(study)
     if arguments.study is not None:
-        study, before = arguments.study, known_study(arguments.study, state)
-        check_own(before, did)
+        study, before = arguments.study, require_study(arguments.study, state)
+        check_is_researcher(before, did)
         _check_not_stopped(before)
         entry = replace(entry, version=before.version + 1, previous=before.previous)
         writes = _closed(state, study)
@@ -317,7 +327,7 @@ def register(call: Call, state: StateReader) -> Changes:
     if isinstance(arguments, RegisterWithPlan):
         writes |= PLANS.put(arguments.plan, study, entry.version)
     event = StudyRegistered(study, did, person.member, entry.version, entry.terms.protocol)
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
 def plan_of(state: StateReader, study_id: bytes, study: StudyEntry) -> Plan:
@@ -325,7 +335,7 @@ def plan_of(state: StateReader, study_id: bytes, study: StudyEntry) -> Plan:
     return PLANS.get(state, study_id, study.version) or PLAIN_PLAN
 
 
-def _check_study_terms(terms: StudyTerms, call: Call) -> None:
+def _check_study_terms(terms: StudyTerms, call: ExecutionContext) -> None:
     _check_terms(terms, "terms.")
     if not terms.categories:
         raise ContractError("study.categories_empty", "terms.categories")
@@ -337,11 +347,11 @@ def _check_study_terms(terms: StudyTerms, call: Call) -> None:
 
 
 @rule(ApproveStudy)
-def approve(call: Call, state: StateReader) -> Changes:
+def approve_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Approve the version of a study that an ethics board has read. From now on, the ledger enrols participants."""
     arguments: ApproveStudy = call.arguments
     did, person = signing_practitioner(call, state)
-    study = known_study(arguments.study, state)
+    study = require_study(arguments.study, state)
     if did not in ETHICS_BOARDS.get(state):
         raise ContractError("study.not_board", "signers")
     if did == study.researcher:
@@ -365,24 +375,24 @@ def approve(call: Call, state: StateReader) -> Changes:
     pages = -(-RESEARCH_RULE_COUNT.get(state) // PORTION)
     if pages:
         before = ENROLLING.get(state)
-        work = (*before.work, Enrolment(arguments.study, 0, pages))
+        work = (*before.work, EnrolmentCursor(arguments.study, 0, pages))
         writes |= ENROLLING.put(replace(before, work=work))
     event = StudyApproved(arguments.study, did, person.member, study.version, study.terms.protocol)
-    return Changes(writes, (event,))
+    return StateChanges(writes, (event,))
 
 
-@rule(StopStudy, lacks=missing(STUDIES, lambda call: call.study))
-def stop(call: Call, state: StateReader) -> Changes:
+@rule(StopStudy, lacks=missing_entry_finder(STUDIES, lambda call: call.study))
+def stop_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Stop a study permanently. An ethics board or the study's researcher signs. Its permits end too."""
     arguments: StopStudy = call.arguments
     did, person = signing_practitioner(call, state)
-    study = known_study(arguments.study, state)
+    study = require_study(arguments.study, state)
     if did != study.researcher and did not in ETHICS_BOARDS.get(state):
         raise ContractError("study.not_board", "signers")
     _check_not_stopped(study)
     writes = _closed(state, arguments.study)
     writes |= STUDIES.put(replace(study, stopped_ms=call.time_ms), arguments.study)
-    return Changes(writes, (StudyStopped(arguments.study, did, person.member),))
+    return StateChanges(writes, (StudyStopped(arguments.study, did, person.member),))
 
 
 def _closed(state: StateReader, study: bytes) -> Writes:
@@ -399,7 +409,7 @@ def _closed(state: StateReader, study: bytes) -> Writes:
 
 
 @rule(EnrolPortion)
-def enrol(call: Call, state: StateReader) -> Changes:
+def enrol_next_batch(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Carry out the next portion of an enrolment. Any member can submit it, because the rule decides who matches."""
     arguments: EnrolPortion = call.arguments
     member = acting_member(call, state, position=0, count=1)
@@ -412,19 +422,19 @@ def enrol(call: Call, state: StateReader) -> Changes:
     portions = enrolling.portions if enrolling.height == call.height else 0
     if portions >= PORTIONS_PER_BLOCK_MAX:
         raise ContractError("study.block_full", "page", most=PORTIONS_PER_BLOCK_MAX)
-    study = known_study(arguments.study, state)
+    study = require_study(arguments.study, state)
     after = replace(line, page=line.page + 1)
     # Patients who set their first rule after the approval were matched at that time.
-    is_done = after.page == after.pages or not is_open(study, call.time_s)
+    is_done = after.page == after.pages or not is_study_open(study, call.time_s)
     work = tuple(after if each is line else each for each in enrolling.work if each is not line or not is_done)
-    draft = Overlay(state)
-    draft.apply(ENROLLING.put(Enrolling(height=call.height, portions=portions + 1, work=work)))
-    participants = _match_page(draft, study, call) if is_open(study, call.time_s) else ()
+    draft = StateOverlay(state)
+    draft.apply(ENROLLING.put(PendingEnrolments(height=call.height, portions=portions + 1, work=work)))
+    participants = _match_page(draft, study, call) if is_study_open(study, call.time_s) else ()
     event = StudyEnrolled(arguments.study, member.name, study.version, arguments.page, participants)
-    return Changes(draft.writes(), (event,))
+    return StateChanges(draft.writes(), (event,))
 
 
-def _match_page(draft: Overlay, study: StudyEntry, call: Call) -> tuple[Participant, ...]:
+def _match_page(draft: StateOverlay, study: StudyEntry, call: ExecutionContext) -> tuple[Participant, ...]:
     arguments: EnrolPortion = call.arguments
     found = []
     for patient in RESEARCH_RULE_PAGES.get(draft, arguments.page):
@@ -436,27 +446,27 @@ def _match_page(draft: Overlay, study: StudyEntry, call: Call) -> tuple[Particip
     return tuple(found)
 
 
-@rule(WithdrawFromStudy, lacks=missing(STUDIES, lambda call: call.study))
-def withdraw(call: Call, state: StateReader) -> Changes:
+@rule(WithdrawFromStudy, lacks=missing_entry_finder(STUDIES, lambda call: call.study))
+def withdraw_from_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Withdraw from all versions of a study, whatever the research rule says."""
     arguments: WithdrawFromStudy = call.arguments
     patient, _ = signing_patient(call, state)
-    study = known_study(arguments.study, state)
+    study = require_study(arguments.study, state)
     before = PARTICIPANTS.get(state, arguments.study, patient)
     if before is not None and before.ending == "withdrawn":
         raise ContractError("study.already_withdrawn", "study")
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     _leave(draft, arguments.study, study, patient, call, withdraws=True)
-    return Changes(draft.writes(), (StudyWithdrawn(arguments.study, patient),))
+    return StateChanges(draft.writes(), (StudyWithdrawn(arguments.study, patient),))
 
 
 @rule(CountParticipants)
-def count(call: Call, state: StateReader) -> Changes:
+def store_participant_count(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Store a member's count of its patients who have joined a study by sealed rules. No permission depends on it."""
     arguments: CountParticipants = call.arguments
     member = acting_member(call, state, position=0, count=1).name
-    study = known_study(arguments.study, state)
-    if not is_open(study, call.time_s):
+    study = require_study(arguments.study, state)
+    if not is_study_open(study, call.time_s):
         raise ContractError("study.not_open", "study")
     if arguments.version != study.version:
         raise ContractError("study.other_version", "version", version=study.version)
@@ -465,37 +475,39 @@ def count(call: Call, state: StateReader) -> Changes:
         raise ContractError("study.count_impossible", "height")
     if arguments.count > _sealed_rule_count(state, member):
         raise ContractError("study.count_impossible", "count")
-    counts[member] = Count(member=member, version=study.version, height=arguments.height, count=arguments.count)
+    counts[member] = ParticipantCount(
+        member=member, version=study.version, height=arguments.height, count=arguments.count
+    )
     event = StudyCounted(arguments.study, member, study.version)
-    return Changes(COUNTS.put(tuple(counts.values()), arguments.study), (event,))
+    return StateChanges(COUNTS.put(tuple(counts.values()), arguments.study), (event,))
 
 
 @rule(ReturnResults)
-def return_results(call: Call, state: StateReader) -> Changes:
+def return_results(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Return a result to a current or former participant, also after the end of the study."""
     arguments: ReturnResults = call.arguments
     did, person = signing_practitioner(call, state)
-    check_own(known_study(arguments.study, state), did)
-    if not is_named(state, arguments.study, arguments.patient):
+    check_is_researcher(require_study(arguments.study, state), did)
+    if not is_known_participant(state, arguments.study, arguments.patient):
         raise ContractError("study.not_participant", "patient")
     entry = ResultsEntry(digest=arguments.digest, pointer=arguments.pointer, height=call.height, time_ms=call.time_ms)
     event = ResultsReturned(arguments.study, arguments.patient, did, person.member, arguments.digest)
-    return Changes(RESULTS.put(entry, arguments.study, arguments.patient), (event,))
+    return StateChanges(RESULTS.put(entry, arguments.study, arguments.patient), (event,))
 
 
 @rule(ReturnSealedResults)
-def return_sealed_results(call: Call, state: StateReader) -> Changes:
+def return_sealed_results(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Return a result to participants without naming them. Each finds their pointer by trying to decrypt all."""
     arguments: ReturnSealedResults = call.arguments
     did, person = signing_practitioner(call, state)
-    check_own(known_study(arguments.study, state), did)
+    check_is_researcher(require_study(arguments.study, state), did)
     number = SEALED_RESULT_COUNTS.get(state, arguments.study)
     entry = SealedResults(arguments.digest, arguments.pointers, call.time_ms)
     writes = SEALED_RESULTS.put(entry, arguments.study, number) | SEALED_RESULT_COUNTS.put(number + 1, arguments.study)
-    return Changes(writes, (ResultsSealed(arguments.study, did, person.member, arguments.digest),))
+    return StateChanges(writes, (ResultsSealed(arguments.study, did, person.member, arguments.digest),))
 
 
-def known_study(study: bytes, state: StateReader) -> StudyEntry:
+def require_study(study: bytes, state: StateReader) -> StudyEntry:
     """Return a study, or refuse the transaction."""
     entry = STUDIES.get(state, study)
     if entry is None:
@@ -503,7 +515,7 @@ def known_study(study: bytes, state: StateReader) -> StudyEntry:
     return entry
 
 
-def check_own(study: StudyEntry, did: bytes) -> None:
+def check_is_researcher(study: StudyEntry, did: bytes) -> None:
     """Refuse the transaction unless this is the study's researcher."""
     if study.researcher != did:
         raise ContractError("study.not_yours", "signers")
@@ -520,7 +532,7 @@ def _check_not_stopped(study: StudyEntry) -> None:
 
 
 @rule(SetResearchRule)
-def set_rule(call: Call, state: StateReader) -> Changes:
+def set_research_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Permit some kind of studies to use the signing patient's records. This replaces the previous rule; None ends it.
 
     The patient joins matching open studies at once, leaves those that no longer match, and will join later ones.
@@ -536,31 +548,31 @@ def set_rule(call: Call, state: StateReader) -> Changes:
     # The ledger would enrol the patient in a study that a sealed withdrawal names.
     if (sealed := SEALED_RULES.get(state, patient)) and sealed.withdrawals:
         raise ContractError("research.sealed", "rule")
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     _end_sealed(draft, patient, call)
     before = RESEARCH_RULES.get(state, patient)
     place = _take_place(draft, patient) if before is None else before.place
-    entry = RuleEntry(rule=rule, place=place, height=call.height, time_ms=call.time_ms, ended_ms=None)
+    entry = ResearchRuleEntry(rule=rule, place=place, height=call.height, time_ms=call.time_ms, ended_ms=None)
     draft.apply(RESEARCH_RULES.put(entry, patient))
     joined, left = _follow_rule(draft, patient, entry, call)
-    return Changes(draft.writes(), (ResearchRuleSet(patient, rule.permission, rule.modifiers, joined, left),))
+    return StateChanges(draft.writes(), (ResearchRuleSet(patient, rule.permission, rule.modifiers, joined, left),))
 
 
 @rule(SetSealedRule)
-def set_sealed_rule(call: Call, state: StateReader) -> Changes:
+def set_sealed_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace the signing patient's rule, public or sealed, by a sealed one. Withdrawals stay in force."""
     arguments: SetSealedRule = call.arguments
     patient, person = signing_patient(call, state)
     if is_recovery_confirmed(state, patient, call.time_ms):
         raise ContractError("recovery.under_way")
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     left = _end_public(draft, patient, call)
     before = SEALED_RULES.get(state, patient)
     if before is None:
-        draft.apply(listed_at(state, patient, person.member, call.height))
+        draft.apply(index_sealed_rule(state, patient, person.member, call.height))
     else:
         count = SEALED_RULE_COUNTS.get(state, person.member).count
-        draft.apply(SEALED_RULE_COUNTS.put(SealedRules(count, call.height), person.member))
+        draft.apply(SEALED_RULE_COUNTS.put(SealedRuleCount(count, call.height), person.member))
     revision, withdrawals = (0, 0) if before is None else (before.revision + 1, before.withdrawals)
     draft.apply(
         SEALED_RULES.put(
@@ -570,20 +582,20 @@ def set_sealed_rule(call: Call, state: StateReader) -> Changes:
             patient,
         )
     )
-    draft.apply(CHOICES.put(ChoiceEntry(arguments.choice, call.time_ms), patient, 0))
-    return Changes(draft.writes(), (ResearchRuleSealed(patient, left),))
+    draft.apply(CHOICES.put(SealedChoiceEntry(arguments.choice, call.time_ms), patient, 0))
+    return StateChanges(draft.writes(), (ResearchRuleSealed(patient, left),))
 
 
-def listed_at(state: StateReader, patient: bytes, member: str, height: int) -> Writes:
+def index_sealed_rule(state: StateReader, patient: bytes, member: str, height: int) -> Writes:
     """Return the writes that add a patient to a member's list of those with a sealed rule."""
     count = SEALED_RULE_COUNTS.get(state, member).count
     page = (count // PORTION, member)
     writes = SEALED_RULE_PAGES.put((*SEALED_RULE_PAGES.get(state, *page), patient), *page)
-    return writes | SEALED_RULE_COUNTS.put(SealedRules(count + 1, height), member)
+    return writes | SEALED_RULE_COUNTS.put(SealedRuleCount(count + 1, height), member)
 
 
 @rule(WithdrawSealed)
-def withdraw_sealed(call: Call, state: StateReader) -> Changes:
+def withdraw_sealed(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Withdraw from a study without naming it. All of the patient's studies need a new ticket."""
     arguments: WithdrawSealed = call.arguments
     patient, _ = signing_patient(call, state)
@@ -592,17 +604,17 @@ def withdraw_sealed(call: Call, state: StateReader) -> Changes:
         raise ContractError("research.no_rule", "signers")
     if before.withdrawals >= WITHDRAWALS_MAX:
         raise ContractError("research.too_many_withdrawals", "choice", most=WITHDRAWALS_MAX)
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     # An older release may have set a public rule while this transaction was pending. That rule would ignore the
     # withdrawal.
     left = _end_public(draft, patient, call)
     entry = replace(before, revision=before.revision + 1, withdrawals=before.withdrawals + 1)
     draft.apply(SEALED_RULES.put(entry, patient))
-    draft.apply(CHOICES.put(ChoiceEntry(arguments.choice, call.time_ms), patient, entry.withdrawals))
-    return Changes(draft.writes(), (WithdrawalSealed(patient, left),))
+    draft.apply(CHOICES.put(SealedChoiceEntry(arguments.choice, call.time_ms), patient, entry.withdrawals))
+    return StateChanges(draft.writes(), (WithdrawalSealed(patient, left),))
 
 
-def _check_rule(rule: ResearchRule, call: Call, state: StateReader) -> None:
+def _check_rule(rule: ResearchRule, call: ExecutionContext, state: StateReader) -> None:
     _check_terms(rule, "rule.")
     check_categories(rule.categories, "rule.", call.version)
     for position, name in enumerate(rule.members):
@@ -615,16 +627,16 @@ def _check_rule(rule: ResearchRule, call: Call, state: StateReader) -> None:
         raise ContractError("study.period_over", "rule.until_s")
 
 
-def _end_rule(patient: bytes, call: Call, state: StateReader) -> Changes:
-    draft = Overlay(state)
+def _end_rule(patient: bytes, call: ExecutionContext, state: StateReader) -> StateChanges:
+    draft = StateOverlay(state)
     left = _end_public(draft, patient, call)
     _end_sealed(draft, patient, call)
     if not draft.writes():
         raise ContractError("research.no_rule", "signers")
-    return Changes(draft.writes(), (ResearchRuleEnded(patient, left),))
+    return StateChanges(draft.writes(), (ResearchRuleEnded(patient, left),))
 
 
-def _end_public(draft: Overlay, patient: bytes, call: Call) -> tuple[bytes, ...]:
+def _end_public(draft: StateOverlay, patient: bytes, call: ExecutionContext) -> tuple[bytes, ...]:
     """End a patient's public rule, if one is in force. Return the studies that the patient leaves."""
     before = RESEARCH_RULES.get(draft, patient)
     if before is None or before.ended_ms is not None:
@@ -634,13 +646,13 @@ def _end_public(draft: Overlay, patient: bytes, call: Call) -> tuple[bytes, ...]
     return _follow_rule(draft, patient, entry, call)[1]
 
 
-def _end_sealed(draft: Overlay, patient: bytes, call: Call) -> None:
+def _end_sealed(draft: StateOverlay, patient: bytes, call: ExecutionContext) -> None:
     before = SEALED_RULES.get(draft, patient)
     if before is not None and before.ended_ms is None:
         draft.apply(SEALED_RULES.put(replace(before, revision=before.revision + 1, ended_ms=call.time_ms), patient))
 
 
-def _take_place(draft: Overlay, patient: bytes) -> int:
+def _take_place(draft: StateOverlay, patient: bytes) -> int:
     """Add a patient to the list of those with a rule. Patients who end a rule and set one again keep their place."""
     place = RESEARCH_RULE_COUNT.get(draft)
     page = place // PORTION
@@ -650,16 +662,16 @@ def _take_place(draft: Overlay, patient: bytes) -> int:
 
 
 def _follow_rule(
-    draft: Overlay, patient: bytes, entry: RuleEntry, call: Call
+    draft: StateOverlay, patient: bytes, entry: ResearchRuleEntry, call: ExecutionContext
 ) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
     """Join and leave open studies according to the new rule. The number of open studies limits the work."""
     joined, left = [], []
     for line in OPEN_STUDIES.get(draft):
         study = STUDIES.get(draft, line.study)
         assert study is not None, "every entry of the index exists"
-        if not is_open(study, call.time_s):
+        if not is_study_open(study, call.time_s):
             continue
-        is_in = takes_part(draft, line.study, study, patient)
+        is_in = is_public_participant(draft, line.study, study, patient)
         if not _matches(entry, line.study, study):
             if is_in:
                 _leave(draft, line.study, study, patient, call, withdraws=False)
@@ -685,7 +697,7 @@ def _check_terms(terms: ResearchRule | StudyTerms, where: str) -> None:
 # they always agree.
 
 
-def is_open(study: StudyEntry, time_s: int) -> bool:
+def is_study_open(study: StudyEntry, time_s: int) -> bool:
     """Tell whether the newest version of a study is approved, and neither stopped nor over.
 
     It may not have started yet.
@@ -693,7 +705,7 @@ def is_open(study: StudyEntry, time_s: int) -> bool:
     return study.approved_ms is not None and study.stopped_ms is None and time_s <= study.terms.end_s
 
 
-def _matches(entry: RuleEntry, study_id: bytes, study: StudyEntry) -> bool:
+def _matches(entry: ResearchRuleEntry, study_id: bytes, study: StudyEntry) -> bool:
     """Tell whether a patient's public rule permits a study."""
     return entry.ended_ms is None and not predates(entry.height, study) and permits(entry.rule, study_id, study)
 
@@ -704,7 +716,7 @@ def rule_permits(state: StateReader, study_id: bytes, study: StudyEntry, patient
     return entry is not None and _matches(entry, study_id, study)
 
 
-def takes_part(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+def is_public_participant(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
     """Tell whether a patient takes part in the newest version of a study by a public rule."""
     entry = PARTICIPANTS.get(state, study_id, patient)
     return entry is not None and entry.version == study.version and entry.ending is None
@@ -727,7 +739,7 @@ def _may_join(state: StateReader, study_id: bytes, study: StudyEntry, patient: b
 
 
 def _join(
-    draft: Overlay, study_id: bytes, study: StudyEntry, patient: bytes, rule: ResearchRule, call: Call
+    draft: StateOverlay, study_id: bytes, study: StudyEntry, patient: bytes, rule: ResearchRule, call: ExecutionContext
 ) -> StudyEntry:
     """Add a patient to a study with the reason. Return the changed entry of the study."""
     before = PARTICIPANTS.get(draft, study_id, patient)
@@ -753,13 +765,15 @@ def _join(
     return after
 
 
-def _leave(draft: Overlay, study_id: bytes, study: StudyEntry, patient: bytes, call: Call, *, withdraws: bool) -> None:
+def _leave(
+    draft: StateOverlay, study_id: bytes, study: StudyEntry, patient: bytes, call: ExecutionContext, *, withdraws: bool
+) -> None:
     """Remove a patient from a study.
 
     With ``withdraws``, also from later versions, even if the patient never took part.
     """
     before = PARTICIPANTS.get(draft, study_id, patient)
-    if takes_part(draft, study_id, study, patient):
+    if is_public_participant(draft, study_id, study, patient):
         draft.apply(STUDIES.put(replace(study, participants=study.participants - 1), study_id))
     entry = before or ParticipantEntry(
         version=0, permission="", modifiers=(), height=call.height, time_ms=call.time_ms, ending=None, ended_ms=None
@@ -774,7 +788,7 @@ def _leave(draft: Overlay, study_id: bytes, study: StudyEntry, patient: bytes, c
 # (docs/adr/0060).
 
 
-def rule_for(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> SealedRuleEntry | None:
+def sealed_rule_for(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> SealedRuleEntry | None:
     """Return a patient's sealed rule, unless the ledger can see that it does not permit the study."""
     entry = SEALED_RULES.get(state, patient)
     if entry is None or entry.ended_ms is not None or predates(entry.height, study):
@@ -787,16 +801,18 @@ def is_admitted(state: StateReader, study_id: bytes, study: StudyEntry, patient:
     admission = ADMISSIONS.get(state, study_id, patient)
     if admission is None or admission.version != study.version:
         return False
-    entry = rule_for(state, study_id, study, patient)
+    entry = sealed_rule_for(state, study_id, study, patient)
     return entry is not None and entry.revision == admission.revision
 
 
 def needs_ticket(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
     """Tell whether a patient may take part by a sealed rule, and only a ticket can show it."""
-    return rule_for(state, study_id, study, patient) is not None and not is_admitted(state, study_id, study, patient)
+    return sealed_rule_for(state, study_id, study, patient) is not None and not is_admitted(
+        state, study_id, study, patient
+    )
 
 
-def is_named(state: StateReader, study_id: bytes, patient: bytes) -> bool:
+def is_known_participant(state: StateReader, study_id: bytes, patient: bytes) -> bool:
     """Tell whether the ledger shows that a patient takes part, or took part, in any version of a study."""
     public = PARTICIPANTS.get(state, study_id, patient)
     return (public is not None and public.version > 0) or ADMISSIONS.get(state, study_id, patient) is not None
@@ -806,12 +822,12 @@ def is_valid_ticket(
     ticket: Ticket, state: StateReader, chain_id: bytes, study_id: bytes, study: StudyEntry, patient: bytes
 ) -> bool:
     """Tell whether a ticket opens all of the patient's locks for a study, and has their hospital's signature."""
-    entry = rule_for(state, study_id, study, patient)
+    entry = sealed_rule_for(state, study_id, study, patient)
     hospital = MEMBERS.get(state, hospital_of(state, patient))
     if entry is None or hospital is None or not hospital.roles:
         return False
     # Attack: a hospital signs for a study that its patient has refused or left. It has no key for that lock.
-    locks = [lock for each in choices_of(state, patient, entry) if (lock := each.choice.lock_for(study_id))]
+    locks = [lock for each in sealed_choices_of(state, patient, entry) if (lock := each.choice.lock_for(study_id))]
     if locks != [lock_digest(key) for key in ticket.keys]:
         return False
     preimage = ticket_preimage(chain_id, study_id, study.version, patient, entry.revision)
@@ -822,18 +838,22 @@ def is_valid_ticket(
     return True
 
 
-def with_admission(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, time_ms: int) -> Overlay:
+def with_admission(
+    state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, time_ms: int
+) -> StateOverlay:
     """Return the state as it is after a valid ticket for a patient with a sealed rule."""
     entry = SEALED_RULES.get(state, patient)
     assert entry is not None, "only sealed rules have tickets"
-    draft = Overlay(state)
+    draft = StateOverlay(state)
     draft.apply(
-        ADMISSIONS.put(Admission(version=study.version, revision=entry.revision, time_ms=time_ms), study_id, patient)
+        ADMISSIONS.put(
+            AcceptedTicket(version=study.version, revision=entry.revision, time_ms=time_ms), study_id, patient
+        )
     )
     return draft
 
 
-def choices_of(state: StateReader, patient: bytes, entry: SealedRuleEntry) -> Iterator[ChoiceEntry]:
+def sealed_choices_of(state: StateReader, patient: bytes, entry: SealedRuleEntry) -> Iterator[SealedChoiceEntry]:
     """Yield a patient's sealed rule, and then their sealed withdrawals, oldest first."""
     for number in range(1 + entry.withdrawals):
         choice = CHOICES.get(state, patient, number)
@@ -845,7 +865,7 @@ def hospital_of(state: StateReader, patient: bytes) -> str:
     """Return the member that matches a registered patient's sealed rule."""
     person = PEOPLE.get(state, patient)
     assert person is not None, "the patient is registered"
-    return present_name(person.member, state)
+    return current_member_name(person.member, state)
 
 
 def sealed_rules_by_member(state: StateReader) -> dict[str, int]:
@@ -855,7 +875,7 @@ def sealed_rules_by_member(state: StateReader) -> dict[str, int]:
 
 def _sealed_rule_count(state: StateReader, member: str) -> int:
     """Return how many patients of a member, and of its predecessors, have or had a sealed rule."""
-    return sum(SEALED_RULE_COUNTS.get(state, name).count for name in all_names(member, state))
+    return sum(SEALED_RULE_COUNTS.get(state, name).count for name in member_and_predecessors(member, state))
 
 
 # --- Ethics boards ----------------------------------------------------------------------------------------------------
@@ -885,9 +905,9 @@ def check_appointment(change: Appoint, state: StateReader) -> None:
         raise ContractError("office.too_many", "change", most=BOARDS_MAX)
 
 
-def appoint_to_board(change: Appoint, state: StateReader) -> Changes:
+def appoint_to_board(change: Appoint, state: StateReader) -> StateChanges:
     """Make or end an appointment. ``check_appointment`` must have checked it."""
     others = tuple(board for board in ETHICS_BOARDS.get(state) if board != change.practitioner)
     boards = others if change.office is None else (*others, change.practitioner)
     event = AppointmentChanged(change.practitioner, change.name, change.office)
-    return Changes(ETHICS_BOARDS.put(boards or None), (event,))
+    return StateChanges(ETHICS_BOARDS.put(boards or None), (event,))

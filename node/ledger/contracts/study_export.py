@@ -19,46 +19,46 @@ from caretrace.protocol.study import (
     StudyCounted,
     split_names_clause,
 )
-from node.ledger.contracts.access_decisions import decide_for_study, read_request, standing_consents
+from node.ledger.contracts.access_decisions import applicable_consents, build_read_request, decide_for_study
 from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,
     STUDIES,
     AccessEntry,
-    Entry,
     Practitioner,
     RecordEntry,
+    StateEntry,
     StudyEntry,
 )
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, rule
-from node.ledger.contracts.signers import acting_member, signing_practitioner, validity
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
+from node.ledger.contracts.signers import acting_member, enrolment_refusal_code, signing_practitioner
 from node.ledger.contracts.study import (
     ADMISSIONS,
     COHORTS,
     PARTICIPANTS,
     PULLS,
-    Pull,
-    check_own,
+    CohortPullEntry,
+    check_is_researcher,
     hospital_of,
     is_admitted,
-    is_open,
+    is_public_participant,
+    is_study_open,
     is_valid_ticket,
-    known_study,
     needs_ticket,
     plan_of,
+    require_study,
     sealed_rules_by_member,
-    takes_part,
     with_admission,
 )
 
 REQUEST_VALID_MS = 3600 * 1000
 """How long hospitals may write audit trail entries after the researcher has asked for an export."""
-LINE_VALID_MS = 24 * 3600 * 1000
+EXPORT_VALID_MS = 24 * 3600 * 1000
 """How long custodians release a patient's de-identified records after the export's audit trail entry."""
 
 
-class ExportEntry(Entry, frozen=True, kw_only=True):
+class ExportEntry(StateEntry, frozen=True, kw_only=True):
     """A patient's index in a study's export list, and the version and time of their newest export (0: none yet)."""
 
     place: int
@@ -66,7 +66,7 @@ class ExportEntry(Entry, frozen=True, kw_only=True):
     time_ms: int
 
 
-EXPORT_REQUESTS = Table(Key("export-request").by_id("study"), Pull, "A study's newest request for an export")
+EXPORT_REQUESTS = Table(Key("export-request").by_id("study"), CohortPullEntry, "A study's newest request for an export")
 EXPORT_LENGTHS = Table(
     Key("export-length").by_id("study"), int, "How many patients a study's export list has", default=0
 )
@@ -81,7 +81,7 @@ EXPORTED_COUNTS = Table(
 
 
 @rule(PullCohort)
-def pull(call: Call, state: StateReader) -> Changes:
+def pull_cohort(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Give a study's researcher a page of the current participants, unless there are too few to hide among.
 
     The page has participants with public rules. After the transaction, hospitals tell the researcher those with sealed
@@ -90,28 +90,30 @@ def pull(call: Call, state: StateReader) -> Changes:
     arguments: PullCohort = call.arguments
     payer = MEMBERS.get(state, call.payer)
     if call.version >= EXPORT_SINCE and payer is not None and call.signers[0] == payer.service_key:
-        return _write_line(call, state)
+        return _log_export(call, state)
     did, person = signing_practitioner(call, state)
-    study = known_study(arguments.study, state)
-    check_own(study, did)
+    study = require_study(arguments.study, state)
+    check_is_researcher(study, did)
     if person.member != study.member:
         raise ContractError("identity.moved", "signers")
-    if not is_open(study, call.time_s):
+    if not is_study_open(study, call.time_s):
         raise ContractError("study.not_open", "study")
     least = call.parameters.study_count_min
     if study.participants + sum(sealed_rules_by_member(state).values()) < least:
         raise ContractError("study.too_few", "study", least=least)
-    pages, pulled = max(1, -(-study.lines // PORTION)), Pull(study.version, call.time_ms)
+    pages, pulled = max(1, -(-study.lines // PORTION)), CohortPullEntry(study.version, call.time_ms)
     writes = PULLS.put(pulled, arguments.study) if call.version >= SEALED_SINCE else {}
     if call.version >= EXPORT_SINCE and arguments.page == EXPORT_PAGE:
         if call.time_s < study.terms.start_s:
             raise ContractError("study.not_open", "study")
-        return Changes(writes | EXPORT_REQUESTS.put(pulled, arguments.study), (_pulled(arguments, study, pages, ()),))
+        return StateChanges(
+            writes | EXPORT_REQUESTS.put(pulled, arguments.study), (_pulled(arguments, study, pages, ()),)
+        )
     if arguments.page >= pages:
         raise ContractError("study.no_page", "page", pages=pages)
     listed = COHORTS.get(state, arguments.study, study.version, arguments.page)
-    patients = tuple(each for each in listed if takes_part(state, arguments.study, study, each))
-    return Changes(writes, (_pulled(arguments, study, pages, patients),))
+    patients = tuple(each for each in listed if is_public_participant(state, arguments.study, study, each))
+    return StateChanges(writes, (_pulled(arguments, study, pages, patients),))
 
 
 def _pulled(arguments: PullCohort, study: StudyEntry, pages: int, patients: tuple[bytes, ...]) -> CohortPulled:
@@ -127,14 +129,14 @@ def _pulled(arguments: PullCohort, study: StudyEntry, pages: int, patients: tupl
 
 
 @rule(AdmitToExport)
-def admit(call: Call, state: StateReader) -> Changes:
+def admit_to_export(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Accept the tickets of a hospital's patients, and give each participant a place in the study's export list.
 
     Patients who do not take part are skipped, because one of them may have withdrawn a moment ago.
     """
     arguments: AdmitToExport = call.arguments
     member = acting_member(call, state, position=0, count=1).name
-    study, draft, is_any = _requested(arguments.study, call, state), Overlay(state), False
+    study, draft, is_any = _requested(arguments.study, call, state), StateOverlay(state), False
     for each in arguments.patients:
         about = (arguments.study, study, each.patient)
         if each.ticket and needs_ticket(draft, *about) and is_valid_ticket(each.ticket, draft, call.chain_id, *about):
@@ -149,10 +151,10 @@ def admit(call: Call, state: StateReader) -> Changes:
             draft.apply(EXPORT_LENGTHS.put(place + 1, arguments.study))
     if not is_any:
         raise ContractError("study.not_participant", "patients")
-    return Changes(draft.writes(), (StudyCounted(arguments.study, member, study.version),))
+    return StateChanges(draft.writes(), (StudyCounted(arguments.study, member, study.version),))
 
 
-def _write_line(call: Call, state: StateReader) -> Changes:
+def _log_export(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Put an export into the trail of the patient at one place of the export list."""
     arguments: PullCohort = call.arguments
     member = acting_member(call, state, position=0, count=1).name
@@ -171,13 +173,13 @@ def _write_line(call: Call, state: StateReader) -> Changes:
     if before.version != study.version:
         count = EXPORTED_COUNTS.get(state, arguments.study, study.version)
         writes |= EXPORTED_COUNTS.put(count + 1, arguments.study, study.version)
-    return Changes(writes, (_pulled(arguments, study, 0, (patient,)),))
+    return StateChanges(writes, (_pulled(arguments, study, 0, (patient,)),))
 
 
-def _requested(study_id: bytes, call: Call, state: StateReader) -> StudyEntry:
+def _requested(study_id: bytes, call: ExecutionContext, state: StateReader) -> StudyEntry:
     """Return an open study whose researcher has just asked for an export, and may still get it."""
-    study, request = known_study(study_id, state), EXPORT_REQUESTS.get(state, study_id)
-    if code := why_closed(state, study, call.time_s):
+    study, request = require_study(study_id, state), EXPORT_REQUESTS.get(state, study_id)
+    if code := study_refusal_code(state, study, call.time_s):
         raise ContractError(code, "study")
     if request is None or request.version != study.version or call.time_ms > request.time_ms + REQUEST_VALID_MS:
         raise ContractError("study.export_not_requested", "study")
@@ -191,17 +193,19 @@ def researcher_of(state: StateReader, study: StudyEntry) -> Practitioner:
     return researcher
 
 
-def why_closed(state: StateReader, study: StudyEntry, time_s: int) -> str:
+def study_refusal_code(state: StateReader, study: StudyEntry, time_s: int) -> str:
     """Return the code of the reason why a study gets no data at a time; empty if it may."""
-    if not is_open(study, time_s) or time_s < study.terms.start_s:
+    if not is_study_open(study, time_s) or time_s < study.terms.start_s:
         return "study.not_open"
     researcher = researcher_of(state, study)
-    return "identity.moved" if researcher.member != study.member else validity(researcher, time_s, state)
+    return "identity.moved" if researcher.member != study.member else enrolment_refusal_code(researcher, time_s, state)
 
 
 def _joined_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> int | None:
     """Return since when the ledger knows that a patient takes part; None if it does not."""
-    if takes_part(state, study_id, study, patient) and (public := PARTICIPANTS.get(state, study_id, patient)):
+    if is_public_participant(state, study_id, study, patient) and (
+        public := PARTICIPANTS.get(state, study_id, patient)
+    ):
         return public.time_ms
     if is_admitted(state, study_id, study, patient) and (admission := ADMISSIONS.get(state, study_id, patient)):
         return admission.time_ms
@@ -212,7 +216,7 @@ def _joined_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: 
 # These are not ledger rules.
 
 
-def line_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, since_ms: int) -> int:
+def export_logged_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, since_ms: int) -> int:
     """Return when a patient's export was recorded; 0 if before ``since_ms``, or if they have not taken part since."""
     entry, joined_ms = EXPORTS.get(state, study_id, patient), _joined_ms(state, study_id, study, patient)
     if entry is None or joined_ms is None or entry.version != study.version:
@@ -220,7 +224,7 @@ def line_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: byt
     return entry.time_ms if entry.time_ms >= max(since_ms, joined_ms) else 0
 
 
-def may_have_names(
+def may_get_identified_record(
     state: StateReader, permit: AccessEntry, record: RecordEntry, time_s: int, known: RecordFacts | None = None
 ) -> bool:
     """Tell whether a study's permit gets a record as it is stored.
@@ -232,11 +236,11 @@ def may_have_names(
     if study is None or not plan_of(state, permit.study, study).names:
         return False
     about = (permit.record, record, permit.purpose, time_s)
-    asked = read_request(state, permit.requester, researcher_of(state, study), *about, study=permit.study)
+    asked = build_read_request(state, permit.requester, researcher_of(state, study), *about, study=permit.study)
     # A permit by the patient's rule uses up no consent. So beside it, only consents without limits count.
     return any(
         not decide_for_study(state, record.patient, asked, replace(permit, consent=name), known)[0]
-        for name, entry in standing_consents(state, record.patient, asked)
+        for name, entry in applicable_consents(state, record.patient, asked)
         if permit.study in split_names_clause(entry.provision)[1]
         and (name == permit.consent or (entry.uses, entry.records_max) == (None, None))
     )

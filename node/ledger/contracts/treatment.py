@@ -19,13 +19,13 @@ from node.ledger.contracts.entries import (
     MEMBER_NAMES,
     SUCCESSORS,
     ConsentEntry,
-    Entry,
     MemberEntry,
-    all_names,
-    present_name,
+    StateEntry,
+    current_member_name,
+    member_and_predecessors,
 )
-from node.ledger.contracts.rule import Call, Changes, ContractError, rule
-from node.ledger.contracts.signers import acting_member, acting_name, known_patient
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, rule
+from node.ledger.contracts.signers import acting_member, active_member_name, require_patient
 
 # --- Members that treat patients --------------------------------------------------------------------------------------
 # From protocol version 3 on, the members vote on who treats. A later observer has no entry until that vote.
@@ -34,7 +34,7 @@ from node.ledger.contracts.signers import acting_member, acting_name, known_pati
 TREATING = Table(Key("treating").by_name("member"), bool, "Whether a member treats patients, once that is decided")
 
 
-def all_treating(members: Iterable[str]) -> Writes:
+def mark_all_treating(members: Iterable[str]) -> Writes:
     """Return the writes with which version 3 begins: every member treats, so that no hospital loses emergencies."""
     writes: Writes = {}
     for name in members:
@@ -45,23 +45,23 @@ def all_treating(members: Iterable[str]) -> Writes:
 def treating_by_default(member: MemberEntry, state: StateReader) -> Writes:
     """Return the writes for a member with a new role: a validator treats, unless the members have voted otherwise."""
     is_undecided = TREATING.get(state, member.name) is None
-    return all_treating([member.name]) if is_undecided and "validator" in member.roles else {}
+    return mark_all_treating([member.name]) if is_undecided and "validator" in member.roles else {}
 
 
-def treats(member: str, state: StateReader) -> bool | None:
+def treats_patients(member: str, state: StateReader) -> bool | None:
     """Tell whether a member, or its successor, treats patients; None if that is not decided."""
-    return TREATING.get(state, present_name(member, state))
+    return TREATING.get(state, current_member_name(member, state))
 
 
-def others_treating(state: StateReader, member: str) -> tuple[str, ...]:
+def other_treating_members(state: StateReader, member: str) -> tuple[str, ...]:
     """Return the other current members that treat patients. There are none before protocol version 3."""
-    member = present_name(member, state)
+    member = current_member_name(member, state)
     return tuple(name for name in MEMBER_NAMES.get(state) if name != member and TREATING.get(state, name))
 
 
 def has_others_treating(state: StateReader, member: str) -> bool:
     """Tell whether another member treats patients, and so could be the second hospital of an emergency."""
-    member = present_name(member, state)
+    member = current_member_name(member, state)
     return any(name != member and TREATING.get(state, name) for name in MEMBER_NAMES.get(state))
 
 
@@ -75,10 +75,10 @@ def check_treating(change: SetTreating, state: StateReader) -> None:
         raise ContractError("right.same", "change.treats")
 
 
-def set_treating(change: SetTreating, member: MemberEntry) -> Changes:
+def set_treating(change: SetTreating, member: MemberEntry) -> StateChanges:
     """Store what the members decided. Emergencies that are open go on."""
     event = TreatingChanged(member.name, member.organisation_key, change.treats)
-    return Changes(TREATING.put(change.treats, member.name), (event,))
+    return StateChanges(TREATING.put(change.treats, member.name), (event,))
 
 
 # --- Treatment as a legal basis for reads -----------------------------------------------------------------------------
@@ -89,7 +89,7 @@ def set_treating(change: SetTreating, member: MemberEntry) -> Changes:
 TREATMENT_PURPOSE = "TREAT"
 
 
-class TreatmentEntry(Entry, frozen=True, kw_only=True):
+class TreatmentEntry(StateEntry, frozen=True, kw_only=True):
     """A member's newest treatment of a patient: its period in seconds, its reason, and when it was declared."""
 
     start_s: int
@@ -107,7 +107,7 @@ TREATMENTS = Table(
 )
 
 
-def check_ground(change: SetTreatmentGround, state: StateReader) -> None:
+def check_treatment_ground(change: SetTreatmentGround, state: StateReader) -> None:
     """Check that a vote would change something.
 
     Raises:
@@ -117,10 +117,10 @@ def check_ground(change: SetTreatmentGround, state: StateReader) -> None:
         raise ContractError("right.same", "change.permits")
 
 
-def set_ground(change: SetTreatmentGround, call: Call) -> Changes:
+def set_treatment_ground(change: SetTreatmentGround, call: ExecutionContext) -> StateChanges:
     """Store what the members decided. Switching the rule off ends all treatments for good."""
     since = call.height if change.permits else None
-    return Changes(TREATMENT_GROUND.put(since), (TreatmentGroundChanged(change.permits),))
+    return StateChanges(TREATMENT_GROUND.put(since), (TreatmentGroundChanged(change.permits),))
 
 
 def load_treatment(state: StateReader, patient: bytes, member: str, time_s: int) -> TreatmentEntry | None:
@@ -129,7 +129,7 @@ def load_treatment(state: StateReader, patient: bytes, member: str, time_s: int)
     entry = None if since is None else TREATMENTS.get(state, patient, member)
     if since is None or entry is None or entry.height < since or entry.end_s < time_s:
         return None
-    acting = acting_name(member, state)
+    acting = active_member_name(member, state)
     return entry if acting and TREATING.get(state, acting) else None
 
 
@@ -147,7 +147,7 @@ def treatment_for_staff(state: StateReader, patient: bytes, member: str, time_s:
     return later if later is not None and later.height > merger.height else own
 
 
-def as_grant(patient: bytes, member: str, entry: TreatmentEntry) -> ConsentEntry:
+def treatment_as_grant(patient: bytes, member: str, entry: TreatmentEntry) -> ConsentEntry:
     """Return what a treatment permits, in the form in which the policy decides."""
     provision = Provision(
         effect="permit",
@@ -173,7 +173,7 @@ def as_grant(patient: bytes, member: str, entry: TreatmentEntry) -> ConsentEntry
 
 
 @rule(DeclareTreatment)
-def declare_treatment(call: Call, state: StateReader) -> Changes:
+def declare_treatment(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Declare a treatment, or change its end or its reason."""
     arguments: DeclareTreatment = call.arguments
     patient, start_s, end_s, reason = arguments.patient, arguments.start_s, arguments.end_s, arguments.reason
@@ -182,7 +182,7 @@ def declare_treatment(call: Call, state: StateReader) -> Changes:
         raise ContractError("treatment.no_ground")
     if not TREATING.get(state, call.payer):
         raise ContractError("treatment.member_not_treating", "signers")
-    known_patient(state, patient)
+    require_patient(state, patient)
     if end_s < max(start_s, call.time_s):
         raise ContractError("treatment.period", "end_s")
     if end_s > call.time_s + TREATMENT_DAYS_MAX * 24 * 3600:
@@ -195,19 +195,19 @@ def declare_treatment(call: Call, state: StateReader) -> Changes:
             raise ContractError("treatment.under_way", "start_s")
     entry = TreatmentEntry(start_s=start_s, end_s=end_s, reason=reason, height=call.height, time_ms=call.time_ms)
     event = TreatmentDeclared(patient, call.payer, start_s, end_s, reason)
-    return Changes(TREATMENTS.put(entry, patient, call.payer), (event,))
+    return StateChanges(TREATMENTS.put(entry, patient, call.payer), (event,))
 
 
 @rule(EndTreatment)
-def end_treatment(call: Call, state: StateReader) -> Changes:
+def end_treatment(call: ExecutionContext, state: StateReader) -> StateChanges:
     """End a treatment early. Its permits that were not served end too."""
     arguments: EndTreatment = call.arguments
     acting_member(call, state, position=0, count=1)
     writes: Writes = {}
-    for name in all_names(call.payer, state):
+    for name in member_and_predecessors(call.payer, state):
         entry = TREATMENTS.get(state, arguments.patient, name)
         if entry is not None and entry.end_s >= call.time_s:
             writes |= TREATMENTS.put(None, arguments.patient, name)
     if not writes:
         raise ContractError("treatment.not_found", "patient")
-    return Changes(writes, (TreatmentEnded(arguments.patient, call.payer),))
+    return StateChanges(writes, (TreatmentEnded(arguments.patient, call.payer),))

@@ -36,14 +36,21 @@ from caretrace.protocol.transaction import (
     derived_id,
 )
 from caretrace.protocol.versions import FORM
-from node.ledger.contracts.consent import check_delegate, check_guardians_exclusion
+from node.ledger.contracts.consent import check_delegate_not_bypassing, check_guardians_exclusion
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, MemberEntry, Patient, former_hospitals
-from node.ledger.contracts.protocol import header_version, is_fence, version_at, version_in_force
+from node.ledger.contracts.protocol import header_version, is_upgrade_fence, version_at, version_in_force
 from node.ledger.contracts.registry import RULES
-from node.ledger.contracts.rule import Call, ContractError, reads_of
-from node.ledger.contracts.signers import is_removed, load_officers, load_speaker
-from node.ledger.execution.quotas import NO_CLAIM, Claim, Quotas, refusals_in, refusals_left, room_for
-from node.ledger.execution.transition import Parent
+from node.ledger.contracts.rule import ContractError, ExecutionContext, record_count_of
+from node.ledger.contracts.signers import is_removed, load_key_owner, load_officers
+from node.ledger.execution.quotas import (
+    NO_DEMAND,
+    BlockQuotas,
+    QuotaDemand,
+    count_refusals,
+    refusals_left,
+    room_for_signer_refusals,
+)
+from node.ledger.execution.transition import ParentLedger
 
 # --- Admission: may a transaction become pending? ---------------------------------------------------------------------
 # ``admit_transaction`` checks what needs no state. ``TransactionRelay`` then calls the other checks. This guarantees
@@ -74,7 +81,7 @@ class AdmissionError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Rejection:
+class TransactionRejection:
     """Why this node did not accept an envelope: a stable code, a text, and the wrong argument."""
 
     code: str
@@ -82,11 +89,11 @@ class Rejection:
     field: str = ""
 
 
-Submit = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes | Rejection]]]
+Submit = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes | TransactionRejection]]]
 """Submits envelopes, and returns the id or the rejection of each."""
 
 
-def admit(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False) -> Transaction:
+def admit_transaction(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False) -> Transaction:
     """Decode untrusted bytes as a transaction of this network that may be included now.
 
     Without ``verify``, the caller must check the signatures; it checks many together.
@@ -100,7 +107,7 @@ def admit(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False)
         raise AdmissionError(error.code, _FIELDS.get(error.code) or _field_at_fault(envelope), str(error)) from None
     if transaction.body.chain_id != chain_id:
         raise AdmissionError("tx.other_network", "chain_id")
-    code = window_refusal(transaction.body.not_after_s, now_s)
+    code = expiry_refusal_code(transaction.body.not_after_s, now_s)
     if code:
         raise AdmissionError(code, "not_after_s")
     if verify:
@@ -111,7 +118,7 @@ def admit(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False)
     return transaction
 
 
-def window_refusal(not_after_s: int, time_s: int) -> str:
+def expiry_refusal_code(not_after_s: int, time_s: int) -> str:
     """Return why a time is outside a transaction's window, as a code; empty if it is inside."""
     if time_s > not_after_s:
         return "tx.expired"
@@ -130,7 +137,7 @@ def check_method(transaction: Transaction, state: StateReader) -> None:
     # Its refusal would be in the patient's trail, which release 0.5.0 could then no longer verify.
     if (
         since > FORM
-        and (speaker := load_speaker(state, transaction.body.signers[0]))
+        and (speaker := load_key_owner(state, transaction.body.signers[0]))
         and isinstance(speaker[1], Patient)
     ):
         raise AdmissionError("tx.method_unknown", "method", "patients cannot submit this transaction")
@@ -143,12 +150,12 @@ def check_payer(transaction: Transaction, state: StateReader) -> None:
         AdmissionError: there is no such member, or none of the signers may.
     """
     body = transaction.body
-    code = payer_refusal(body, MEMBERS.get(state, body.payer), state)
+    code = payer_refusal_code(body, MEMBERS.get(state, body.payer), state)
     if code:
         raise AdmissionError(code, "payer")
 
 
-def check_denials(transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int) -> None:
+def check_denial_limit(transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int) -> None:
     """Check that the requester was not refused too often, as far as the ledger knows.
 
     Raises:
@@ -160,7 +167,7 @@ def check_denials(transaction: Transaction, state: StateReader, parameters: Para
         raise AdmissionError("access.denied_too_often", "")
 
 
-def check_own_exclusion(transaction: Transaction, state: StateReader, time_s: int) -> None:
+def check_delegate_exclusions(transaction: Transaction, state: StateReader, time_s: int) -> None:
     """Check, in any version, that a client neither bypasses a delegate's exclusion nor excludes a guardian.
 
     Transactions from peers are not checked: a primary that leaves out an includable transaction is replaced.
@@ -169,12 +176,12 @@ def check_own_exclusion(transaction: Transaction, state: StateReader, time_s: in
         AdmissionError: it does. Released clients resubmit a transaction unless the code begins with ``tx.``.
     """
     arguments, key = transaction.arguments, transaction.body.signers[0]
-    if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_speaker(state, key)):
+    if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_key_owner(state, key)):
         try:
-            check_delegate(arguments, signer[0], state, time_s)
+            check_delegate_not_bypassing(arguments, signer[0], state, time_s)
         except ContractError as error:
             raise AdmissionError("tx.binds_delegate", error.field) from None
-    elif isinstance(arguments, Exclude) and arguments.patient and (signer := load_speaker(state, key)):
+    elif isinstance(arguments, Exclude) and arguments.patient and (signer := load_key_owner(state, key)):
         try:
             check_guardians_exclusion(arguments, signer[0], state, time_s)
         except ContractError as error:
@@ -185,7 +192,7 @@ def _has_limited_refusals(transaction: Transaction, state: StateReader) -> bool:
     return RULES[transaction.method.name].patient_asked_about is not None and version_in_force(state) < 3
 
 
-def check_room_for_refusal(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> None:
+def check_room_for_refusal(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> None:
     """Check that a client's request will not be refused so often that the ledger blocks permitted requests too.
 
     From protocol version 3 on, the ledger blocks nothing. Requests from peers are not checked: their node has accepted
@@ -197,10 +204,13 @@ def check_room_for_refusal(transaction: Transaction, ledger: Parent, genesis: Ge
     state, parameters = ledger.state, genesis.parameters
     if not _has_limited_refusals(transaction, state):
         return
-    room, reads = room_for(transaction, state, parameters, time_ms // 1000), reads_of(transaction)
+    room, reads = (
+        room_for_signer_refusals(transaction, state, parameters, time_ms // 1000),
+        record_count_of(transaction),
+    )
     if room is None or reads <= room:
         return
-    refusals, why = _try_out(transaction, ledger, genesis, time_ms)
+    refusals, why = _dry_run(transaction, ledger, genesis, time_ms)
     if refusals <= max(0, room):
         return
     if reads > 1:
@@ -209,15 +219,15 @@ def check_room_for_refusal(transaction: Transaction, ledger: Parent, genesis: Ge
     raise AdmissionError("access.denied_too_often", "", f"{why}; the ledger records no more such refusals for now")
 
 
-def is_permitted(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> bool:
+def would_permit_read(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> bool:
     """Tell whether the ledger would permit a read request now, so that it depends on no pending transaction."""
-    return _try_out(transaction, ledger, genesis, time_ms) == (0, "")
+    return _dry_run(transaction, ledger, genesis, time_ms) == (0, "")
 
 
-def _try_out(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> tuple[int, str]:
+def _dry_run(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> tuple[int, str]:
     """Dry-run a transaction's rule. Return how many reads it refuses, and the reason if it refuses all of it."""
     body = transaction.body
-    call = Call(
+    call = ExecutionContext(
         tx_id=transaction.id,
         signers=body.signers,
         payer=body.payer,
@@ -231,12 +241,12 @@ def _try_out(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms
         version=version_in_force(ledger.state),
     )
     try:
-        return refusals_in(RULES[body.method].execute(call, ledger.state).events), ""
+        return count_refusals(RULES[body.method].execute(call, ledger.state).events), ""
     except ContractError as error:
-        return refusals_in(error.events), REFUSALS[error.code].text(error.data)
+        return count_refusals(error.events), REFUSALS[error.code].text(error.data)
 
 
-def payer_refusal(body: Body, payer: MemberEntry | None, state: StateReader) -> str:
+def payer_refusal_code(body: Body, payer: MemberEntry | None, state: StateReader) -> str:
     """Return why no signer may use the paying member's quota, as a code; empty if one may.
 
     Its own patients and practitioners may, as first signers, and its service key and officers. So nobody can use
@@ -248,11 +258,11 @@ def payer_refusal(body: Body, payer: MemberEntry | None, state: StateReader) -> 
     signers = body.signers
     if payer.service_key in signers and payer.roles:
         return ""
-    did, person = load_speaker(state, signers[0]) or (b"", None)
+    did, person = load_key_owner(state, signers[0]) or (b"", None)
     if (
         person is None
         or person.signing_key != signers[0]
-        or (person.member != payer.name and not _is_owed(body, did, state))
+        or (person.member != payer.name and not _former_hospital_pays(body, did, state))
     ):
         if {payer.service_key, *load_officers(payer, state).all_keys()}.isdisjoint(signers):
             return "tx.payer_unbound"
@@ -260,7 +270,7 @@ def payer_refusal(body: Body, payer: MemberEntry | None, state: StateReader) -> 
     return "" if payer.roles or isinstance(person, Patient) or not is_removed(payer.name, state) else "member.removed"
 
 
-def _is_owed(body: Body, signer: bytes, state: StateReader) -> bool:
+def _former_hospital_pays(body: Body, signer: bytes, state: StateReader) -> bool:
     """Tell whether a patient's earlier hospital pays. A revocation that was signed before a move is carried out."""
     return METHODS[body.method].urgent and body.payer in former_hospitals(state, signer)
 
@@ -327,7 +337,7 @@ class BlockInvalidError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class TransactionSelection:
     """What a primary does with pending transactions: include them now, drop them with a code, or leave them pending."""
 
     included: tuple[Transaction, ...]
@@ -335,10 +345,10 @@ class Selection:
     left: tuple[Transaction, ...]
 
 
-class Screen:
+class InclusionChecker:
     """Checks the transactions of one block in their order, and counts how much of its limits they use."""
 
-    def __init__(self, parent: Parent, genesis: Genesis, time_ms: int) -> None:
+    def __init__(self, parent: ParentLedger, genesis: Genesis, time_ms: int) -> None:
         """Check for a block of this time that follows ``parent``."""
         self._parent = parent
         self._state = parent.state
@@ -349,14 +359,14 @@ class Screen:
         self._members: dict[str, MemberEntry | None] = {}
         self._of_payer: dict[str, int] = {}
         self._ids: set[bytes] = set()
-        self._quotas = Quotas(parent.state, genesis.parameters, time_ms, self._version)
+        self._quotas = BlockQuotas(parent.state, genesis.parameters, time_ms, self._version)
         self.size_bytes = 0
 
     def offer(self, transaction: Transaction) -> str:
         """Count a transaction as the next one if it may be. Otherwise return why not, as a code."""
         code = self._alone(transaction)
         if not code:
-            claim = self._quotas.claim(transaction)
+            claim = self._quotas.demand_of(transaction)
             code = self._limit(transaction, claim)
             if not code:
                 self._take(transaction, claim)
@@ -364,11 +374,11 @@ class Screen:
 
     def refusal(self, transaction: Transaction) -> str:
         """Return why a transaction may not come next, as a code; empty if it may."""
-        return self._alone(transaction) or self._limit(transaction, self._quotas.claim(transaction))
+        return self._alone(transaction) or self._limit(transaction, self._quotas.demand_of(transaction))
 
     def take(self, transaction: Transaction) -> None:
         """Count the next transaction without a check."""
-        self._take(transaction, self._quotas.claim(transaction))
+        self._take(transaction, self._quotas.demand_of(transaction))
 
     def _alone(self, transaction: Transaction) -> str:
         """Return why no block of this time may have a transaction, however much room it has."""
@@ -377,16 +387,16 @@ class Screen:
             return "tx.other_network"
         if transaction.method.since > self._version:
             return "tx.method_unknown"
-        code = window_refusal(body.not_after_s, self._time_s)
+        code = expiry_refusal_code(body.not_after_s, self._time_s)
         if code:
             return code
         if transaction.id in self._ids or self._parent.is_replay(transaction.id, body.not_after_s):
             return "tx.replayed"
         if body.payer not in self._members:
             self._members[body.payer] = MEMBERS.get(self._state, body.payer)
-        return payer_refusal(body, self._members[body.payer], self._state)
+        return payer_refusal_code(body, self._members[body.payer], self._state)
 
-    def _limit(self, transaction: Transaction, claim: Claim) -> str:
+    def _limit(self, transaction: Transaction, claim: QuotaDemand) -> str:
         parameters = self._parameters
         if len(self._ids) >= parameters.block_tx_max:
             return "block.count_full"
@@ -396,18 +406,18 @@ class Screen:
         taken = self._of_payer.get(transaction.body.payer)
         if taken and taken + claim.reads > parameters.payer_tx_per_block_max:
             return "block.payer_full"
-        return "" if claim is NO_CLAIM else self._quotas.refusal(claim)
+        return "" if claim is NO_DEMAND else self._quotas.refusal(claim)
 
-    def _take(self, transaction: Transaction, claim: Claim) -> None:
+    def _take(self, transaction: Transaction, claim: QuotaDemand) -> None:
         self._ids.add(transaction.id)
         self.size_bytes += len(transaction.envelope)
         payer = transaction.body.payer
         self._of_payer[payer] = self._of_payer.get(payer, 0) + claim.reads
-        if claim is not NO_CLAIM:
+        if claim is not NO_DEMAND:
             self._quotas.take(claim)
 
 
-def check_block(header: Header, transactions: Sequence[Transaction], parent: Parent, genesis: Genesis) -> None:
+def check_block(header: Header, transactions: Sequence[Transaction], parent: ParentLedger, genesis: Genesis) -> None:
     """Check a block against the state before it.
 
     Raises:
@@ -421,12 +431,12 @@ def check_block(header: Header, transactions: Sequence[Transaction], parent: Par
     if parent.reopenings:
         if leaves:
             raise BlockInvalidError("the block that applies a recovery must contain no transactions")
-    elif is_fence(header.version):
+    elif is_upgrade_fence(header.version):
         if leaves:
             raise BlockInvalidError("the first block of a protocol version must contain no transactions")
-    elif is_early and not leaves and not is_fence(parent.head.header.version):
+    elif is_early and not leaves and not is_upgrade_fence(parent.head.header.version):
         raise BlockInvalidError("the block is empty, but idle_block_s has not passed since its parent")
-    screen = Screen(parent, genesis, header.time_ms)
+    screen = InclusionChecker(parent, genesis, header.time_ms)
     may_be_urgent = True
     for position, transaction in enumerate(transactions):
         if transaction.method.urgent and not may_be_urgent:
@@ -439,7 +449,7 @@ def check_block(header: Header, transactions: Sequence[Transaction], parent: Par
         raise BlockInvalidError("the header's tx_bytes does not match the size of the transactions")
 
 
-def _check_header(header: Header, parent: Parent, genesis: Genesis) -> None:
+def _check_header(header: Header, parent: ParentLedger, genesis: Genesis) -> None:
     head = parent.head
     validators = parent.validators
     for name, stated, expected in (
@@ -460,14 +470,14 @@ def _check_header(header: Header, parent: Parent, genesis: Genesis) -> None:
         raise BlockInvalidError("proposer of the header is not a validator")
 
 
-def select(
+def select_transactions(
     waiting: Sequence[Transaction],
-    parent: Parent,
+    parent: ParentLedger,
     genesis: Genesis,
     time_ms: int,
     size: int = 0,
     is_ordinary: Callable[[Transaction], bool] = lambda _: False,
-) -> Selection:
+) -> TransactionSelection:
     """Choose the pending transactions for a block of this time: urgent ones first, otherwise in their order.
 
     Some stay pending although they would fit: transactions of a person whose registration is also pending, and urgent
@@ -477,7 +487,7 @@ def select(
     Once the block has ``size`` transactions, it takes an ordinary one only if that is its payer's first.
     """
     made = _made_by(waiting)
-    screen = Screen(parent, genesis, time_ms)
+    screen = InclusionChecker(parent, genesis, time_ms)
     included: list[Transaction] = []
     dropped: list[tuple[Transaction, str]] = []
     left: list[Transaction] = []
@@ -500,7 +510,7 @@ def select(
             left.append(transaction)
         else:
             dropped.append((transaction, code))
-    return Selection(_servings_after_requests(included, parent.state), tuple(dropped), tuple(left))
+    return TransactionSelection(_servings_after_requests(included, parent.state), tuple(dropped), tuple(left))
 
 
 def _servings_after_requests(included: Sequence[Transaction], state: StateReader) -> tuple[Transaction, ...]:
@@ -520,8 +530,8 @@ def _servings_after_requests(included: Sequence[Transaction], state: StateReader
     return tuple(included[place] for place in order)
 
 
-def passed_over(
-    waiting: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: Parent, genesis: Genesis
+def find_censored_transactions(
+    waiting: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis
 ) -> list[Transaction]:
     """Return the transactions that an honest primary would have included, of those pending when the block was drafted.
 
@@ -534,7 +544,7 @@ def passed_over(
     return [
         transaction
         for transaction in waiting
-        if rooms[transaction.method.urgent].was_due(transaction) and _lacked(transaction, parent) is None
+        if rooms[transaction.method.urgent].was_due(transaction) and _missing_id(transaction, parent) is None
     ]
 
 
@@ -542,16 +552,16 @@ class _Room:
     """The room that a block had left for one more ordinary or urgent transaction."""
 
     def __init__(
-        self, block: Sequence[Transaction], time_ms: int, parent: Parent, genesis: Genesis, *, urgent: bool
+        self, block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis, *, urgent: bool
     ) -> None:
-        self._new_screen = partial(Screen, parent, genesis, time_ms)
+        self._new_screen = partial(InclusionChecker, parent, genesis, time_ms)
         self._ahead = [each for each in block if each.method.urgent] if urgent else block
         self._turns = Counter([each.body.payer for each in block if each.method.urgent is urgent])
         self._most_turns = max(self._turns.values(), default=0)
         self._is_full = len(self._ahead) >= genesis.parameters.block_tx_max
 
     @cached_property
-    def _screen(self) -> Screen:
+    def _screen(self) -> InclusionChecker:
         screen = self._new_screen()
         for transaction in self._ahead:
             screen.take(transaction)
@@ -581,12 +591,12 @@ def _is_made_by_another(transaction: Transaction, made: set[bytes]) -> bool:
     return not RULES[transaction.method.name].registers_signer and transaction.body.signers[0] in made
 
 
-def _comes_too_early(transaction: Transaction, made: set[bytes], parent: Parent) -> bool:
+def _comes_too_early(transaction: Transaction, made: set[bytes], parent: ParentLedger) -> bool:
     """Return whether an urgent transaction is about something that another pending transaction creates."""
     # Attack: an enrolment that will be refused delays a revocation. Things that already exist never wait.
-    return _lacked(transaction, parent) in made
+    return _missing_id(transaction, parent) in made
 
 
-def _lacked(transaction: Transaction, parent: Parent) -> bytes | None:
+def _missing_id(transaction: Transaction, parent: ParentLedger) -> bytes | None:
     lacks = RULES[transaction.method.name].lacks
     return None if lacks is None else lacks(transaction.arguments, parent.state)

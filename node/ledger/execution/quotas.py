@@ -29,19 +29,19 @@ from node.ledger.contracts.access import (
     EMERGENCY_DENIALS,
     MEMBER_DENIALS,
     MEMBER_EMERGENCY_DENIALS,
-    Denials,
-    load_denials,
+    DenialCountEntry,
+    load_denial_count,
 )
-from node.ledger.contracts.access_decisions import PROVISIONS_PER_MEMBER_MAX, standing_provision_count
+from node.ledger.contracts.access_decisions import PROVISIONS_PER_MEMBER_MAX, applicable_provision_count
 from node.ledger.contracts.registry import RULES
-from node.ledger.contracts.rule import ConsentCheck, reads_of
-from node.ledger.contracts.signers import load_speaker
+from node.ledger.contracts.rule import ConsentCheck, record_count_of
+from node.ledger.contracts.signers import load_key_owner
 
 _Refusing = AccessDenied | EmergencyDenied | ReadsDecided | ReadsServed
 _REFUSING = frozenset(get_args(_Refusing))
 
 
-class Asker(msgspec.Struct, frozen=True, gc=False):
+class RecordRequester(msgspec.Struct, frozen=True, gc=False):
     """A person of a member who requests a patient's records."""
 
     patient: bytes
@@ -60,17 +60,19 @@ class Asker(msgspec.Struct, frozen=True, gc=False):
         )
 
 
-def room_for_refusals(state: StateReader, parameters: Parameters, time_s: int, asker: Asker) -> int:
+def room_for_refusals(state: StateReader, parameters: Parameters, time_s: int, asker: RecordRequester) -> int:
     """Return how many more refusals a node lets the ledger record for a person in the window of this time."""
     return _room(state, asker.counters(parameters), time_s // parameters.denials_window_s)
 
 
 def _room(state: StateReader, counters: Iterable[tuple[bytes, int]], window: int) -> int:
     # Keep a quarter of each limit free. Requests that are still pending may be refused too, and are not counted yet.
-    return min(most - max(1, most // 4) - load_denials(state, key, window) for key, most in counters)
+    return min(most - max(1, most // 4) - load_denial_count(state, key, window) for key, most in counters)
 
 
-def room_for(transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int) -> int | None:
+def room_for_signer_refusals(
+    transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int
+) -> int | None:
     """Return how many more refusals a node accepts for a transaction's signer; None if they are not counted."""
     counters = _counters(transaction, state, parameters)
     return _room(state, counters, time_s // parameters.denials_window_s) if counters else None
@@ -81,7 +83,9 @@ def refusals_left(
 ) -> list[tuple[bytes, int]]:
     """Return the counters that a refusal of a transaction increases, each with the refusals that it still allows."""
     window = time_s // parameters.denials_window_s
-    return [(key, most - load_denials(state, key, window)) for key, most in _counters(transaction, state, parameters)]
+    return [
+        (key, most - load_denial_count(state, key, window)) for key, most in _counters(transaction, state, parameters)
+    ]
 
 
 def _counters(transaction: Transaction, state: StateReader, parameters: Parameters) -> tuple[tuple[bytes, int], ...]:
@@ -90,7 +94,7 @@ def _counters(transaction: Transaction, state: StateReader, parameters: Paramete
     return () if patient is None else _keys(transaction, patient, state, parameters)
 
 
-def refusals_in(events: Sequence[Event]) -> int:
+def count_refusals(events: Sequence[Event]) -> int:
     """Return how many refusals the events of one transaction add to the counts."""
     told = events[0] if events else None
     if type(told) not in _REFUSING:
@@ -98,7 +102,7 @@ def refusals_in(events: Sequence[Event]) -> int:
     return len(told.refused) if isinstance(told, ReadsDecided | ReadsServed) else 1
 
 
-class Claim(msgspec.Struct, frozen=True, gc=False):
+class QuotaDemand(msgspec.Struct, frozen=True, gc=False):
     """What a transaction that requests records needs of a block's quotas.
 
     Attributes:
@@ -114,10 +118,10 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     provisions: int = 0
 
 
-NO_CLAIM = Claim()
+NO_DEMAND = QuotaDemand()
 
 
-class Quotas:
+class BlockQuotas:
     """Counts how much of both quotas the transactions of a block use, in their order, on the state before the block."""
 
     def __init__(self, state: StateReader, parameters: Parameters, time_ms: int, version: int) -> None:
@@ -130,28 +134,28 @@ class Quotas:
         self._provisions: dict[str, int] = {}
         self._provision_counts: dict[ConsentCheck, int] = {}
 
-    def claim(self, transaction: Transaction) -> Claim:
+    def demand_of(self, transaction: Transaction) -> QuotaDemand:
         """Return what a transaction needs."""
         rule = RULES[transaction.method.name]
         if rule.reads is None and rule.patient_asked_about is None and rule.checks_consents is None:
-            return NO_CLAIM
-        state, reads, time_s = self._state, reads_of(transaction), self._time_ms // 1000
+            return NO_DEMAND
+        state, reads, time_s = self._state, record_count_of(transaction), self._time_ms // 1000
         left = refusals_left(transaction, state, self._parameters, time_s) if self._limits_refusals else ()
         check = rule.checks_consents and rule.checks_consents(transaction, state, self._time_ms)
         if check is None:
-            return Claim(reads, left)
+            return QuotaDemand(reads, left)
         count = self._provision_counts.get(check)
         if count is None:
-            count = self._provision_counts[check] = standing_provision_count(
+            count = self._provision_counts[check] = applicable_provision_count(
                 state, check.patient, check.practitioner, check.member, check.study, version=self._version
             )
         # A transaction for several records that needs too many is refused, but still uses up the member's whole limit.
         # Attack: a revocation earlier in the same block removes just enough provisions that the transaction is not
         # refused.
         cost = count if rule.reads is None else min(count * reads, PROVISIONS_PER_MEMBER_MAX)
-        return Claim(reads, left, check.member, cost)
+        return QuotaDemand(reads, left, check.member, cost)
 
-    def refusal(self, claim: Claim) -> str:
+    def refusal(self, claim: QuotaDemand) -> str:
         """Return the code of the quota that a claim would exceed; empty if none."""
         code = ""
         for key, left in claim.refusals_left:
@@ -165,7 +169,7 @@ class Quotas:
         is_full = self._provisions.get(claim.member, 0) + claim.provisions > PROVISIONS_PER_MEMBER_MAX
         return code or ("block.decisions_full" if is_full else "")
 
-    def take(self, claim: Claim) -> None:
+    def take(self, claim: QuotaDemand) -> None:
         """Count the claim of the next transaction."""
         for key, _ in claim.refusals_left:
             self._reads[key] = self._reads.get(key, 0) + claim.reads
@@ -190,14 +194,14 @@ class DenialCounts:
         them, with the count. A transaction that permits something keeps all its refusals, because its reader needs
         them.
         """
-        count = refusals_in(events)
+        count = count_refusals(events)
         if not count:
             return events
         told = events[0]
         assert isinstance(told, _Refusing), "these have refusals"
         room, doubled = count, 0
         for key, most in _keys(transaction, told.patient, self._state, self._parameters):
-            before = self._counts.get(key) or load_denials(self._state, key, self._window)
+            before = self._counts.get(key) or load_denial_count(self._state, key, self._window)
             self._counts[key] = after = before + count
             if after > most:
                 room = min(room, max(0, most - before))
@@ -218,7 +222,7 @@ class DenialCounts:
 
     def writes(self) -> dict[bytes, bytes | None]:
         """Return the state changes that store the counts."""
-        return {key: encode(Denials(self._window, count)) for key, count in sorted(self._counts.items())}
+        return {key: encode(DenialCountEntry(self._window, count)) for key, count in sorted(self._counts.items())}
 
 
 def _keys(
@@ -226,11 +230,11 @@ def _keys(
 ) -> tuple[tuple[bytes, int], ...]:
     """Return the counters that a refusal increases, with their limits."""
     signer = transaction.body.signers[0]
-    asker, _ = load_speaker(state, signer) or (signer, None)
+    asker, _ = load_key_owner(state, signer) or (signer, None)
     if asker == patient:
         return ()
     in_emergency = RULES[transaction.method.name].in_emergency
     is_emergency = in_emergency is not None and in_emergency(transaction.arguments, state)
-    of_pair, of_member = Asker(patient, asker, transaction.body.payer, is_emergency).counters(parameters)
+    of_pair, of_member = RecordRequester(patient, asker, transaction.body.payer, is_emergency).counters(parameters)
     # A custodian's refused transaction does not count for the reader.
     return (of_member,) if transaction.method.by_member else (of_pair, of_member)

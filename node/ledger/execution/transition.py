@@ -13,11 +13,11 @@ from caretrace.protocol.genesis import Genesis, Parameters
 from caretrace.protocol.trail import HEADS_SINCE, TRAIL_HEADS, TrailHead, concerned, named_in, subjects_of
 from caretrace.protocol.transaction import SEEN_LIST_COUNT, Transaction, seen_digest, seen_key
 from node.ledger.contracts.entries import PEOPLE, Patient, load_validators
-from node.ledger.contracts.members import reopened_state
+from node.ledger.contracts.members import reopening_writes
 from node.ledger.contracts.protocol import begin_block, version_in_force
 from node.ledger.contracts.registry import RULES
-from node.ledger.contracts.rule import Call, ContractError, Overlay
-from node.ledger.contracts.signers import SPEAKERS
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateOverlay
+from node.ledger.contracts.signers import KEY_OWNERS
 from node.ledger.execution.details_of_version_0 import detail_of
 from node.ledger.execution.quotas import DenialCounts
 from storage.state import PreparedState
@@ -56,7 +56,7 @@ class ParentHead(Protocol):
         ...
 
 
-class History(Protocol):
+class BlockHistory(Protocol):
     """The tree over digest and result of every block up to the head."""
 
     def root(self) -> bytes:
@@ -82,7 +82,7 @@ class ExecutionInput(Protocol):
         ...
 
 
-class Parent(ExecutionInput, Protocol):
+class ParentLedger(ExecutionInput, Protocol):
     """What checking a block needs in addition: the head, the history, and the ids of all transactions."""
 
     @property
@@ -91,7 +91,7 @@ class Parent(ExecutionInput, Protocol):
         ...
 
     @property
-    def history(self) -> History:
+    def history(self) -> BlockHistory:
         """The history up to the head."""
         ...
 
@@ -115,7 +115,7 @@ FIELD_CHARACTERS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Execution:
+class BlockExecution:
     """The result of executing a block, before it is written.
 
     ``seen`` holds the block's transaction ids, sorted, by the minute in which they expire, so that no transaction
@@ -137,21 +137,21 @@ class Execution:
 
 def execute_block(
     header: Header, transactions: Sequence[Transaction], parent: ExecutionInput, genesis: Genesis
-) -> Execution:
+) -> BlockExecution:
     """Compute what a checked block changes in the state before it, without changing it.
 
     Transactions are executed in the order of the block. ``check_block`` has checked that urgent transactions come
     first.
     """
-    overlay = Overlay(parent.state)
+    overlay = StateOverlay(parent.state)
     version = max(header.version, version_in_force(overlay))
     overlay.apply(begin_block(overlay, version, header.height))
     for reopening in parent.reopenings:
-        overlay.apply(reopened_state(reopening, overlay, header.time_ms))
+        overlay.apply(reopening_writes(reopening, overlay, header.time_ms))
     in_force = load_validators(overlay)
     outcomes: list[bytes] = []
     leaves: list[bytes] = []
-    trails = Trails(overlay, header)
+    trails = AuditTrailIndexer(overlay, header)
     denials = DenialCounts(parent.state, genesis.parameters, header.time_ms // 1000, version)
     refused_count = 0
     for transaction in transactions:
@@ -177,7 +177,7 @@ def execute_block(
     prepared = parent.state.prepare(writes, version)
     validators = load_validators(overlay)
     result = Result(prepared.root, list_tree.root(leaves), len(outcomes), validators.digest())
-    return Execution(
+    return BlockExecution(
         outcomes=tuple(outcomes),
         writes=writes,
         result=result,
@@ -194,13 +194,13 @@ def _execute_one(
     header: Header,
     version: int,
     transaction: Transaction,
-    overlay: Overlay,
+    overlay: StateOverlay,
     parameters: Parameters,
     in_force: ValidatorSet,
 ) -> tuple[str, tuple[Event, ...]]:
     """Apply one transaction to ``overlay``, unless its rule refuses it. Return its outcome's code and events."""
     body = transaction.body
-    call = Call(
+    call = ExecutionContext(
         tx_id=transaction.id,
         signers=body.signers,
         payer=body.payer,
@@ -232,7 +232,9 @@ def refused_events(error: ContractError, method: str, version: int) -> tuple[Eve
     return (*error.events, Refused(field, detail_of(error.code, field, method, error.data)))
 
 
-def trail_of(transactions: Sequence[Transaction], outcomes: Sequence[Outcome]) -> tuple[tuple[bytes, int], ...]:
+def trail_index_entries(
+    transactions: Sequence[Transaction], outcomes: Sequence[Outcome]
+) -> tuple[tuple[bytes, int], ...]:
     """Return the trail of a block from its outcomes, for a node that has not executed it."""
     return tuple(
         (subject, position)
@@ -242,7 +244,7 @@ def trail_of(transactions: Sequence[Transaction], outcomes: Sequence[Outcome]) -
 
 
 def _remember(
-    overlay: Overlay, height: int, seen: Mapping[int, tuple[bytes, ...]], expired: Sequence[tuple[int, int]]
+    overlay: StateOverlay, height: int, seen: Mapping[int, tuple[bytes, ...]], expired: Sequence[tuple[int, int]]
 ) -> None:
     overlay.apply({seen_key(minute, height): seen_digest(ids) for minute, ids in seen.items()})
     overlay.apply({seen_key(*place): None for place in expired})
@@ -262,7 +264,7 @@ def _ids_by_minute(transactions: Sequence[Transaction]) -> dict[int, tuple[bytes
 # trail (docs/spec/trail.md).
 
 
-class Trails:
+class AuditTrailIndexer:
     """Adds the outcomes of one block to the trails of their subjects, and advances the patients' heads.
 
     Attributes:
@@ -283,7 +285,7 @@ class Trails:
 
         So a person's whole trail is listed under their DID, and the outcome alone shows that it concerns them.
         """
-        entry = SPEAKERS.get(self._state, signer) if self._is_on else None
+        entry = KEY_OWNERS.get(self._state, signer) if self._is_on else None
         return events if entry is None else (*events, SignedBy(entry.person))
 
     def add(self, subjects: Iterable[bytes], people: Iterable[bytes], leaf: bytes) -> None:

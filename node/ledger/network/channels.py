@@ -10,9 +10,9 @@ import trio
 
 from node.ledger.network.frames import FrameDecoder, encode_frame
 from node.ledger.network.peers import (
-    Allowance,
     MessageHandler,
     NetworkLimits,
+    TokenBucket,
 )
 from node.ledger.network.yamux import MuxerStream
 
@@ -23,7 +23,7 @@ _MESSAGES_PER_TURN = 256
 
 
 @dataclass(kw_only=True)
-class Traffic:
+class TrafficCounters:
     """What the network layer has sent, received and dropped since it started, for metrics."""
 
     messages_in: int = 0
@@ -47,7 +47,7 @@ class Traffic:
 
 
 @dataclass(frozen=True)
-class Channel:
+class MessageChannel:
     """The messages about one subject; each node has the same channels."""
 
     name: str
@@ -61,7 +61,7 @@ class Channel:
         return f"/caretrace/{self.name}/1"
 
 
-class Outbound:
+class OutboundChannel:
     """The outgoing messages of one channel to one peer.
 
     ``send`` never blocks. While the stream accepts them, messages go straight into the connection. Otherwise they wait
@@ -69,7 +69,7 @@ class Outbound:
     ``on_connected`` tells the sender, which sends again what still matters.
     """
 
-    def __init__(self, channel: Channel, limits: NetworkLimits, traffic: Traffic) -> None:
+    def __init__(self, channel: MessageChannel, limits: NetworkLimits, traffic: TrafficCounters) -> None:
         """Nothing is sent before ``attach``."""
         self.channel = channel
         self._limits = limits
@@ -140,18 +140,18 @@ class Outbound:
         return batch
 
 
-class Inbound:
+class InboundReader:
     """Reads the messages that one peer sends on any channel, at a bounded pace."""
 
-    def __init__(self, peer_name: str, limits: NetworkLimits, traffic: Traffic) -> None:
+    def __init__(self, peer_name: str, limits: NetworkLimits, traffic: TrafficCounters) -> None:
         """Read from one peer."""
         self._peer_name = peer_name
         self._limits = limits
         self._traffic = traffic
-        self._allowance = Allowance(limits.messages_per_s, limits.messages_per_s)
+        self._allowance = TokenBucket(limits.messages_per_s, limits.messages_per_s)
         self._streams: dict[str, MuxerStream] = {}
 
-    async def read(self, channel: Channel, stream: MuxerStream) -> None:
+    async def read(self, channel: MessageChannel, stream: MuxerStream) -> None:
         """Pass every message of a stream to the channel's handler until the stream ends (it raises then).
 
         A peer has one stream for each channel, and a second one replaces the first. Otherwise a peer could open many
@@ -162,7 +162,7 @@ class Inbound:
         """
         former = self._streams.get(channel.name)
         if former is not None:
-            former.break_off()
+            former.reset_nowait()
         self._streams[channel.name] = stream
 
         decoder = FrameDecoder(self._limits.message_size_bytes_max)

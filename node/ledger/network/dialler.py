@@ -3,7 +3,7 @@
 import trio
 from libp2p.io.exceptions import ConnectionClosedError
 
-from node.config import multiaddr
+from node.config import format_multiaddr
 from node.ledger.network.peers import NetworkLimits
 from node.ledger.network.tcp import (
     AddressError,
@@ -11,10 +11,10 @@ from node.ledger.network.tcp import (
     SocketAddress,
     TcpStream,
     connect,
-    look_up,
     parse_address,
+    resolve_multiaddr,
 )
-from node.proxy import Proxy, ProxyError, ProxyLoginError, Tunnel
+from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyLoginError
 
 # Simultaneous DNS lookups: while no DNS server answers, each one blocks a thread for up to half a minute.
 _LOOKUPS_MAX = 16
@@ -35,17 +35,17 @@ class Dialler:
         self._login = self._rejection = ""
         self._login_sent_s = float("-inf")
 
-    async def places(self, address: str) -> list[SocketAddress]:
+    async def resolve(self, address: str) -> list[SocketAddress]:
         """Return the socket addresses behind a multiaddr, or those of the proxy.
 
         Raises:
             ConnectError: the message gives the reason.
         """
         if self._proxy is None:
-            return await look_up(address, self._limits.lookup_s_max, self._lookups)
+            return await resolve_multiaddr(address, self._limits.lookup_s_max, self._lookups)
         try:
-            proxy = multiaddr(self._proxy.host, self._proxy.port)
-            return await look_up(proxy, self._limits.lookup_s_max, self._lookups)
+            proxy = format_multiaddr(self._proxy.host, self._proxy.port)
+            return await resolve_multiaddr(proxy, self._limits.lookup_s_max, self._lookups)
         except ConnectError as error:
             raise ConnectError(f"cannot resolve the proxy: {error}") from error
 
@@ -68,7 +68,7 @@ class Dialler:
 
     async def _connect_through(self, proxy: SocketAddress, address: str, login: str) -> TcpStream:
         self._refuse_if_rejected(login)
-        tunnel = Tunnel(*parse_address(address), login)
+        tunnel = ConnectTunnel(*parse_address(address), login)
         tcp = await connect(proxy, self._limits.connect_s_max)
         try:
             # One connection tries a login out while the others wait. Otherwise a wrong one fails once for each member.
@@ -82,7 +82,7 @@ class Dialler:
                 await tcp.close()
         return tcp
 
-    async def _open(self, tunnel: Tunnel, tcp: TcpStream, login: str) -> None:
+    async def _open(self, tunnel: ConnectTunnel, tcp: TcpStream, login: str) -> None:
         self._refuse_if_rejected(login)
         rejection = ""
         try:

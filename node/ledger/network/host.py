@@ -33,12 +33,11 @@ from libp2p.tools.anyio_service import background_trio_service
 from libp2p.utils import read_varint_prefixed_bytes_limited
 from typing_extensions import override
 
-from node.ledger.network.channels import Channel, Traffic, encode_message
+from node.ledger.network.channels import MessageChannel, TrafficCounters, encode_message
 from node.ledger.network.dialler import Dialler
-from node.ledger.network.link import Link, LinkContext
+from node.ledger.network.link import LinkContext, PeerLink
 from node.ledger.network.peers import (
     KIB,
-    Allowance,
     MessageHandler,
     NetworkLimits,
     Peer,
@@ -47,11 +46,12 @@ from node.ledger.network.peers import (
     PeerUnreachableError,
     RequestError,
     RequestHandler,
+    TokenBucket,
 )
-from node.ledger.network.relay import FROM_RELAY, TO_RELAY, Relaying
+from node.ledger.network.relay import FROM_RELAY, TO_RELAY, CircuitRelay
 from node.ledger.network.requests import REQUEST_PROTOCOL
 from node.ledger.network.tcp import ConnectError, TcpStream, address_of, listeners
-from node.ledger.network.transport import STREAM_ENDS, Transport, peer_id_of
+from node.ledger.network.transport import STREAM_ENDS, Libp2pTransport, peer_id_of
 from node.ledger.network.yamux import Muxer, MuxerStream
 from node.proxy import Proxy
 
@@ -65,15 +65,15 @@ _PARTING_S = 1.0
 _ACCEPT_AGAIN_S = 0.2
 
 
-async def _read_channel(channel: Channel, link: Link, stream: MuxerStream) -> None:
+async def _read_channel(channel: MessageChannel, link: PeerLink, stream: MuxerStream) -> None:
     await link.inbound.read(channel, stream)
 
 
-async def _serve_requests(link: Link, stream: MuxerStream) -> None:
+async def _serve_requests(link: PeerLink, stream: MuxerStream) -> None:
     await link.responder.serve(stream)
 
 
-class Network:
+class PeerNetwork:
     """Messages, requests and gossip between the members' nodes.
 
     Register handlers before ``run``. Handlers of messages and gossip are called directly and must return quickly: they
@@ -102,7 +102,7 @@ class Network:
             proxy: the HTTP proxy through which this node connects.
             before_connection: awaited in each handshake with a member. An error refuses the connection.
         """
-        self.traffic = Traffic()
+        self.traffic = TrafficCounters()
         """Counts since the start, for metrics."""
         self.addresses: tuple[str, ...] = ()
         """The addresses that this node listens on, once it runs."""
@@ -110,17 +110,17 @@ class Network:
         self._listen = tuple(listen)
         self._peers = tuple(peers)
         self._limits = limits if limits is not None else NetworkLimits()
-        self._transport = Transport(node_seed, self._limits.handshake_s_max)
+        self._transport = Libp2pTransport(node_seed, self._limits.handshake_s_max)
         self._transport.on_fault = self._on_fault
         self._transport.before_connection = before_connection
-        self._channels: dict[str, Channel] = {}
+        self._channels: dict[str, MessageChannel] = {}
         self._services: dict[str, RequestHandler] = {}
         self._topics: dict[str, MessageHandler] = {}
         self._connected_handlers: list[Callable[[str], None]] = []
         self._dialler = Dialler(self._limits, proxy)
-        self._links: dict[str, Link] = {}
-        self._links_by_id: dict[ID, Link] = {}
-        self._relaying = Relaying(self._links, self._links_by_id, self._transport, self._limits)
+        self._links: dict[str, PeerLink] = {}
+        self._links_by_id: dict[ID, PeerLink] = {}
+        self._relaying = CircuitRelay(self._links, self._links_by_id, self._transport, self._limits)
         self._gossip: Gossip | None = None
         self._nursery: trio.Nursery | None = None
         self._bug: Exception | None = None
@@ -132,7 +132,7 @@ class Network:
         If a peer's queue is full, ``drop_oldest`` drops the oldest message instead of refusing the newest.
         """
         assert self._nursery is None, "handlers are registered before the network runs"
-        self._channels[channel] = Channel(channel, handler, drop_oldest)
+        self._channels[channel] = MessageChannel(channel, handler, drop_oldest)
 
     def on_request(self, service: str, handler: RequestHandler) -> None:
         """Answer requests with what ``handler(peer, payload)`` returns; it may raise RequestRefusedError."""
@@ -167,7 +167,7 @@ class Network:
             self.set_peers(self._peers)
             self._nursery.start_soon(self._surface_bug)
             self._nursery.start_soon(self._check_links)
-            reception = Reception(self._transport, self._is_welcome, self._hold, self._limits, self.traffic)
+            reception = ConnectionAcceptor(self._transport, self._is_welcome, self._hold, self._limits, self.traffic)
             for listener in opened:
                 self._nursery.start_soon(reception.accept, listener)
             try:
@@ -237,22 +237,22 @@ class Network:
                 link.peer = peer
         if self._nursery is None:
             return
-        self._link_newcomers()
+        self._link_new_members()
         if self._former_links():
             self._nursery.start_soon(self._disconnect_former)
 
-    def _link_newcomers(self) -> None:
+    def _link_new_members(self) -> None:
         assert self._nursery is not None
         for peer in self._peers:
             # A peer with a new key waits until the connection with its old key is closed.
             if peer.name not in self._links and peer_id_of(peer.node_key) not in self._links_by_id:
-                link = Link(peer, self._link_context())
+                link = PeerLink(peer, self._link_context())
                 self._links[peer.name] = self._links_by_id[link.peer_id] = link
                 self._nursery.start_soon(link.keep_connected)
         if self._gossip is not None:
             self._gossip.mesh_router.fit_mesh(len(self._links))
 
-    def _former_links(self) -> list[Link]:
+    def _former_links(self) -> list[PeerLink]:
         wanted = {peer.name: peer.node_key for peer in self._peers}
         return [link for name, link in self._links.items() if wanted.get(name) != link.peer.node_key]
 
@@ -263,7 +263,7 @@ class Network:
             link.remove()
             del self._links[link.peer.name]
             del self._links_by_id[link.peer_id]
-        self._link_newcomers()
+        self._link_new_members()
 
     async def _check_links(self) -> None:
         # One timer for all peers, because an idle node should wake up rarely.
@@ -300,7 +300,7 @@ class Network:
             self._gossip.remove(peer_id)
 
     def _make_gossip(self) -> "Gossip":
-        report = GossipReport(self._member_name, self._on_fault, self._crash)
+        report = GossipCallbacks(self._member_name, self._on_fault, self._crash)
         return Gossip(self._transport.host, self._topics, self._limits, self.traffic, report)
 
     def _member_name(self, peer_id: ID) -> str | None:
@@ -329,7 +329,7 @@ class Network:
         self._serve(TO_RELAY, self._relaying.forward)
         self._serve(FROM_RELAY, self._relaying.accept)
 
-    def _serve(self, protocol: str, serve: Callable[[Link, MuxerStream], Awaitable[None]]) -> None:
+    def _serve(self, protocol: str, serve: Callable[[PeerLink, MuxerStream], Awaitable[None]]) -> None:
         """Handle the streams of a protocol, and decide whether the peer or this node caused an error."""
 
         async def handle(peer_id: ID, stream: MuxerStream) -> None:
@@ -362,7 +362,7 @@ class Network:
 # --- Accepting connections --------------------------------------------------------------------------------------------
 
 
-class Reception:
+class ConnectionAcceptor:
     """Accepts inbound connections, identifies the peer, and rejects everybody who is not a member.
 
     It limits the number of unidentified connections. The library would limit all connections that it ever accepted.
@@ -370,11 +370,11 @@ class Reception:
 
     def __init__(
         self,
-        transport: Transport,
+        transport: Libp2pTransport,
         is_welcome: Callable[[ID], bool],
         hold: Callable[[Muxer], Awaitable[None]],
         limits: NetworkLimits,
-        traffic: Traffic,
+        traffic: TrafficCounters,
     ) -> None:
         """Pass the connection of each accepted peer to ``hold``, which returns when it ends."""
         self._transport = transport
@@ -397,11 +397,11 @@ class Reception:
                     nursery.start_soon(self._receive, TcpStream(stream, is_initiator=False))
 
     async def _receive(self, tcp: TcpStream) -> None:
-        muxer = await self._ask_name(tcp)
+        muxer = await self._identify_peer(tcp)
         if muxer is not None:
             await self._hold(muxer)
 
-    async def _ask_name(self, tcp: TcpStream) -> Muxer | None:
+    async def _identify_peer(self, tcp: TcpStream) -> Muxer | None:
         """Do the handshake; if there are too many at once, the oldest one is closed."""
         scope = trio.CancelScope()
         self._handshakes[tcp] = scope
@@ -436,7 +436,7 @@ _JOIN_S_MAX = 5.0
 
 
 @dataclass(frozen=True)
-class GossipReport:
+class GossipCallbacks:
     """The callbacks through which gossip reports what it finds."""
 
     member_name: Callable[[ID], str | None]
@@ -455,19 +455,19 @@ class Gossip(Pubsub):
         host: BasicHost,
         topics: Mapping[str, MessageHandler],
         limits: NetworkLimits,
-        traffic: Traffic,
-        report: GossipReport,
+        traffic: TrafficCounters,
+        report: GossipCallbacks,
     ) -> None:
         """Deliver messages of these topics to their handlers."""
         self._topics = topics
         self._limits = limits
         self._traffic = traffic
         self._report = report
-        self._allowances: defaultdict[ID, Allowance] = defaultdict(
-            lambda: Allowance(limits.gossip_per_s, 2 * limits.gossip_per_s)
+        self._allowances: defaultdict[ID, TokenBucket] = defaultdict(
+            lambda: TokenBucket(limits.gossip_per_s, 2 * limits.gossip_per_s)
         )
         self._remembered: OrderedDict[bytes, None] = OrderedDict()
-        self.mesh_router = Router(topics, traffic)
+        self.mesh_router = GossipRouter(topics, traffic)
         super().__init__(
             host,
             self.mesh_router,
@@ -640,10 +640,10 @@ class _KeepsNothing(dict[Any, Any]):
         return []
 
 
-class Router(GossipSub):
+class GossipRouter(GossipSub):
     """Decides who gets a message, and which control messages of a peer are accepted."""
 
-    def __init__(self, topics: Collection[str], traffic: Traffic) -> None:
+    def __init__(self, topics: Collection[str], traffic: TrafficCounters) -> None:
         """Route the messages of these topics."""
         super().__init__(
             protocols=[_PROTOCOL],

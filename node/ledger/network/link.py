@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import trio
 from libp2p.peer.id import ID
 
-from node.ledger.network.channels import Channel, Inbound, Outbound, Traffic
+from node.ledger.network.channels import InboundReader, MessageChannel, OutboundChannel, TrafficCounters
 from node.ledger.network.dialler import Dialler
 from node.ledger.network.peers import (
     NetworkLimits,
@@ -17,10 +17,10 @@ from node.ledger.network.peers import (
     PeerUnreachableError,
     RequestHandler,
 )
-from node.ledger.network.requests import REQUEST_PROTOCOL, Requester, Responder
+from node.ledger.network.requests import REQUEST_PROTOCOL, PeerRequester, PeerResponder
 from node.ledger.network.tcp import ConnectError
-from node.ledger.network.transport import STREAM_ENDS, ProtocolRefusedError, Transport, peer_id_of
-from node.ledger.network.watchdog import Watchdog
+from node.ledger.network.transport import STREAM_ENDS, Libp2pTransport, ProtocolRefusedError, peer_id_of
+from node.ledger.network.watchdog import PingWatchdog
 from node.ledger.network.yamux import Muxer, MuxerStream
 
 logger = logging.getLogger("caretrace.network")
@@ -37,20 +37,20 @@ class LinkContext:
     """What all links of a node share."""
 
     own_name: str
-    transport: Transport
-    channels: Mapping[str, Channel]
+    transport: Libp2pTransport
+    channels: Mapping[str, MessageChannel]
     services: Mapping[str, RequestHandler]
     limits: NetworkLimits
-    traffic: Traffic
+    traffic: TrafficCounters
     dialler: Dialler
-    dial_relayed: Callable[["Link"], Awaitable[Muxer | None]]
+    dial_relayed: Callable[["PeerLink"], Awaitable[Muxer | None]]
     on_connected: Callable[[str], None]
     """The channels are open: messages sent from now on arrive, unless the connection ends."""
     join_gossip: Callable[[ID], Awaitable[bool]]
     leave_gossip: Callable[[ID], None]
 
 
-class Link:
+class PeerLink:
     """One peer's connection, queues, requests and reputation.
 
     There is at most one connection. Either side may open it, and it is restored when it ends. If neither side reaches
@@ -61,13 +61,14 @@ class Link:
         """Prepare a link; nothing is connected before ``keep_connected``."""
         self.peer = peer
         self.peer_id = peer_id_of(peer.node_key)
-        self.inbound = Inbound(peer.name, context.limits, context.traffic)
-        self.requester = Requester(context.limits, self._open_request_stream)
-        self.responder = Responder(peer.name, context.limits, context.services)
+        self.inbound = InboundReader(peer.name, context.limits, context.traffic)
+        self.requester = PeerRequester(context.limits, self._open_request_stream)
+        self.responder = PeerResponder(peer.name, context.limits, context.services)
         self._context = context
         self._limits = context.limits
         self._outbound = {
-            name: Outbound(channel, context.limits, context.traffic) for name, channel in context.channels.items()
+            name: OutboundChannel(channel, context.limits, context.traffic)
+            for name, channel in context.channels.items()
         }
         self._muxer: Muxer | None = None
         self._muxer_since_s = 0.0
@@ -75,7 +76,7 @@ class Link:
         self._unconnected = trio.Event()
         self._unconnected.set()
         self._is_up = False
-        self._watchdog: Watchdog | None = None
+        self._watchdog: PingWatchdog | None = None
         self._down_since_s: float | None = None
         self._is_removed = False
         self._why = "not tried yet"
@@ -212,7 +213,7 @@ class Link:
         last_error = ConnectError("no address known, waiting for it to dial")
         for address in self.peer.addresses:
             try:
-                places = await self._context.dialler.places(address)
+                places = await self._context.dialler.resolve(address)
             except ConnectError as error:
                 last_error = error
                 continue
@@ -282,7 +283,7 @@ class Link:
     async def _use(self, muxer: Muxer) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_when_closed, muxer, nursery.cancel_scope)
-            self._watchdog = Watchdog(muxer, self._limits)
+            self._watchdog = PingWatchdog(muxer, self._limits)
             nursery.start_soon(self._join_gossip, muxer)
             async with trio.open_nursery() as opening:
                 for outbound in self._outbound.values():
@@ -328,7 +329,7 @@ class Link:
         await muxer.closed.wait()
         scope.cancel()
 
-    async def _open_channel(self, muxer: Muxer, outbound: Outbound) -> None:
+    async def _open_channel(self, muxer: Muxer, outbound: OutboundChannel) -> None:
         outbound.attach(await self._context.transport.open(muxer, outbound.channel.protocol))
 
     async def _join_gossip(self, muxer: Muxer) -> None:

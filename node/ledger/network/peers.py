@@ -98,7 +98,7 @@ MessageHandler = Callable[[str, bytes], None]
 RequestHandler = Callable[[str, bytes], Awaitable[bytes]]
 
 
-class Carrier(Protocol):
+class PeerMessaging(Protocol):
     """Messages, requests and gossip between the members' nodes, by member name.
 
     ``node.ledger.network.host.PeerNetwork`` implements it over libp2p, and documents each method.
@@ -218,7 +218,7 @@ class NetworkLimits:
     """How long a peer is refused after misbehaviour; the time doubles with every repetition."""
 
 
-class Allowance:
+class TokenBucket:
     """A rate limit with room for bursts (a token bucket), for one peer."""
 
     def __init__(self, per_s: float, burst: float) -> None:

@@ -14,10 +14,10 @@ import trio
 from libp2p.peer.id import ID
 from typing_extensions import override
 
-from node.ledger.network.link import Link
+from node.ledger.network.link import PeerLink
 from node.ledger.network.peers import NetworkLimits
 from node.ledger.network.tcp import ConnectError, TcpStream
-from node.ledger.network.transport import STREAM_ENDS, ProtocolRefusedError, Transport
+from node.ledger.network.transport import STREAM_ENDS, Libp2pTransport, ProtocolRefusedError
 from node.ledger.network.yamux import Muxer, MuxerStream
 
 TO_RELAY = "/caretrace/relay/1"
@@ -60,14 +60,18 @@ class _Circuit(trio.abc.Stream):
 
     @override
     async def aclose(self) -> None:
-        self._stream.break_off()
+        self._stream.reset_nowait()
 
 
-class Relaying:
+class CircuitRelay:
     """Both ends of a relayed connection, and the member in between."""
 
     def __init__(
-        self, links: Mapping[str, Link], links_by_id: Mapping[ID, Link], transport: Transport, limits: NetworkLimits
+        self,
+        links: Mapping[str, PeerLink],
+        links_by_id: Mapping[ID, PeerLink],
+        transport: Libp2pTransport,
+        limits: NetworkLimits,
     ) -> None:
         """Use the network's links, which change with the members."""
         self._links = links
@@ -78,7 +82,7 @@ class Relaying:
         self._circuits: Counter[str | tuple[str, str]] = Counter()
         self._attempts: Counter[str] = Counter()
 
-    async def dial(self, link: Link) -> Muxer | None:
+    async def dial(self, link: PeerLink) -> Muxer | None:
         """Ask the next few members to relay; None if they do not. Each pair has its own order, to spread the load."""
         wanted = link.peer.name
         pair = self._transport.peer_id.to_bytes() + link.peer.node_key
@@ -93,7 +97,7 @@ class Relaying:
                 return await self._transport.shake_hands(tcp, link.peer_id, self._needs_relay)
         return None
 
-    async def accept(self, relay: Link, stream: MuxerStream) -> None:
+    async def accept(self, relay: PeerLink, stream: MuxerStream) -> None:
         """Take a connection that a member relays, and hold it until it ends. The handshake shows whose it is."""
         if stream.muxed_conn.via:
             return
@@ -103,7 +107,7 @@ class Relaying:
             if link := self._links_by_id.get(muxer.peer_id):
                 await link.hold(muxer)
 
-    async def forward(self, caller: Link, stream: MuxerStream) -> None:
+    async def forward(self, caller: PeerLink, stream: MuxerStream) -> None:
         """Copy bytes between a peer and the member that it names, until one side ends. Only members are reached."""
         near = TcpStream(_Circuit(stream), is_initiator=False)
         with suppress(*_FAILURES):

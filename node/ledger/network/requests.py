@@ -14,13 +14,13 @@ import trio
 from node.ledger.network.frames import FrameDecoder, encode_frame
 from node.ledger.network.peers import (
     NO_SUCH_SERVICE,
-    Allowance,
     NetworkLimits,
     PeerFaultError,
     PeerUnreachableError,
     RequestHandler,
     RequestRefusedError,
     RequestTimeoutError,
+    TokenBucket,
 )
 from node.ledger.network.transport import STREAM_ENDS, ProtocolRefusedError
 from node.ledger.network.yamux import MuxerStream
@@ -47,7 +47,7 @@ class _Deadline:
         self.scope.deadline = max(self.scope.deadline, later_s)
 
 
-class Requester:
+class PeerRequester:
     """Sends requests to one peer, as many at a time as it answers."""
 
     def __init__(self, limits: NetworkLimits, open_stream: Callable[[], Awaitable[MuxerStream]]) -> None:
@@ -114,7 +114,7 @@ class Requester:
             await stream.write(request)
             answer = await self._read_answer(stream)
         except BaseException:
-            stream.break_off()
+            stream.reset_nowait()
             raise
         finally:
             self._arriving.discard(stream)
@@ -144,7 +144,7 @@ def _content_of(answer: bytes) -> bytes:
     return answer[1:]
 
 
-class Responder:
+class PeerResponder:
     """Answers the requests of one peer, with limits on how many at a time and in a second."""
 
     def __init__(self, peer_name: str, limits: NetworkLimits, services: Mapping[str, RequestHandler]) -> None:
@@ -152,7 +152,7 @@ class Responder:
         self._peer_name = peer_name
         self._limits = limits
         self._services = services
-        self._allowance = Allowance(limits.requests_per_s, 2 * limits.requests_per_s)
+        self._allowance = TokenBucket(limits.requests_per_s, 2 * limits.requests_per_s)
         self._streams = 0
 
     async def serve(self, stream: MuxerStream) -> None:

@@ -174,7 +174,7 @@ class SocketAddress:
     place: tuple[Any, ...]
 
 
-async def look_up(address: str, lookup_s_max: float, lookups: trio.CapacityLimiter) -> list[SocketAddress]:
+async def resolve_multiaddr(address: str, lookup_s_max: float, lookups: trio.CapacityLimiter) -> list[SocketAddress]:
     """Return the addresses behind a multiaddr: one, or those of each machine that has its name.
 
     Raises:
@@ -193,7 +193,7 @@ async def look_up(address: str, lookup_s_max: float, lookups: trio.CapacityLimit
     except trio.TooSlowError as error:
         raise ConnectError(f"no DNS server answers for {host}") from error
     except (OSError, UnicodeError) as error:
-        raise ConnectError(_words(error)) from error
+        raise ConnectError(_error_reason(error)) from error
 
 
 def _resolve(host: str, port: int, family: int) -> list[SocketAddress]:
@@ -214,7 +214,7 @@ async def connect(where: SocketAddress, connect_s_max: float) -> TcpStream:
     except trio.TooSlowError as error:
         raise ConnectError("no answer") from error
     except OSError as error:
-        raise ConnectError(_words(error)) from error
+        raise ConnectError(_error_reason(error)) from error
 
 
 @contextmanager
@@ -226,7 +226,7 @@ def _closed_on_error(opened: trio.socket.SocketType) -> Iterator[trio.socket.Soc
         raise
 
 
-_WORDS = {
+_ERRNO_REASONS = {
     errno.ECONNREFUSED: "connection refused",
     errno.ECONNRESET: "connection reset",
     errno.ETIMEDOUT: "no answer",
@@ -235,15 +235,15 @@ _WORDS = {
 }
 
 
-def _words(error: BaseException) -> str:
+def _error_reason(error: BaseException) -> str:
     """Return the operating system's reason from inside trio's error."""
     causes: list[BaseException] = [error]
     while causes:
         cause = causes.pop()
         if isinstance(cause, socket.gaierror):
             return "no DNS server answers" if cause.errno == socket.EAI_AGAIN else "unknown host name"
-        if isinstance(cause, OSError) and cause.errno in _WORDS:
-            return _WORDS[cause.errno]
+        if isinstance(cause, OSError) and cause.errno in _ERRNO_REASONS:
+            return _ERRNO_REASONS[cause.errno]
         if isinstance(cause, BaseExceptionGroup):
             causes.extend(cause.exceptions)
         elif cause.__cause__ is not None:

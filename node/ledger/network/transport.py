@@ -92,7 +92,7 @@ class _DiscreetHost(BasicHost):
         return []
 
 
-class Transport:
+class Libp2pTransport:
     """This node's libp2p host. It identifies peers by libp2p id; the layers above use member names."""
 
     def __init__(self, node_seed: bytes, handshake_s_max: float) -> None:
@@ -226,7 +226,7 @@ class Transport:
                         raise ProtocolRefusedError(protocol)
                     proposal = proposal[len(reply) :]
         except BaseException:
-            stream.break_off()
+            stream.reset_nowait()
             raise
         return stream
 

@@ -12,7 +12,7 @@ _BUSY_BYTES = 2048
 _RELAYED_PATIENCE = 4
 
 
-class Watchdog:
+class PingWatchdog:
     """Pings the peer of one connection. It counts intervals, so no peer is blamed if this process was suspended."""
 
     def __init__(self, muxer: Muxer, limits: NetworkLimits) -> None:

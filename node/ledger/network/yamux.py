@@ -113,7 +113,7 @@ class MuxerStream(IMuxedStream):
             more_bytes += self._window_bytes
             self._window_bytes *= 2
         self._may_receive_bytes += more_bytes
-        self.muxed_conn.answer(WINDOW_UPDATE, 0, self.stream_id, more_bytes)
+        self.muxed_conn.send_control(WINDOW_UPDATE, 0, self.stream_id, more_bytes)
 
     @override
     async def write(self, data: bytes) -> None:
@@ -169,19 +169,19 @@ class MuxerStream(IMuxedStream):
         """End our direction; the peer can still send."""
         if not self._ended and not self._is_reset:
             self._ended = True
-            self.muxed_conn.answer(WINDOW_UPDATE, FIN, self.stream_id, 0)
+            self.muxed_conn.send_control(WINDOW_UPDATE, FIN, self.stream_id, 0)
             self._forget_if_over()
 
     @override
     async def reset(self) -> None:
         """Reset the stream in both directions."""
-        self.break_off()
+        self.reset_nowait()
 
-    def break_off(self) -> None:
+    def reset_nowait(self) -> None:
         """Reset the stream, without waiting."""
         if not self._is_reset and not (self._ended and self._remote_ended):
-            self.muxed_conn.answer(WINDOW_UPDATE, RST, self.stream_id, 0)
-        self.on_broken_off()
+            self.muxed_conn.send_control(WINDOW_UPDATE, RST, self.stream_id, 0)
+        self.on_reset()
 
     def on_data(self, data: memoryview) -> None:
         """Keep data that arrived."""
@@ -206,7 +206,7 @@ class MuxerStream(IMuxedStream):
         self._forget_if_over()
         self._wake()
 
-    def on_broken_off(self) -> None:
+    def on_reset(self) -> None:
         """Record that the stream or its connection has ended."""
         self._is_reset = True
         self._received.clear()
@@ -363,7 +363,7 @@ class Muxer(IMuxedConn):
         self.closed.set()
         self._accepted.close()
         for stream in list(self.streams.values()):
-            stream.on_broken_off()
+            stream.on_reset()
         self._room.set()
         self._reading.cancel()
         self._outgoing_changed.set()
@@ -381,7 +381,7 @@ class Muxer(IMuxedConn):
         stream = MuxerStream(self, self._next_stream_id)
         self._next_stream_id += 2
         self.streams[stream.stream_id] = stream
-        self.answer(WINDOW_UPDATE, SYN, stream.stream_id, 0)
+        self.send_control(WINDOW_UPDATE, SYN, stream.stream_id, 0)
         return stream
 
     @override
@@ -400,9 +400,9 @@ class Muxer(IMuxedConn):
         """Ping the peer; its response sets ``latency_s``."""
         self._ping_number = (self._ping_number + 1) % 2**32
         self._ping_sent_at = trio.current_time()
-        self.answer(PING, SYN, 0, self._ping_number)
+        self.send_control(PING, SYN, 0, self._ping_number)
 
-    def answer(self, kind: int, flags: int, stream_id: int, length: int) -> None:
+    def send_control(self, kind: int, flags: int, stream_id: int, length: int) -> None:
         """Queue a frame without data; it is never delayed."""
         self._outgoing += HEADER.pack(0, kind, flags, stream_id, length)
         if len(self._outgoing) > _UNREAD_ANSWERS_BYTES_MAX:
@@ -486,26 +486,26 @@ class Muxer(IMuxedConn):
         if flags & FIN:
             stream.on_remote_end()
         if flags & RST:
-            stream.on_broken_off()
+            stream.on_reset()
 
     def _on_new_stream(self, stream_id: int) -> None:
         if stream_id in self.streams or stream_id == 0 or stream_id % 2 == self._next_stream_id % 2:
             raise MuxerFaultError("opened a stream with an invalid stream id")
         if sum(1 for known in self.streams if known % 2 == stream_id % 2) >= self._streams_max:
-            self.answer(WINDOW_UPDATE, RST, stream_id, 0)
+            self.send_control(WINDOW_UPDATE, RST, stream_id, 0)
             return
         stream = MuxerStream(self, stream_id)
         try:
             self._accepted.send_nowait(stream)
         except trio.WouldBlock:
-            self.answer(WINDOW_UPDATE, RST, stream_id, 0)
+            self.send_control(WINDOW_UPDATE, RST, stream_id, 0)
             return
         self.streams[stream_id] = stream
-        self.answer(WINDOW_UPDATE, ACK, stream_id, 0)
+        self.send_control(WINDOW_UPDATE, ACK, stream_id, 0)
 
     def _on_ping(self, flags: int, number: int) -> None:
         if flags & SYN:
-            self.answer(PING, ACK, 0, number)
+            self.send_control(PING, ACK, 0, number)
         elif flags & ACK and number == self._ping_number:
             self.latency_s = trio.current_time() - self._ping_sent_at
 

@@ -27,14 +27,14 @@ from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
 from caretrace.protocol.epochs import EpochError, ReopenedLink, ReopeningError
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import Transaction, decode_transaction
-from node.ledger.network.peers import NO_SUCH_SERVICE, Carrier, PeerFaultError, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Chain, NewBlock
-from node.ledger.replication.driver import Driver
-from node.ledger.replication.pace import Pace
+from node.ledger.network.peers import NO_SUCH_SERVICE, PeerFaultError, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.replication.driver import ConsensusDriver
+from node.ledger.replication.pace import AdaptiveBatchSize
 from node.ledger.replication.wire import (
-    BLOCKS_ANSWER,
     BLOCKS_BYTES_MAX,
     BLOCKS_REQUEST,
+    BLOCKS_RESPONSE,
     BLOCKS_SERVICE,
     HEADS_TOPIC,
     HEIGHT,
@@ -42,8 +42,8 @@ from node.ledger.replication.wire import (
     NEXT_BLOCKS_SERVICE,
     NEXT_HEIGHT_SERVICE,
     REOPENINGS_MAX,
-    BlocksAnswer,
     BlocksRequest,
+    BlocksResponse,
     NewHead,
 )
 from node.metrics import Metrics
@@ -74,15 +74,15 @@ NEIGHBOURS_S = 0.5
 NEIGHBOURS_S_MAX = 5.0
 
 
-class CatchUp:
+class BlockSync:
     """Brings this node's chain to the height that a certificate shows to exist."""
 
     def __init__(
         self,
         name: str,
-        chain: Chain,
-        driver: Driver,
-        network: Carrier,
+        chain: Blockchain,
+        driver: ConsensusDriver,
+        network: PeerMessaging,
         metrics: Metrics,
         verify: Callable[[Sequence[Transaction]], None],
         *,
@@ -112,7 +112,9 @@ class CatchUp:
         self._announced: NewBlock | None = None
         self._applying = trio.Lock()
         self._pruned: set[str] = set()
-        self._paces = defaultdict[str, Pace](partial(Pace, ANSWER_TARGET_MS, ANSWER_BYTES_MIN, BLOCKS_BYTES_MAX))
+        self._paces = defaultdict[str, AdaptiveBatchSize](
+            partial(AdaptiveBatchSize, ANSWER_TARGET_MS, ANSWER_BYTES_MIN, BLOCKS_BYTES_MAX)
+        )
         # The size and time of each peer's last response, if it had no room for all blocks.
         self._full_answers: dict[str, tuple[int, float]] = {}
         self.blocks_from: Counter[str] = Counter()
@@ -250,7 +252,7 @@ class CatchUp:
         before = height, epoch = self._place
         request = encode(BlocksRequest(height + 1, epoch))
         try:
-            answer = BLOCKS_ANSWER.decode(await self._network.request(holder, service, request, timeout_s))
+            answer = BLOCKS_RESPONSE.decode(await self._network.request(holder, service, request, timeout_s))
             for link in answer.reopenings:
                 if link.recovery.epoch == self._chain.ledger.validators.epoch:
                     self._driver.reopen(link)
@@ -338,12 +340,12 @@ class CatchUp:
             blocks.append(encoded)
             size += len(encoded)
             await trio.lowlevel.checkpoint()
-        return encode(BlocksAnswer(head_height, tuple(below[:REOPENINGS_MAX]), tuple(blocks)))
+        return encode(BlocksResponse(head_height, tuple(below[:REOPENINGS_MAX]), tuple(blocks)))
 
     def _answer_bytes_max(self, peer: str) -> int:
         if previous := self._full_answers.pop(peer, None):
             size, sent_s = previous
-            self._paces[peer].took(size, round((trio.current_time() - sent_s) * 1000))
+            self._paces[peer].record_duration(size, round((trio.current_time() - sent_s) * 1000))
         return self._paces[peer].size
 
     def _on_commit(self, committed: NewBlock) -> None:
@@ -407,10 +409,10 @@ SURVEY_EVERY_S = 10.0
 SURVEY_DELAY_S = 0.2
 
 
-class Feeding:
+class ObserverFeedServer:
     """Answers observers as soon as there is a new block, and knows which of them need no votes."""
 
-    def __init__(self, chain: Chain, network: Carrier, catch_up: CatchUp) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging, catch_up: BlockSync) -> None:
         """Answer with the blocks that ``catch_up`` reads from ``chain``."""
         self._chain = chain
         self._network = network
@@ -454,10 +456,10 @@ class Feeding:
         self._committed = trio.Event()
 
 
-class Following:
+class ObserverFeedClient:
     """Fetches each new block while this node is an observer. Does nothing at a validator."""
 
-    def __init__(self, name: str, chain: Chain, network: Carrier, catch_up: CatchUp) -> None:
+    def __init__(self, name: str, chain: Blockchain, network: PeerMessaging, catch_up: BlockSync) -> None:
         """Follow for the member ``name``; ``catch_up`` checks and commits the blocks."""
         self._name = name
         self._chain = chain
@@ -590,7 +592,7 @@ HEIGHT_EVERY_S = 0.2
 HEIGHT_TIMEOUT_S = 2.0
 
 
-async def reach_others(chain: Chain, network: Carrier) -> None:
+async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> None:
     """Return once this node has every block that a quorum, including itself, had when it asked.
 
     Members may lie about their height. As long as a quorum is honest, a height that is too large is not waited for, and
@@ -608,7 +610,7 @@ async def reach_others(chain: Chain, network: Carrier) -> None:
         await trio.sleep(HEIGHT_EVERY_S)
 
 
-async def _ask_head_height(peer: str, request: bytes, network: Carrier, heights: dict[str, int]) -> None:
+async def _ask_head_height(peer: str, request: bytes, network: PeerMessaging, heights: dict[str, int]) -> None:
     with suppress(RequestError, DecodeError):
         answer = await network.request(peer, BLOCKS_SERVICE, request, HEIGHT_TIMEOUT_S)
-        heights[peer] = BLOCKS_ANSWER.decode(answer).head_height
+        heights[peer] = BLOCKS_RESPONSE.decode(answer).head_height

@@ -17,14 +17,14 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import Transaction
 from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.contracts.members import check_reopened_members, reopened_state
+from node.ledger.contracts.members import check_reopened_members, reopening_writes
 from node.ledger.contracts.protocol import header_version, version_at, version_in_force
-from node.ledger.contracts.rule import Overlay
-from node.ledger.execution.includable import check_block, select
-from node.ledger.execution.transition import Execution, execute_block
+from node.ledger.contracts.rule import StateOverlay
+from node.ledger.execution.includable import check_block, select_transactions
+from node.ledger.execution.transition import BlockExecution, execute_block
 from node.metrics import Metrics
 from storage.blocks import Block
-from storage.ledger import Commit, Head, Ledger
+from storage.ledger import BlockCommit, ChainHead, Ledger
 
 log = logging.getLogger("caretrace.replication")
 
@@ -61,7 +61,7 @@ class NewBlock:
     members_changed: bool
 
 
-class Chain:
+class Blockchain:
     """The ledger together with its rules."""
 
     def __init__(self, ledger: Ledger, genesis: Genesis, metrics: Metrics, newest_version: int = NEWEST) -> None:
@@ -82,7 +82,7 @@ class Chain:
         self._known(version_in_force(ledger.state))
 
     @property
-    def head(self) -> Head:
+    def head(self) -> ChainHead:
         """The newest committed block."""
         return self.ledger.head
 
@@ -110,9 +110,9 @@ class Chain:
             return False
         if (height, self.head.digest, self.head.result_digest) != (named.height, named.digest, named.result):
             raise ReopeningError(f"it builds on block {named.height}, which is not this node's head")
-        state = Overlay(self.ledger.state)
+        state = StateOverlay(self.ledger.state)
         for earlier in self.ledger.reopenings:
-            state.apply(reopened_state(earlier, state, 0))
+            state.apply(reopening_writes(earlier, state, 0))
         check_reopened_members(named, state)
         self.ledger.reopen(link)
         log.warning("the organisations' recovery has ended epoch %d with block %d", named.epoch, named.height)
@@ -152,7 +152,7 @@ class Chain:
         self._known(version_at(self.ledger.state, header.time_ms))
         check_block(header, transactions, self.ledger, self.genesis)
 
-    def execute(self, header: Header, transactions: Sequence[Transaction]) -> Execution:
+    def execute(self, header: Header, transactions: Sequence[Transaction]) -> BlockExecution:
         """Compute what the block changes in the state, without changing it.
 
         Raises:
@@ -166,17 +166,17 @@ class Chain:
             raise ProgramTooOldError(version, self.releases.get(version))
         return version
 
-    def foresee(self, waiting: Sequence[Transaction], time_ms: int) -> StateReader:
+    def simulate_block(self, waiting: Sequence[Transaction], time_ms: int) -> StateReader:
         """Simulate the state after a block of this time with these pending transactions."""
-        included = select(waiting, self.ledger, self.genesis, time_ms).included
+        included = select_transactions(waiting, self.ledger, self.genesis, time_ms).included
         if not included:
             return self.ledger.state
-        state = Overlay(self.ledger.state)
+        state = StateOverlay(self.ledger.state)
         state.apply(self.execute(self.next_header("", 0, time_ms, included), included).writes)
         return state
 
     def commit(
-        self, header: Header, transactions: Sequence[Transaction], execution: Execution, certificate: Certificate
+        self, header: Header, transactions: Sequence[Transaction], execution: BlockExecution, certificate: Certificate
     ) -> None:
         """Store a certified block durably, and inform the listeners."""
         assert certificate.result == execution.result.digest(), "only a certified result is committed"
@@ -188,7 +188,7 @@ class Chain:
             outcomes=execution.outcomes,
         )
         syncs_before = self.ledger.synced_batch_count
-        commit = Commit(
+        commit = BlockCommit(
             block=block,
             ids=tuple([transaction.id for transaction in transactions]),
             state=execution.prepared,

@@ -24,33 +24,33 @@ from caretrace.protocol.signatures import SignatureError, public_key_of, sign, v
 from caretrace.protocol.transaction import Transaction, decode_transaction, envelope_leaf
 from consensus import engine
 from consensus.engine import (
-    Check,
-    Checked,
-    Confirm,
-    Draft,
-    Drafted,
+    BlockChecked,
+    BlockDrafted,
+    BlockExecuted,
+    CheckBlock,
+    ConfirmRead,
+    DraftBlock,
     Engine,
     Event,
-    Execute,
-    Executed,
-    Leaving,
-    OnDisk,
+    ExecuteBlock,
+    PersistedState,
+    ShuttingDown,
     TimerFired,
     WorkWaiting,
 )
-from consensus.pbft.replica import Pbft
-from consensus.raft.replica import Raft
-from node.ledger.contracts.protocol import header_version, is_fence
-from node.ledger.contracts.rule import reads_of
-from node.ledger.execution.includable import BlockInvalidError, select
-from node.ledger.execution.transition import Execution
+from consensus.pbft.replica import PbftReplica
+from consensus.raft.replica import RaftReplica
+from node.ledger.contracts.protocol import header_version, is_upgrade_fence
+from node.ledger.contracts.rule import record_count_of
+from node.ledger.execution.includable import BlockInvalidError, select_transactions
+from node.ledger.execution.transition import BlockExecution
 from node.ledger.mempool import Mempool
-from node.ledger.network.peers import Carrier, PeerFaultError, RequestError
-from node.ledger.replication.chain import Chain, DivergedError, NewBlock
-from node.ledger.replication.pace import Pace
+from node.ledger.network.peers import PeerFaultError, PeerMessaging, RequestError
+from node.ledger.replication.chain import Blockchain, DivergedError, NewBlock
+from node.ledger.replication.pace import AdaptiveBatchSize
 from node.ledger.replication.wire import BODIES, BODIES_SERVICE, LEAVES
 from node.metrics import Metrics
-from storage.ledger import Head
+from storage.ledger import ChainHead
 from storage.vote_log import VoteLog
 
 log = logging.getLogger("caretrace.replication")
@@ -64,7 +64,7 @@ BUSY_MS = 60
 # With this many transactions in a block and behind it, several clients are active (a "crowd"). The next block then
 # waits for more: twice as long as that block took, so a fast network stays fast. Transactions with several records of
 # one chart do not count.
-CROWD_CALLS = 8
+CROWD_TRANSACTIONS = 8
 CROWD_HOLD_MS_MAX = 100
 IDLE_PATIENCE_MS = 10_000
 # From a draft to its commit. Urgent transactions wait for the block in flight, and the timeout is four times the usual
@@ -72,10 +72,10 @@ IDLE_PATIENCE_MS = 10_000
 BLOCK_TARGET_MS = 350
 # Backups watch this many pending transactions (``CensorshipMonitor``), also those of 0.5.0. They would blame a primary
 # for fewer.
-BLOCK_CALLS_MIN = 200
+BLOCK_TRANSACTIONS_MIN = 200
 
 
-class Proposer:
+class BlockProposer:
     """Drafts the block that the engine asks for, once there is work.
 
     After a pause, a new transaction is proposed at once. While blocks follow each other, the primary waits for a short
@@ -84,22 +84,22 @@ class Proposer:
     last full one. Urgent transactions, emergencies and reads are taken beyond that.
     """
 
-    def __init__(self, name: str, chain: Chain, mempool: Mempool, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, mempool: Mempool, wall_ms: Callable[[], int]) -> None:
         """Draft for the member ``name``. Blocks get their time from the clock ``wall_ms``."""
         self._name = name
         self._chain = chain
         self._mempool = mempool
         self._wall_ms = wall_ms
-        self._wanted: Draft | None = None
+        self._wanted: DraftBlock | None = None
         self.last_commit_ms = 0
         self._quiet_since_ms: int | None = None
         self._fruitless_until_ms = 0
         self._crowded_until_ms = 0
-        self._pace = Pace(BLOCK_TARGET_MS, BLOCK_CALLS_MIN, chain.genesis.parameters.block_tx_max)
+        self._pace = AdaptiveBatchSize(BLOCK_TARGET_MS, BLOCK_TRANSACTIONS_MIN, chain.genesis.parameters.block_tx_max)
         # The transactions in this node's block in flight, and when it was drafted.
         self._drafted: tuple[Sequence[Transaction], int] | None = None
 
-    def want(self, draft: Draft) -> None:
+    def want(self, draft: DraftBlock) -> None:
         """Record that the engine may propose a block in this view, at this height."""
         self._wanted = draft
 
@@ -112,13 +112,13 @@ class Proposer:
         """Forget the engine's request: the height is committed."""
         if self._drafted is not None:
             included, drafted_ms = self._drafted
-            if (count := len(included)) < BLOCK_CALLS_MIN:
-                calls = (*included, *self._mempool.oldest(BLOCK_CALLS_MIN))
-                if sum(reads_of(each) == 1 for each in calls) >= CROWD_CALLS:
+            if (count := len(included)) < BLOCK_TRANSACTIONS_MIN:
+                calls = (*included, *self._mempool.oldest(BLOCK_TRANSACTIONS_MIN))
+                if sum(record_count_of(each) == 1 for each in calls) >= CROWD_TRANSACTIONS:
                     self._crowded_until_ms = now_ms + min(CROWD_HOLD_MS_MAX, 2 * (now_ms - drafted_ms))
             # A small block that was quick says nothing about a full one.
             if count >= self._pace.size or now_ms - drafted_ms > BLOCK_TARGET_MS:
-                self._pace.took(count, now_ms - drafted_ms)
+                self._pace.record_duration(count, now_ms - drafted_ms)
         self._wanted = self._drafted = None
         self.last_commit_ms = self._quiet_since_ms = now_ms
         self._fruitless_until_ms = 0
@@ -129,7 +129,7 @@ class Proposer:
 
     def _owes_block(self) -> bool:
         """Tell whether the next block is due now, also without transactions."""
-        return bool(self._chain.ledger.reopenings) or is_fence(self._chain.head.header.version)
+        return bool(self._chain.ledger.reopenings) or is_upgrade_fence(self._chain.head.header.version)
 
     def overdue_ms(self, now_ms: int) -> int:
         """Return the time by which a working primary would have made an empty block, to advance the block time.
@@ -154,11 +154,11 @@ class Proposer:
         is_full = len(self._mempool) >= self._pace.size
         is_busy = now_ms - self.last_commit_ms < BUSY_MS
         due_ms = self.last_commit_ms + HOLD_MS if is_busy and not is_full else now_ms
-        if len(self._mempool) < BLOCK_CALLS_MIN and not self._mempool.has_pressing:
+        if len(self._mempool) < BLOCK_TRANSACTIONS_MIN and not self._mempool.has_pressing:
             due_ms = max(due_ms, self._crowded_until_ms)
         return max(due_ms, self._fruitless_until_ms)
 
-    def draft(self, now_ms: int) -> tuple[Drafted, tuple[Transaction, ...]] | None:
+    def draft(self, now_ms: int) -> tuple[BlockDrafted, tuple[Transaction, ...]] | None:
         """Build a block. Return it with its transactions; None if nothing can be included now."""
         wanted = self._wanted
         head = self._chain.head.header
@@ -166,11 +166,13 @@ class Proposer:
             return None
         parameters = self._chain.genesis.parameters
         time_ms = max(head.time_ms + 1, self._wall_ms())
-        is_empty = bool(self._chain.ledger.reopenings) or is_fence(header_version(self._chain.ledger.state, time_ms))
+        is_empty = bool(self._chain.ledger.reopenings) or is_upgrade_fence(
+            header_version(self._chain.ledger.state, time_ms)
+        )
         is_due = is_empty or self._owes_block()
-        waiting = () if is_empty else self._mempool.fair(2 * parameters.block_tx_max)
+        waiting = () if is_empty else self._mempool.in_fair_order(2 * parameters.block_tx_max)
         size, is_ordinary = self._pace.size, self._mempool.is_ordinary
-        selection = select(waiting, self._chain.ledger, self._chain.genesis, time_ms, size, is_ordinary)
+        selection = select_transactions(waiting, self._chain.ledger, self._chain.genesis, time_ms, size, is_ordinary)
         self._mempool.drop(selection.dropped)
         if not selection.included and not is_due and time_ms < head.time_ms + parameters.idle_block_s * 1000:
             # Do not try again at once: transactions that wait for this node's clock would take all time from the votes.
@@ -181,7 +183,9 @@ class Proposer:
         self._drafted = included, now_ms
         header = self._chain.next_header(self._name, wanted.view, time_ms, included)
         bodies = encode([transaction.envelope for transaction in included])
-        return Drafted(wanted.view, header, tuple([transaction.leaf for transaction in included]), bodies), included
+        return BlockDrafted(
+            wanted.view, header, tuple([transaction.leaf for transaction in included]), bodies
+        ), included
 
 
 # --- Finding its transactions -----------------------------------------------------------------------------------------
@@ -190,13 +194,13 @@ class Proposer:
 FETCH_TIMEOUT_S = 2.0
 
 
-class BodiesError(Exception):
+class BlockBodyError(Exception):
     """The transactions of a proposal are not available, or one is invalid."""
 
     code = "block.bodies"
 
 
-class Bodies:
+class BlockBodyFetcher:
     """Finds the transactions that a proposal names: in its message, the mempool, the current block, or at a peer.
 
     A proposal names complete envelopes by their leaf. If a backup has another envelope of the same transaction (with
@@ -204,7 +208,11 @@ class Bodies:
     """
 
     def __init__(
-        self, mempool: Mempool, network: Carrier, metrics: Metrics, verify: Callable[[Iterable[Transaction]], None]
+        self,
+        mempool: Mempool,
+        network: PeerMessaging,
+        metrics: Metrics,
+        verify: Callable[[Iterable[Transaction]], None],
     ) -> None:
         """Search ``mempool`` first. ``verify`` checks the signatures of transactions, and counts them."""
         self._mempool = mempool
@@ -234,7 +242,7 @@ class Bodies:
         """Return all transactions in order, or None if some are missing; and the available ones, by leaf.
 
         Raises:
-            BodiesError: the proposal came with malformed, superfluous or badly signed transactions.
+            BlockBodyError: the proposal came with malformed, superfluous or badly signed transactions.
         """
         found: dict[bytes, Transaction] = {}
         for leaf in leaves:
@@ -253,7 +261,7 @@ class Bodies:
         """Ask one peer after the other for the missing transactions.
 
         Raises:
-            BodiesError: no peer sent them.
+            BlockBodyError: no peer sent them.
         """
         wanted = set(leaves)
         for holder in holders:
@@ -265,25 +273,25 @@ class Bodies:
                 self._take(decode_bodies(answer), wanted, found)
             except RequestError:
                 continue
-            except BodiesError as error:
+            except BlockBodyError as error:
                 # An honest peer only has transactions that it has verified. Drop everything that this one sent.
                 self._network.drop(holder, f"sent invalid transactions for a proposal: {error}")
                 continue
             self._metrics.bodies_fetched.inc(len(missing))
             await trio.lowlevel.checkpoint()
         if any(leaf not in found for leaf in leaves):
-            raise BodiesError("no peer sent the transactions of the proposal")
+            raise BlockBodyError("no peer sent the transactions of the proposal")
         return [found[leaf] for leaf in leaves]
 
     def _take(self, envelopes: Sequence[bytes], wanted: set[bytes], found: dict[bytes, Transaction]) -> None:
         new = {leaf: envelope for envelope in envelopes if (leaf := envelope_leaf(envelope)) not in found}
         if not wanted.issuperset(new):
-            raise BodiesError("received a transaction that is not in the proposal")
+            raise BlockBodyError("received a transaction that is not in the proposal")
         try:
             taken = {leaf: decode_transaction(envelope, leaf) for leaf, envelope in new.items()}
             self._verify(taken.values())
         except (DecodeError, SignatureError) as error:
-            raise BodiesError(f"a transaction of the block is invalid: {error}") from None
+            raise BlockBodyError(f"a transaction of the block is invalid: {error}") from None
         found.update(taken)
 
     async def _answer(self, _peer: str, payload: bytes) -> bytes:
@@ -308,7 +316,7 @@ def decode_bodies(data: bytes) -> tuple[bytes, ...]:
     try:
         return BODIES.decode(data)
     except DecodeError as error:
-        raise BodiesError(f"malformed list of transactions: {error}") from None
+        raise BlockBodyError(f"malformed list of transactions: {error}") from None
 
 
 # --- Checking and executing it ----------------------------------------------------------------------------------------
@@ -323,10 +331,10 @@ class _Block:
 
     header: Header
     transactions: Sequence[Transaction]
-    execution: Execution | None = None
+    execution: BlockExecution | None = None
 
 
-class InFlight:
+class InFlightBlocks:
     """Works on blocks before they are committed, and passes the results to the engine with ``post``.
 
     Only one height is decided at a time, but each view may propose another block for it. The transactions of an earlier
@@ -335,8 +343,8 @@ class InFlight:
 
     def __init__(
         self,
-        chain: Chain,
-        bodies: Bodies,
+        chain: Blockchain,
+        bodies: BlockBodyFetcher,
         metrics: Metrics,
         wall_ms: Callable[[], int],
         post: Callable[[Event], None],
@@ -362,22 +370,22 @@ class InFlight:
         """Return the contents of a block that was drafted or checked here."""
         return self._blocks[digest].transactions
 
-    def execution(self, digest: bytes) -> Execution:
+    def execution(self, digest: bytes) -> BlockExecution:
         """Return the result of executing a block."""
         execution = self._blocks[digest].execution
         assert execution is not None, "only a block that was executed is committed"
         return execution
 
-    def execute(self, effect: Execute) -> None:
+    def execute(self, effect: ExecuteBlock) -> None:
         """Execute a block that was drafted or checked, and tell the engine the digest of its result."""
         digest = effect.header.digest()
         block = self._blocks.get(digest)
         if block is None:
             return  # Catching up has committed its height meanwhile.
         block.execution = self._chain.execute(block.header, block.transactions)
-        self._post(Executed(digest, block.execution.result.digest()))
+        self._post(BlockExecuted(digest, block.execution.result.digest()))
 
-    def check(self, check: Check, nursery: trio.Nursery) -> None:
+    def check(self, check: CheckBlock, nursery: trio.Nursery) -> None:
         """Check a proposal now if its transactions are here; otherwise fetch them first, in ``nursery``."""
         refusal = self._refusal_by_clock(check)
         if refusal is not None:
@@ -385,7 +393,7 @@ class InFlight:
             return
         try:
             transactions, found = self._bodies.held(check.leaves, check.bodies)
-        except BodiesError as error:
+        except BlockBodyError as error:
             self._answer(check, str(error))
             return
         if transactions is None:
@@ -393,15 +401,15 @@ class InFlight:
         else:
             self._judge(check, transactions)
 
-    async def _fetch_and_judge(self, check: Check, found: dict[bytes, Transaction]) -> None:
+    async def _fetch_and_judge(self, check: CheckBlock, found: dict[bytes, Transaction]) -> None:
         try:
             transactions = await self._bodies.fetch(check.leaves, found, check.holders)
-        except BodiesError as error:
+        except BlockBodyError as error:
             self._answer(check, str(error))
             return
         self._judge(check, transactions)
 
-    def _judge(self, check: Check, transactions: Sequence[Transaction]) -> None:
+    def _judge(self, check: CheckBlock, transactions: Sequence[Transaction]) -> None:
         try:
             self._chain.check(check.header, transactions)
         except BlockInvalidError as error:
@@ -410,7 +418,7 @@ class InFlight:
         self._keep(check.header, transactions)
         self._answer(check, None)
 
-    def _refusal_by_clock(self, check: Check) -> str | None:
+    def _refusal_by_clock(self, check: CheckBlock) -> str | None:
         """Check the time rule (docs/spec/block.md). Only blocks with a prepared certificate are exempt from it."""
         if check.certified:
             return None
@@ -430,11 +438,11 @@ class InFlight:
             del self._blocks[next(iter(self._blocks))]
         self._bodies.keep(transactions)
 
-    def _answer(self, check: Check, refusal: str | None) -> None:
+    def _answer(self, check: CheckBlock, refusal: str | None) -> None:
         if refusal is not None:
             self._metrics.proposals_refused.inc()
             log.warning("no vote for block %d of %s: %s", check.header.height, check.header.proposer, refusal)
-        self._post(Checked(check.header.digest(), refusal))
+        self._post(BlockChecked(check.header.digest(), refusal))
 
 
 # --- What the driver is given -----------------------------------------------------------------------------------------
@@ -452,7 +460,7 @@ def engine_maker(name: str, genesis: Genesis, node_seed: bytes, sealed_epoch: in
 
     def make(epochs: Epochs) -> Engine:
         validators = epochs.newest
-        protocol = Raft if validators.engine == "raft" else partial(Pbft, rotation_blocks=rotation_blocks)
+        protocol = RaftReplica if validators.engine == "raft" else partial(PbftReplica, rotation_blocks=rotation_blocks)
         return protocol(
             name,
             genesis.chain_id,
@@ -503,13 +511,13 @@ class StoredVotes:
         self._vote_log = vote_log
         self._log_height = log_height
 
-    def on_disk(self, head: Head) -> OnDisk:
+    def on_disk(self, head: ChainHead) -> PersistedState:
         """Return the records that the engine starts with."""
         records = tuple(entry[1:] for entry in self._stored if entry[:1] == _RECORD)
         is_whole = self._vote_log is not None or self._log_height > 0
         # A log that was ahead stays closed until the node starts again, also for the engine of a later epoch.
         log_height = max(self._log_height, head.height + 1) if self._log_height else 0
-        return OnDisk(head.header, head.certificate, head.result_digest, records, is_whole, log_height)
+        return PersistedState(head.header, head.certificate, head.result_digest, records, is_whole, log_height)
 
     def bodies(self) -> tuple[bytes, ...]:
         """Return the envelopes of the blocks that this validator has promised to keep."""
@@ -544,7 +552,7 @@ class StoredVotes:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listeners:
+class ConsensusCallbacks:
     """Functions that the driver calls when the engine reports something. They must return quickly.
 
     Attributes:
@@ -562,7 +570,7 @@ class Listeners:
     later_epoch: Callable[[str], None]
     primary_changed: Callable[[], None]
     agreed: Callable[[Header, Sequence[Transaction], int], None]
-    accused: Callable[[engine.Accuse], None]
+    accused: Callable[[engine.ReportEquivocation], None]
     confirmed: Callable[[bytes, int], None]
     reopened: Callable[[], None]
     fetching_observers: Callable[[], Container[str]]
@@ -579,18 +587,18 @@ BULK_BYTES_MIN = 8 * 1024
 VOTE_CHANNEL, BLOCK_CHANNEL = "vote", "block"
 
 
-class Driver:
+class ConsensusDriver:
     """Runs the consensus engine: feeds it events and timers, and carries out its effects."""
 
     def __init__(
         self,
         make_engine: EngineMaker,
-        chain: Chain,
+        chain: Blockchain,
         stored_votes: StoredVotes,
-        network: Carrier,
+        network: PeerMessaging,
         mempool: Mempool,
-        bodies: Bodies,
-        proposer: Proposer,
+        bodies: BlockBodyFetcher,
+        proposer: BlockProposer,
         metrics: Metrics,
         wall_ms: Callable[[], int],
     ) -> None:
@@ -606,19 +614,19 @@ class Driver:
         self._events: deque[Event] = deque()
         self._wake = trio.Event()
         self._timers: dict[str, int] = {}
-        self._to_execute: engine.Execute | None = None
-        self._in_flight = InFlight(chain, bodies, metrics, wall_ms, self.post)
+        self._to_execute: engine.ExecuteBlock | None = None
+        self._in_flight = InFlightBlocks(chain, bodies, metrics, wall_ms, self.post)
         self._nursery: trio.Nursery | None = None
         self._was_waiting = False
         self._waiting_since_ms = 0
         self._outside_from_ms: int | None = None
         self.halted: str | None = None
-        self._duties = self._duties_by_effect()
+        self._duties = self._handlers_by_effect()
         self._new_start_number: Callable[[], bytes] = bytes
-        self._listeners: Listeners  # Set by ``listen``.
+        self._listeners: ConsensusCallbacks  # Set by ``listen``.
 
     async def run(self, new_start_number: Callable[[], bytes]) -> None:
-        """Start the engine and step it until cancelled; ``new_start_number`` gives 16 fresh random bytes."""
+        """Start the engine and step it until cancelled; ``new_start_nonce`` gives 16 fresh random bytes."""
         self._new_start_number = new_start_number
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -648,7 +656,7 @@ class Driver:
         if effect is not None:
             self._in_flight.execute(effect)
 
-    def _want_execution(self, effect: engine.Execute) -> None:
+    def _want_execution(self, effect: engine.ExecuteBlock) -> None:
         self._to_execute = effect
 
     def _start_engine(self) -> None:
@@ -680,7 +688,7 @@ class Driver:
         """Whether this node has left its view, and waits for the next one longer than a change of view takes."""
         return self._outside_from_ms is not None and self._outside_from_ms <= _now_ms()
 
-    def listen(self, listeners: Listeners) -> None:
+    def listen(self, listeners: ConsensusCallbacks) -> None:
         """Set the listeners; called once, before ``run``."""
         self._listeners = listeners
 
@@ -692,11 +700,11 @@ class Driver:
 
     def on_message(self, peer: str, data: bytes) -> None:
         """Queue an engine message from the network."""
-        self.post(engine.Received(peer, data))
+        self.post(engine.MessageReceived(peer, data))
 
     def complain(self, primary: str) -> None:
         """Tell the engine that the primary keeps leaving out a transaction."""
-        self.post(engine.Neglected(primary))
+        self.post(engine.TransactionsCensored(primary))
 
     def on_connected(self, peer: str) -> None:
         """Tell the engine that a member has connected; earlier messages to it may be lost."""
@@ -721,7 +729,7 @@ class Driver:
         running = self.engine
         self._commit(header, transactions, execution, certificate)
         if self.engine is running:
-            self._step(engine.Advanced(header, certificate))
+            self._step(engine.CaughtUp(header, certificate))
         return True
 
     def reopen(self, link: ReopenedLink) -> None:
@@ -771,26 +779,26 @@ class Driver:
             if self.engine is not running:
                 return  # The engine's epoch has ended.
 
-    def _duties_by_effect(self) -> dict[type, Callable[[Any], object]]:
+    def _handlers_by_effect(self) -> dict[type, Callable[[Any], object]]:
         """Return the function that carries out each kind of effect."""
         return {
             engine.Persist: self._persist,
             engine.Truncate: lambda spent: self._stored_votes.truncate(spent.records, self._chain.head.header.height),
             engine.Send: lambda send: self._network.send(send.peer, _channel(send.data), send.data),
             engine.Broadcast: self._broadcast,
-            engine.Draft: self._proposer.want,
-            engine.Check: self._check,
-            engine.Execute: self._want_execution,
-            engine.Deliver: self._deliver,
+            engine.DraftBlock: self._proposer.want,
+            engine.CheckBlock: self._check,
+            engine.ExecuteBlock: self._want_execution,
+            engine.DeliverBlock: self._deliver,
             engine.SetTimer: lambda timer: self._timers.__setitem__(timer.name, timer.at_ms),
             engine.CancelTimer: lambda timer: self._timers.pop(timer.name, None),
             engine.CatchUp: lambda behind: self._listeners.catch_up(behind.height, behind.peers),
             engine.LaterEpoch: lambda later: self._listeners.later_epoch(later.peer),
             engine.ViewEntered: self._enter_view,
             engine.ViewLeft: self._leave_view,
-            engine.Confirmed: lambda found: self._listeners.confirmed(found.number, found.height),
-            engine.Fault: lambda fault: self._network.drop(fault.peer, f"sent {fault.reason}"),
-            engine.Accuse: self._accuse,
+            engine.ReadConfirmed: lambda found: self._listeners.confirmed(found.number, found.height),
+            engine.PeerFault: lambda fault: self._network.drop(fault.peer, f"sent {fault.reason}"),
+            engine.ReportEquivocation: self._accuse,
             engine.Halt: self._halt,
         }
 
@@ -810,7 +818,7 @@ class Driver:
         log.info("view %d entered, primary %s", effect.view, effect.primary)
         self._listeners.primary_changed()
 
-    def _accuse(self, effect: engine.Accuse) -> None:
+    def _accuse(self, effect: engine.ReportEquivocation) -> None:
         first, second = effect.first.hex(), effect.second.hex()
         log.warning("%s signed two conflicting votes: %s and %s", effect.member, first, second)
         self._listeners.accused(effect)
@@ -824,11 +832,11 @@ class Driver:
         self._stored_votes.keep(effect.records, bodies)
         self._metrics.vote_syncs.inc()
 
-    def _check(self, effect: engine.Check) -> None:
+    def _check(self, effect: engine.CheckBlock) -> None:
         assert self._nursery is not None, "effects are carried out while the driver runs"
         self._in_flight.check(effect, self._nursery)
 
-    def _deliver(self, effect: engine.Deliver) -> None:
+    def _deliver(self, effect: engine.DeliverBlock) -> None:
         header, digest = effect.header, effect.header.digest()
         if header.height <= self._chain.head.header.height:
             return  # Catching up has already committed it.
@@ -839,7 +847,7 @@ class Driver:
             self._listeners.primary_changed()
 
     def _commit(
-        self, header: Header, transactions: Sequence[Transaction], execution: Execution, certificate: Certificate
+        self, header: Header, transactions: Sequence[Transaction], execution: BlockExecution, certificate: Certificate
     ) -> None:
         before = self._chain.ledger.validators
         self._chain.commit(header, transactions, execution, certificate)
@@ -870,17 +878,17 @@ def _at_s(at_ms: int) -> float:
 CONFIRM_S = 10.0
 # Ask again after this time, because a request may be lost, or its epoch may end.
 ASK_AGAIN_S = 1.0
-HANDOVER_LOOK_EVERY_S = 0.01
-HANDOVER_LOOKS_MAX = 200
+HANDOVER_POLL_EVERY_S = 0.01
+HANDOVER_POLLS_MAX = 200
 
 
-class Reads:
+class LinearizableReads:
     """Linearizable reads: lets a request wait until this node has everything that was committed anywhere before it.
 
     The engine asks a majority for the highest height that they voted for. The request then waits for that height.
     """
 
-    def __init__(self, chain: Chain, driver: Driver, new_number: Callable[[], bytes]) -> None:
+    def __init__(self, chain: Blockchain, driver: ConsensusDriver, new_number: Callable[[], bytes]) -> None:
         """``new_number`` returns a nonce: 16 bytes that it has never returned before."""
         self._chain = chain
         self._driver = driver
@@ -913,7 +921,7 @@ class Reads:
                 number = self._new_number()
                 asked.add(number)
                 self._open.add(number)
-                self._driver.post(Confirm(number))
+                self._driver.post(ConfirmRead(number))
                 with trio.move_on_after(ASK_AGAIN_S):
                     while not asked & self._confirmed.keys():
                         await self._changed.wait()
@@ -934,16 +942,16 @@ class Reads:
         self._changed = trio.Event()
 
 
-async def hand_over(driver: Driver, name: str) -> None:
+async def transfer_leadership(driver: ConsensusDriver, name: str) -> None:
     """If member ``name`` leads, ask another to lead before this node stops, so that nobody waits for a timeout.
 
     Only for Raft: in PBFT the members replace a missing primary by vote.
     """
     if driver.engine.primary != name:
         return
-    driver.post(Leaving())
-    for _ in range(HANDOVER_LOOKS_MAX):
+    driver.post(ShuttingDown())
+    for _ in range(HANDOVER_POLLS_MAX):
         if driver.engine.primary != name:
             break
-        await trio.sleep(HANDOVER_LOOK_EVERY_S)
+        await trio.sleep(HANDOVER_POLL_EVERY_S)
     log.info("%s is now the leader", driver.engine.primary)

@@ -18,8 +18,15 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, en
 from caretrace.protocol.members import NodeAddress, SignedAddress, decode_addresses, encode_addresses, sign_address
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.versions import FIRST_PROGRAMS, supported_version
-from node.ledger.network.peers import NO_SUCH_SERVICE, Carrier, Peer, PeerFaultError, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Chain
+from node.ledger.network.peers import (
+    NO_SUCH_SERVICE,
+    Peer,
+    PeerFaultError,
+    PeerMessaging,
+    RequestError,
+    RequestRefusedError,
+)
+from node.ledger.replication.chain import Blockchain
 
 REQUEST_TIMEOUT_S = 5.0
 
@@ -46,7 +53,7 @@ class Presence(Value, frozen=True):
 PRESENCE: Form[Presence] = Form(Presence, 64)
 
 
-class Presences:
+class PresenceMonitor:
     """Regularly asks the connected members whether they vote, and what time their clocks show.
 
     A node that was restored, has lost its vote log, or is alone in its view connects like the others but does not vote.
@@ -57,7 +64,7 @@ class Presences:
         self,
         votes: Callable[[], bool],
         wall_ms: Callable[[], int],
-        network: Carrier,
+        network: PeerMessaging,
         validators: Callable[[], frozenset[str]],
     ) -> None:
         """Answer with the results of ``votes`` and ``wall_ms``. ``run`` asks the peers; ``validators`` should vote."""
@@ -72,7 +79,7 @@ class Presences:
         network.on_connected(self._on_connected)
 
     @property
-    def followers(self) -> frozenset[str]:
+    def non_voting(self) -> frozenset[str]:
         """The peers whose last response was that they do not vote. Older releases do not answer."""
         return frozenset(self._followers)
 
@@ -128,30 +135,30 @@ PROGRAM_SERVICE = "program"  # The service that tells a peer's release.
 PROGRAM_RETRY_S = 10.0
 
 
-class Program(Value, frozen=True):
+class ReleaseInfo(Value, frozen=True):
     """A release of CareTrace, such as ``0.2.0``, and the newest protocol version that it supports."""
 
     release: Annotated[str, msgspec.Meta(pattern=r"\A[0-9A-Za-z.+-]{1,32}\Z")]
     newest_version: Uint
 
 
-PROGRAM: Form[Program] = Form(Program, 64)
+PROGRAM: Form[ReleaseInfo] = Form(ReleaseInfo, 64)
 # The first release does not have this service.
-_FIRST_PROGRAM = Program(FIRST_PROGRAMS[0], 0)
+_FIRST_PROGRAM = ReleaseInfo(FIRST_PROGRAMS[0], 0)
 
 
-class Programs:
+class PeerReleases:
     """Tells the peers which release this node runs, and asks for theirs.
 
     Operators can see the responses before they vote for an upgrade.
     """
 
-    def __init__(self, own: Program, chain: Chain, network: Carrier) -> None:
+    def __init__(self, own: ReleaseInfo, chain: Blockchain, network: PeerMessaging) -> None:
         """Answer with ``own``. ``run`` asks the peers."""
         self.own = own
         self._chain = chain
         self._network = network
-        self._known: dict[str, Program] = {}
+        self._known: dict[str, ReleaseInfo] = {}
         self._unasked: set[str] = set()
         self._wake = trio.Event()
 
@@ -160,7 +167,7 @@ class Programs:
         self._network.on_request(PROGRAM_SERVICE, self._answer)
         self._network.on_connected(self._on_connected)
 
-    def of(self, peer: str) -> Program | None:
+    def of(self, peer: str) -> ReleaseInfo | None:
         """Return the release that a peer ran when it last connected; None if it has not answered yet."""
         return self._known.get(peer)
 
@@ -194,7 +201,7 @@ class Programs:
             self._network.drop(peer, f"sent a malformed release version: {error}")
             return
         self._unasked.discard(peer)
-        program = Program(program.release, supported_version(program.release, program.newest_version))
+        program = ReleaseInfo(program.release, supported_version(program.release, program.newest_version))
         self._known[peer] = program
         self._chain.releases.setdefault(program.newest_version, program.release)
 
@@ -226,7 +233,7 @@ class AddressBook:
         chain_id: bytes,
         file: Path,
         members: Callable[[], Sequence[Peer]],
-        network: Carrier,
+        network: PeerMessaging,
     ) -> None:
         """Read ``file`` if it exists. ``members`` returns all members, with their addresses on the ledger."""
         self.on_moved: Callable[[], None] = lambda: None
@@ -383,7 +390,7 @@ FORGET_S = 30.0
 RUNS_MAX = 4
 
 
-class Run(Value, frozen=True):
+class NodeRun(Value, frozen=True):
     """One start of a node, and the IP address from which a peer has seen it; empty if that is unknown."""
 
     id: Bytes32
@@ -393,13 +400,13 @@ class Run(Value, frozen=True):
 class RivalRuns(Value, frozen=True):
     """The runs that use the receiver's key at the same time; usually none."""
 
-    runs: Annotated[tuple[Run, ...], msgspec.Meta(max_length=2)]
+    runs: Annotated[tuple[NodeRun, ...], msgspec.Meta(max_length=2)]
 
 
 RIVAL_RUNS: Form[RivalRuns] = Form(RivalRuns, 256)
 
 
-class Twins:
+class DuplicateNodeDetector:
     """Notices when two machines use one node key, for example after a backup was restored while the old one runs.
 
     Each start of a node has a random run id. A peer keeps one connection for each key, so the two machines replace each
@@ -408,12 +415,12 @@ class Twins:
     Nothing stops by itself, because somebody who stole a key could then stop its node.
     """
 
-    def __init__(self, run_id: bytes, network: Carrier, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, run_id: bytes, network: PeerMessaging, wall_ms: Callable[[], int]) -> None:
         """Answer with ``run_id``. ``run`` asks each peer that connects."""
         self._run_id = run_id
         self._network = network
         self._wall_ms = wall_ms
-        self._runs: dict[str, list[Run]] = {}
+        self._runs: dict[str, list[NodeRun]] = {}
         self._doubled_ms: dict[str, int] = {}
         self._reports: dict[str, tuple[str, int]] = {}
         self._unasked: set[str] = set()
@@ -458,10 +465,10 @@ class Twins:
             # Releases up to 0.4.0 do not have this service.
             log.debug("%s did not send its run id: %s", peer, error)
 
-    def _note(self, peer: str, run_id: bytes) -> tuple[Run, ...]:
+    def _note(self, peer: str, run_id: bytes) -> tuple[NodeRun, ...]:
         """Remember a peer's run. If an earlier run has returned, return it and the run that it has replaced."""
         host = next((each.host for each in self._network.statuses() if each.name == peer), "")
-        run, before = Run(run_id, host), self._runs.get(peer, [])
+        run, before = NodeRun(run_id, host), self._runs.get(peer, [])
         self._runs[peer] = [*(each for each in before if each.id != run_id), run][-RUNS_MAX:]
         if all(each.id != run_id for each in before[:-1]):
             return ()

@@ -20,9 +20,9 @@ from caretrace.protocol.block import OUTCOME, faults_tolerated
 from caretrace.protocol.codec import DecodeError, Form, encode
 from caretrace.protocol.epochs import Epochs
 from caretrace.protocol.transaction import decode_transaction
-from node.ledger.execution.transition import trail_of
-from node.ledger.network.peers import Carrier, PeerFaultError, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Chain
+from node.ledger.execution.transition import trail_index_entries
+from node.ledger.network.peers import PeerFaultError, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.replication.chain import Blockchain
 from node.ledger.replication.wire import (
     HISTORY,
     HISTORY_BYTES_MAX,
@@ -37,28 +37,28 @@ from node.ledger.replication.wire import (
     SEEN_SERVICE,
     SNAPSHOT_SERVICE,
     HistoryRequest,
-    PartsRequest,
-    SeenRequest,
-    size_of,
+    SeenIdsRequest,
+    SnapshotPartsRequest,
+    part_size_bytes,
 )
-from storage.blocks import Receipts, height_key
+from storage.blocks import ReceiptBuilder, height_key
 from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT, DatabaseCorruptError
-from storage.files import arriving_folder
+from storage.files import incoming_snapshot_folder
 from storage.snapshot import (
-    FOUNDATION,
     PART_BYTES_MAX,
-    Arriving,
-    Foundation,
-    HeldSnapshot,
+    SNAPSHOT_MANIFEST,
     HistoryMismatchError,
-    Part,
-    SeenList,
+    IncomingSnapshot,
+    OutgoingSnapshot,
+    SeenTransactionIds,
+    SnapshotChunk,
     SnapshotError,
+    SnapshotManifest,
     VerifiedBlock,
-    add_below,
-    check_foundation,
+    backfill_block,
     check_past_block,
-    drop_lowest,
+    prune_lowest_block,
+    verify_manifest,
 )
 
 T = TypeVar("T")
@@ -82,7 +82,7 @@ SWEEP_EVERY_S = 5.0
 
 @dataclass(slots=True)
 class _SnapshotLease:
-    snapshot: HeldSnapshot
+    snapshot: OutgoingSnapshot
     made_at: float
     used_at: float
     sent_bytes: int = 0
@@ -92,7 +92,7 @@ class _SnapshotLease:
         return now - self.used_at > IDLE_S or now - self.made_at > AGE_S_MAX + extra_s
 
 
-class Snapshots:
+class SnapshotServer:
     """Serves the state in parts to peers that lack it, and old blocks to peers that started from a snapshot.
 
     A peer gets the snapshot of one height. This node keeps at most ``HELD_MAX`` of them, and each expires. One costs
@@ -100,7 +100,7 @@ class Snapshots:
     that consensus continues.
     """
 
-    def __init__(self, chain: Chain, network: Carrier) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
         """Serve ``chain`` over ``network``."""
         self._chain = chain
         self._network = network
@@ -133,7 +133,7 @@ class Snapshots:
             while len(self._held) >= HELD_MAX:
                 del self._held[min(self._held, key=lambda height: self._held[height].used_at)]
             depth = self._chain.genesis.body.tree_depth
-            newest = self._held[head.height] = _SnapshotLease(HeldSnapshot(self._chain.ledger, depth), now, now)
+            newest = self._held[head.height] = _SnapshotLease(OutgoingSnapshot(self._chain.ledger, depth), now, now)
         newest.used_at = now
         return encode(newest.snapshot.foundation)
 
@@ -143,14 +143,14 @@ class Snapshots:
         if any(part >= held.part_count for part in request.parts):
             raise PeerFaultError("requested a snapshot part that does not exist")
 
-        def read() -> list[Part]:
-            parts: list[Part] = []
+        def read() -> list[SnapshotChunk]:
+            parts: list[SnapshotChunk] = []
             size_bytes = 0
             for part in request.parts:
                 entries: list[tuple[bytes, bytes]] = []
                 for entry in held.entries(part, b"" if parts else request.behind):
                     entries.append(entry)
-                    size_bytes += size_of((entry,))
+                    size_bytes += part_size_bytes((entry,))
                     if size_bytes >= PARTS_BYTES_MAX:
                         return parts or [tuple(entries)]
                 parts.append(tuple(entries))
@@ -165,8 +165,8 @@ class Snapshots:
         request = _decoded(SEEN_REQUEST, payload)
         held = self._snapshot_at(request.height)
 
-        def read() -> list[SeenList]:
-            lists: list[SeenList] = []
+        def read() -> list[SeenTransactionIds]:
+            lists: list[SeenTransactionIds] = []
             size_bytes = 0
             for each in held.seen_after(request.minute, request.block):
                 size_bytes += 32 + len(each.ids)
@@ -195,7 +195,7 @@ class Snapshots:
 
         return encode(await self._read_in_thread(read))
 
-    def _snapshot_at(self, height: int) -> HeldSnapshot:
+    def _snapshot_at(self, height: int) -> OutgoingSnapshot:
         held = self._held.get(height)
         if held is None:
             raise RequestRefusedError("the snapshot of that height is no longer available")
@@ -240,7 +240,7 @@ LOG_EVERY_PARTS = 512
 ENTRIES_PER_BLOCK = 1000
 
 
-class _Parts:
+class _MissingParts:
     """Which parts are missing, and which have been requested."""
 
     def __init__(self, missing: Sequence[int], peer_count: int) -> None:
@@ -264,16 +264,16 @@ class _Parts:
         self._missing.update(dict.fromkeys(asked[len(given) :]))
 
 
-class StateFetch:
+class SnapshotFetcher:
     """Stores a complete state in a folder beside the ledger. The node then restarts and replaces the ledger with it."""
 
     def __init__(
-        self, chain: Chain, network: Carrier, ledger_folder: Path, genesis_state: Mapping[bytes, bytes]
+        self, chain: Blockchain, network: PeerMessaging, ledger_folder: Path, genesis_state: Mapping[bytes, bytes]
     ) -> None:
         """Fetch over ``network``, into a folder beside the chain's ledger."""
         self._chain = chain
         self._network = network
-        self._folder = arriving_folder(ledger_folder)
+        self._folder = incoming_snapshot_folder(ledger_folder)
         self._genesis_state = genesis_state
         self._depth = chain.genesis.body.tree_depth
         self._is_here = False
@@ -303,7 +303,7 @@ class StateFetch:
         done = False
         self._slow.clear()
         try:
-            with closing(Arriving.open(self._folder, self._depth)) as arriving:
+            with closing(IncomingSnapshot.open(self._folder, self._depth)) as arriving:
                 done = await self._fetch_into(arriving)
         except* DatabaseCorruptError as group:
             # The new copy is damaged, not the ledger. Otherwise the node would move the ledger to quarantine.
@@ -313,7 +313,7 @@ class StateFetch:
             self.progress = None
         return done
 
-    async def _fetch_into(self, arriving: Arriving) -> bool:
+    async def _fetch_into(self, arriving: IncomingSnapshot) -> bool:
         fruitless = 0
         while fruitless < ROUNDS_WITHOUT_GAIN_MAX:
             offers = await self._offers()
@@ -337,13 +337,13 @@ class StateFetch:
         log.warning("no member can send a snapshot now")
         return False
 
-    async def _offers(self) -> dict[str, Foundation] | None:
+    async def _offers(self) -> dict[str, SnapshotManifest] | None:
         """Ask the connected members; None if fewer than f + 1 offer a certified state in time."""
         validators = self._chain.ledger.validators
         faults_max = faults_tolerated(len(validators.validators))
         until = trio.current_time() + OFFERS_WITHIN_S
         while trio.current_time() < until:
-            offers: dict[str, Foundation] = {}
+            offers: dict[str, SnapshotManifest] = {}
             connected = [peer.name for peer in self._network.statuses() if peer.connected]
             unasked = iter(sorted(connected, key=lambda peer: (peer in self._slow, peer not in validators.names)))
             async with trio.open_nursery() as nursery:
@@ -354,14 +354,14 @@ class StateFetch:
             await trio.sleep(OFFERS_AGAIN_S)  # After a start, members connect one after the other.
         return None
 
-    async def _ask_offers(self, unasked: Iterator[str], offers: dict[str, Foundation], enough: int) -> None:
+    async def _ask_offers(self, unasked: Iterator[str], offers: dict[str, SnapshotManifest], enough: int) -> None:
         while len(offers) < enough and (peer := next(unasked, None)):
             await self._ask_offer(peer, offers)
 
-    async def _ask_offer(self, peer: str, offers: dict[str, Foundation]) -> None:
+    async def _ask_offer(self, peer: str, offers: dict[str, SnapshotManifest]) -> None:
         try:
-            offer = FOUNDATION.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
-            check_foundation(offer, self._chain.genesis)
+            offer = SNAPSHOT_MANIFEST.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
+            verify_manifest(offer, self._chain.genesis)
         except RequestError as error:
             log.info("%s offers no snapshot: %s", peer, error)
         except (DecodeError, SnapshotError) as error:
@@ -369,9 +369,9 @@ class StateFetch:
         else:
             offers[peer] = offer
 
-    async def _fetch_parts(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> None:
+    async def _fetch_parts(self, arriving: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> None:
         """Fetch the missing parts from the members that offer the state, several at a time."""
-        parts = _Parts(arriving.missing, min(len(offers), SENDERS_MAX))
+        parts = _MissingParts(arriving.missing, min(len(offers), SENDERS_MAX))
         self._report_progress(arriving)
         unasked = iter(sorted(offers, key=lambda peer: (peer in self._slow, -offers[peer].header.height)))
 
@@ -383,7 +383,9 @@ class StateFetch:
             for _ in range(SENDERS_MAX):
                 nursery.start_soon(fetch)
 
-    async def _fetch_from(self, peer: str, offer: Foundation, arriving: Arriving, parts: _Parts) -> None:
+    async def _fetch_from(
+        self, peer: str, offer: SnapshotManifest, arriving: IncomingSnapshot, parts: _MissingParts
+    ) -> None:
         foundation = arriving.foundation
         assert foundation is not None, "a foundation is chosen before its parts are fetched"
         while parts.are_missing:
@@ -398,7 +400,7 @@ class StateFetch:
                 answer = await self._ask_parts(peer, offer.header.height, asked)
                 async with self._writing:
                     found = dict(zip(asked, answer, strict=False))
-                    await trio.to_thread.run_sync(arriving.add_parts, found)
+                    await trio.to_thread.run_sync(arriving.add_chunks, found)
                 given = asked[: len(answer)]
                 self._report_progress(arriving)
             except RequestError as error:
@@ -411,32 +413,32 @@ class StateFetch:
             finally:
                 parts.give_back(asked, given)
 
-    async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[Part]:
+    async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[SnapshotChunk]:
         """Ask for parts. A part that is too large for one response takes several.
 
         Attack: somebody chooses the names of their entries so that all belong to one part.
         """
-        begun: Part = ()
+        begun: SnapshotChunk = ()
         while True:
-            request = encode(PartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
+            request = encode(SnapshotPartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
             answer = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
             if not 0 < len(answer) <= len(asked):
                 raise SnapshotError("the response has no parts, or more than requested")
             begun += answer[0]
-            if size_of(answer[0]) < PARTS_BYTES_MAX:
+            if part_size_bytes(answer[0]) < PARTS_BYTES_MAX:
                 return (begun, *answer[1:])
-            if size_of(begun) > PART_BYTES_MAX:
+            if part_size_bytes(begun) > PART_BYTES_MAX:
                 raise SnapshotError("a part exceeds the size limit")
             asked = asked[:1]
 
-    async def _fetch_seen(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> bool:
+    async def _fetch_seen(self, arriving: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> bool:
         """Fetch the state's lists of known transaction ids, from one member after the other."""
         assert arriving.foundation is not None, "the parts of the state are complete"
         height = arriving.foundation.header.height
         for peer in sorted(peer for peer, offer in offers.items() if offer.header.height == height):
             try:
                 while not arriving.is_every_list_here:
-                    request = encode(SeenRequest(height, *arriving.last_seen))
+                    request = encode(SeenIdsRequest(height, *arriving.last_seen))
                     answer = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
                     if not answer:
                         raise SnapshotError("lists of seen transaction ids are missing")
@@ -452,7 +454,7 @@ class StateFetch:
                 return True
         return False
 
-    def _report_progress(self, arriving: Arriving) -> None:
+    def _report_progress(self, arriving: IncomingSnapshot) -> None:
         had = self.progress
         here, of = arriving.part_counts
         self.progress = (here, of)
@@ -474,14 +476,16 @@ DAY_MS = 24 * 3600 * 1000
 LOG_EVERY_BLOCKS = 1000
 
 
-class History:
+class HistoryBackfill:
     """Fetches the blocks below this node's lowest one, from the newest downwards. Each is proven by the one above it.
 
     It works slowly, so that consensus never waits for it. It hurries for a while after somebody requests a missing
     block.
     """
 
-    def __init__(self, chain: Chain, network: Carrier, on_whole: Callable[[], None], history_days: int) -> None:
+    def __init__(
+        self, chain: Blockchain, network: PeerMessaging, on_whole: Callable[[], None], history_days: int
+    ) -> None:
         """Fetch over ``network``. ``on_whole`` is called once the history is complete, even if it was from the start.
 
         The history is complete if it has all blocks of the last ``history_days`` days. 0 means all blocks.
@@ -535,7 +539,7 @@ class History:
         ledger = self._chain.ledger
         past = check_past_block(data, ledger.link_below, ledger.epochs)
         ids = [transaction.id for transaction in past.transactions]
-        add_below(ledger, past.block, ids, trail_of(past.transactions, past.outcomes))
+        backfill_block(ledger, past.block, ids, trail_index_entries(past.transactions, past.outcomes))
         height = past.block.header.height
         if height % LOG_EVERY_BLOCKS == 0 or height == 1:
             history_log.info("history is stored from block %d on", height)
@@ -558,7 +562,7 @@ RECEIPTS_KEPT_MAX = 4096
 
 
 async def _request_block(
-    network: Carrier, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
+    network: PeerMessaging, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
 ) -> VerifiedBlock:
     """Request one past block from a member, and check it as ``check_past_block`` does.
 
@@ -573,19 +577,19 @@ async def _request_block(
     return past
 
 
-class PastBlocks:
+class PastBlockFetcher:
     """Finds transactions in blocks of other members, and keeps their receipts for a while.
 
     A node lacks old blocks if it removed them (``HistoryPruner``), or while it fetches its history. The ledger's state
     names what an old block created, such as a record, but only the block has the transaction.
     """
 
-    def __init__(self, chain: Chain, network: Carrier) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
         """Fetch over ``network``."""
         self._chain = chain
         self._network = network
         self._blocks: OrderedDict[int, VerifiedBlock] = OrderedDict()
-        self._proofs = Receipts(lambda height: self._blocks[height].block)
+        self._proofs = ReceiptBuilder(lambda height: self._blocks[height].block)
         self._receipts: OrderedDict[bytes, bytes] = OrderedDict()
 
     async def creator(self, thing: bytes, height: int) -> bytes | None:
@@ -593,7 +597,9 @@ class PastBlocks:
         past = self._blocks.get(height) or await self._fetch(height)
         if past is None:
             return None
-        index = next(index for subject, index in trail_of(past.transactions, past.outcomes) if subject == thing)
+        index = next(
+            index for subject, index in trail_index_entries(past.transactions, past.outcomes) if subject == thing
+        )
         tx_id = past.outcomes[index].id
         self._receipts[tx_id] = self._proofs.receipt(tx_id, height, index)
         if len(self._receipts) > RECEIPTS_KEPT_MAX:
@@ -626,14 +632,14 @@ class PastBlocks:
 # --- Pruning ----------------------------------------------------------------------------------------------------------
 
 
-class Pruning:
+class HistoryPruner:
     """Removes old blocks that enough other members keep, if the node's settings limit its history.
 
     The state, the newest blocks and the chain of epochs stay. Removed blocks can be fetched again from other members,
     as after a snapshot.
     """
 
-    def __init__(self, chain: Chain, network: Carrier, history_days: int) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging, history_days: int) -> None:
         """Keep blocks for ``history_days`` days. 0 keeps all."""
         self._chain = chain
         self._network = network
@@ -681,7 +687,7 @@ class Pruning:
             height = ledger.history_from
             transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
             outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
-            drop_lowest(ledger, transactions, trail_of(transactions, outcomes))
+            prune_lowest_block(ledger, transactions, trail_index_entries(transactions, outcomes))
             progress(height + 1 - first, last - first)
         for area in (HEADER, RESULT, CERTIFICATE, BODY, OUTCOMES):
             ledger.database.compact(area, height_key(last))

@@ -13,19 +13,19 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.members import Evidence, SignedVote, TakeSeat
 from caretrace.protocol.study import EnrolPortion
-from consensus.engine import Accuse
+from consensus.engine import ReportEquivocation
 from consensus.pbft.state import MESSAGE
 from consensus.votes import Vote
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, STUDIES, load_validators
-from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_offer
+from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_validator_offer
 from node.ledger.contracts.signers import load_officers
-from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, Enrolment
-from node.ledger.execution.includable import Rejection, Submit
-from node.ledger.replication.chain import Chain, NewBlock
+from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, EnrolmentCursor
+from node.ledger.execution.includable import Submit, TransactionRejection
+from node.ledger.replication.chain import Blockchain, NewBlock
 
 # If any member could submit a transaction, they take turns of this length.
 TURN_S = 3.0
-LOOK_EVERY_S = 0.5
+POLL_EVERY_S = 0.5
 LIFETIME_S = 60
 
 Sign = Callable[[int, str, Value], tuple[bytes, bytes]]
@@ -39,7 +39,7 @@ log = logging.getLogger("caretrace.replication")
 PORTIONS_AGAIN_S = 5.0
 
 
-class Enrolments:
+class StudyEnrolmentSubmitter:
     """Watches the state for enrolments, one study after the other, and keeps one block's worth of portions pending.
 
     So an enrolment also proceeds in an idle network. The leading member's node submits at once. The others take turns
@@ -47,7 +47,7 @@ class Enrolments:
     portion that is not the study's next one is refused.
     """
 
-    def __init__(self, name: str, chain: Chain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
         """Submit as the member ``name``; ``sign`` signs with its service key."""
         self._name = name
         self._chain = chain
@@ -55,7 +55,7 @@ class Enrolments:
         self._submit = submit
         self._wall_ms = wall_ms
         self._wake = trio.Event()
-        self._seen: Enrolment | None = None
+        self._seen: EnrolmentCursor | None = None
         self._progress_s = 0.0
         self._submitted_s = 0.0
         # The current study, and its first page that was not submitted yet.
@@ -72,12 +72,12 @@ class Enrolments:
             while work := ENROLLING.get(self._chain.ledger.state).work:
                 self._wake = trio.Event()
                 await self._continue(work[0])
-                with trio.move_on_after(LOOK_EVERY_S):
+                with trio.move_on_after(POLL_EVERY_S):
                     await self._wake.wait()
             await self._wake.wait()
             self._wake = trio.Event()
 
-    async def _continue(self, line: Enrolment) -> None:
+    async def _continue(self, line: EnrolmentCursor) -> None:
         now_s = trio.current_time()
         if line != self._seen:
             self._seen, self._progress_s = line, now_s
@@ -98,7 +98,7 @@ class Enrolments:
         not_after_s = self._wall_ms() // 1000 + LIFETIME_S
         envelopes = [self._sign(not_after_s, "study.enrol", portion)[1] for portion in portions]
         for portion, answer in zip(portions, await self._submit(envelopes), strict=True):
-            if isinstance(answer, Rejection):
+            if isinstance(answer, TransactionRejection):
                 log.warning("batch %d of a study's enrolment was rejected: %s", portion.page, answer.detail)
 
 
@@ -116,10 +116,10 @@ def turn_to_enrol(state: StateReader, name: str, study: bytes) -> int:
 # --- Accepting the validator role -------------------------------------------------------------------------------------
 
 
-SEAT_LOOK_EVERY_S = 1.0
+ROLE_POLL_EVERY_S = 1.0
 
 
-class Seats:
+class ValidatorRoleAcceptor:
     """Submits ``network.take_seat`` when this member is offered the validator role, or has new officers.
 
     It does so as soon as this node has all blocks and can vote. So a node that is switched off never raises the quorum.
@@ -129,7 +129,7 @@ class Seats:
     def __init__(
         self,
         name: str,
-        chain: Chain,
+        chain: Blockchain,
         sign: Sign,
         submit: Submit,
         wall_ms: Callable[[], int],
@@ -156,7 +156,7 @@ class Seats:
         """Submit the transaction whenever it is due, until cancelled."""
         if self._due_ms() is not None:
             # The engine, which knows the others' heights, starts at the same moment as this task.
-            await trio.sleep(SEAT_LOOK_EVERY_S)
+            await trio.sleep(ROLE_POLL_EVERY_S)
         while True:
             self._wake = trio.Event()
             self._seen_ms = self._due_ms()
@@ -170,10 +170,10 @@ class Seats:
         if due_ms > self._wall_ms():
             return LIFETIME_S
         if not self._is_ready():
-            return SEAT_LOOK_EVERY_S
+            return ROLE_POLL_EVERY_S
         _, envelope = self._sign(self._wall_ms() // 1000 + LIFETIME_S, "network.take_seat", TakeSeat())
         (answer,) = await self._submit([envelope])
-        if isinstance(answer, Rejection):
+        if isinstance(answer, TransactionRejection):
             log.warning("cannot accept the validator role yet: %s", answer.detail)
         return LIFETIME_S
 
@@ -183,7 +183,7 @@ class Seats:
         member = MEMBERS.get(state, self._name)
         if member is None or not member.roles:
             return None
-        if has_offer(member, self._wall_ms(), state):
+        if has_validator_offer(member, self._wall_ms(), state):
             return 0
         officers = load_officers(member, state)
         return None if officers.next is None else officers.next_ms
@@ -210,7 +210,7 @@ class _Report:
     due_s: float
 
 
-class Accusations:
+class EquivocationReporter:
     """Reports each accusation once, as evidence on the ledger.
 
     Each accusation by the engine becomes one transaction, ``network.evidence``. The members that saw it take turns, in
@@ -218,7 +218,7 @@ class Accusations:
     ends: other members have them too.
     """
 
-    def __init__(self, name: str, chain: Chain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
         """Report as the member ``name``; ``sign`` signs with its service key."""
         self._name = name
         self._chain = chain
@@ -228,7 +228,7 @@ class Accusations:
         self._pending: dict[bytes, _Report] = {}
         self._wake = trio.Event()
 
-    def accuse(self, accusation: Accuse) -> None:
+    def accuse(self, accusation: ReportEquivocation) -> None:
         """Accept an accusation from the engine, which has checked both votes."""
         first, second = MESSAGE.decode(accusation.first), MESSAGE.decode(accusation.second)
         assert isinstance(first, Vote), "an accusation consists of two votes"
@@ -254,7 +254,7 @@ class Accusations:
             await self._wake.wait()
             self._wake = trio.Event()
             while self._pending:
-                await trio.sleep(LOOK_EVERY_S)
+                await trio.sleep(POLL_EVERY_S)
                 for name in list(self._pending):
                     await self._report(name)
 
@@ -268,7 +268,7 @@ class Accusations:
             report.due_s = trio.current_time() + REPORT_LIFETIME_S
             _, envelope = self._sign(self._wall_ms() // 1000 + REPORT_LIFETIME_S, "network.evidence", report.evidence)
             (answer,) = await self._submit((envelope,))
-            if isinstance(answer, Rejection):
+            if isinstance(answer, TransactionRejection):
                 log.error("the evidence against %s was rejected: %s", report.member, answer.detail)
             else:
                 log.warning("reported that %s signed two conflicting votes: %s", report.member, answer.hex())

@@ -25,23 +25,23 @@ from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import LIFETIME_S_MAX, Transaction, decode_transaction, envelope_leaf
 from node.ledger.execution.includable import (
     AdmissionError,
-    Rejection,
-    admit,
-    check_denials,
+    TransactionRejection,
+    admit_transaction,
+    check_delegate_exclusions,
+    check_denial_limit,
     check_method,
-    check_own_exclusion,
     check_payer,
     check_room_for_refusal,
-    is_permitted,
-    passed_over,
-    select,
+    find_censored_transactions,
+    select_transactions,
+    would_permit_read,
 )
 from node.ledger.mempool import Mempool, MempoolFullError
-from node.ledger.network.peers import Carrier, PeerFaultError
-from node.ledger.replication.chain import Chain, NewBlock
+from node.ledger.network.peers import PeerFaultError, PeerMessaging
+from node.ledger.replication.chain import Blockchain, NewBlock
 from node.ledger.replication.wire import BATCH, TRANSACTIONS_TOPIC, encode_batches
 from node.metrics import Metrics
-from storage.accepted_log import AcceptedLog
+from storage.accepted_log import PendingTransactionLog
 
 log = logging.getLogger("caretrace.replication")
 T = TypeVar("T")
@@ -68,16 +68,16 @@ PENDING_ALWAYS_ALLOWED = 500
 _FINAL_REFUSALS = frozenset({"bytes.malformed", "signature.invalid", "tx.other_network", "tx.replayed"})
 
 
-class Intake:
+class TransactionRelay:
     """Checks transactions and adds them to the mempool."""
 
     def __init__(
         self,
         name: str,
-        chain: Chain,
+        chain: Blockchain,
         mempool: Mempool,
-        accepted: AcceptedLog,
-        network: Carrier,
+        accepted: PendingTransactionLog,
+        network: PeerMessaging,
         metrics: Metrics,
         wall_ms: Callable[[], int],
         primary: Callable[[], str],
@@ -132,13 +132,13 @@ class Intake:
             nursery.start_soon(self._repeat_overdue)
             nursery.start_soon(self._sweep)
 
-    async def submit(self, envelopes: Sequence[bytes]) -> list[bytes | Rejection]:
+    async def submit(self, envelopes: Sequence[bytes]) -> list[bytes | TransactionRejection]:
         """Accept a client's envelopes. Return the id or the refusal of each, in order.
 
         Raises:
             DiskFullError, DiskFailedError: they could not be stored. They may still be committed.
         """
-        answers: list[Transaction | Rejection] = []
+        answers: list[Transaction | TransactionRejection] = []
         self._arriving_count += len(envelopes)
         try:
             for at in range(0, len(envelopes), VERIFY_CHUNK):
@@ -156,7 +156,7 @@ class Intake:
             self.on_accepted(pending[0].id)
         return [each.id if isinstance(each, Transaction) else each for each in answers]
 
-    def refusal_of_bulk(self, envelopes: Sequence[bytes] = ()) -> Rejection | None:
+    def refusal_of_bulk(self, envelopes: Sequence[bytes] = ()) -> TransactionRejection | None:
         """Return why this node takes no bulk work now; None if it does. This checks no signature.
 
         A batch of ``envelopes`` is no bulk work if it contains an urgent transaction or an emergency.
@@ -166,13 +166,15 @@ class Intake:
         if pending < max(PENDING_ALWAYS_ALLOWED, committed) or any(map(self._is_pressing, envelopes)):
             return None
         self._metrics.admissions_refused.inc(len(envelopes))
-        return Rejection(
+        return TransactionRejection(
             MempoolFullError.code, f"{pending} transactions of this node are pending, so bulk work has to wait"
         )
 
     def _is_pressing(self, envelope: bytes) -> bool:
         try:
-            return self._mempool.is_pressing(admit(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000))
+            return self._mempool.is_pressing(
+                admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+            )
         except (AdmissionError, DecodeError, SignatureError):
             return False  # Its sender learns why when the batch is taken.
 
@@ -204,7 +206,7 @@ class Intake:
         stored = {tx_id: calls[tx_id] for tx_id in tx_ids if tx_id in calls}
         answers = dict(zip(stored, self._take(stored.values()), strict=True))
         self._pass_on([answer for answer in answers.values() if isinstance(answer, Transaction)])
-        codes = {tx_id: answer.code for tx_id, answer in answers.items() if isinstance(answer, Rejection)}
+        codes = {tx_id: answer.code for tx_id, answer in answers.items() if isinstance(answer, TransactionRejection)}
         self._accepted.forget(tx_id for tx_id, code in codes.items() if self._is_final(calls[tx_id], code))
         return [tx_id for tx_id in codes if tx_id in calls]
 
@@ -234,7 +236,7 @@ class Intake:
     def _tell_again(self, peer: str) -> None:
         """After a reconnect, send the transactions that are next for a block, and all of this node's clients."""
         validates = self._chain.ledger.validators.position(peer) is not None
-        waiting = self._mempool.fair(OVERDUE_ENVELOPES_MAX)
+        waiting = self._mempool.in_fair_order(OVERDUE_ENVELOPES_MAX)
         first = {each.id: each.envelope for each in waiting if validates or each.method.urgent}
         for batch in encode_batches(list(first.values())):
             self._network.send(peer, OVERDUE_CHANNEL, batch)
@@ -256,7 +258,9 @@ class Intake:
         finally:
             self._metrics.signatures_verified.inc(count)
 
-    def _take(self, envelopes: Iterable[bytes], *, is_from_client: bool = False) -> list[Transaction | Rejection]:
+    def _take(
+        self, envelopes: Iterable[bytes], *, is_from_client: bool = False
+    ) -> list[Transaction | TransactionRejection]:
         """Check envelopes and add them to the mempool, unless they are already pending.
 
         Each step is done for all of them before the next, so that the signatures are verified in one run.
@@ -265,22 +269,22 @@ class Intake:
         return self._each(partial(self._added, is_from_client=is_from_client), verified)
 
     def _each(
-        self, step: Callable[[T], Transaction | Rejection], inputs: Iterable[T | Rejection]
-    ) -> list[Transaction | Rejection]:
+        self, step: Callable[[T], Transaction | TransactionRejection], inputs: Iterable[T | TransactionRejection]
+    ) -> list[Transaction | TransactionRejection]:
         """Do a step of the admission for all inputs that no earlier step has rejected."""
-        answers: list[Transaction | Rejection] = []
+        answers: list[Transaction | TransactionRejection] = []
         for each in inputs:
             try:
-                answers.append(each if isinstance(each, Rejection) else step(each))
+                answers.append(each if isinstance(each, TransactionRejection) else step(each))
             except (AdmissionError, DecodeError, SignatureError, MempoolFullError) as error:
                 self._metrics.admissions_refused.inc()
-                answers.append(Rejection(error.code, str(error), getattr(error, "field", "")))
+                answers.append(TransactionRejection(error.code, str(error), getattr(error, "field", "")))
         return answers
 
-    def _decoded(self, envelope: bytes) -> Transaction | Rejection:
-        transaction = admit(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+    def _decoded(self, envelope: bytes) -> Transaction | TransactionRejection:
+        transaction = admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
         if self._chain.ledger.is_replay(transaction.id, transaction.body.not_after_s):
-            return Rejection("tx.replayed", "this transaction is already on the ledger")
+            return TransactionRejection("tx.replayed", "this transaction is already on the ledger")
         return transaction
 
     def _verified(self, transaction: Transaction) -> Transaction:
@@ -296,11 +300,11 @@ class Intake:
         # Use the current time, because in an idle network the last block may be minutes old. The quota may have reset
         # since.
         time_ms = max(chain.head.header.time_ms, self._wall_ms())
-        check_denials(transaction, state, chain.genesis.parameters, time_ms // 1000)
+        check_denial_limit(transaction, state, chain.genesis.parameters, time_ms // 1000)
         if is_from_client:
-            check_own_exclusion(transaction, state, time_ms // 1000)
+            check_delegate_exclusions(transaction, state, time_ms // 1000)
             check_room_for_refusal(transaction, chain.ledger, chain.genesis, time_ms)
-        self._mempool.add(transaction, lambda read: is_permitted(read, chain.ledger, chain.genesis, time_ms))
+        self._mempool.add(transaction, lambda read: would_permit_read(read, chain.ledger, chain.genesis, time_ms))
         return transaction
 
     def _forward(self, transactions: Sequence[Transaction]) -> None:
@@ -419,7 +423,7 @@ class Intake:
         before = frozenset[bytes]()
         while True:
             await trio.sleep(REPEAT_EVERY_S)
-            first = self._mempool.fair(OVERDUE_ENVELOPES_MAX)
+            first = self._mempool.in_fair_order(OVERDUE_ENVELOPES_MAX)
             overdue = [transaction for transaction in first if transaction.id in before]
             self._metrics.transactions_repeated.inc(len(overdue))
             self.send_first(overdue)
@@ -439,7 +443,7 @@ class Intake:
     def _drop_oldest(self) -> bool:
         oldest = self._mempool.oldest(SWEEP_TRANSACTIONS)
         next_ms, now_ms = self._chain.head.header.time_ms + 1, self._wall_ms()
-        selection = select(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
+        selection = select_transactions(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
         dropped = list(selection.dropped)
         # A transaction that was taken while the clock was far ahead would wait for days, and make this node leave every
         # view.
@@ -486,7 +490,7 @@ class _WatchedTransaction(msgspec.Struct, gc=False):
         return passed_ms is not None and self.left_out_count >= BLOCKS_MIN and now_ms - passed_ms >= patience_ms
 
 
-class Neglect:
+class CensorshipMonitor:
     """Notices transactions that the primary keeps leaving out of its blocks, sends them again, and then complains.
 
     The block timer notices a primary that proposes nothing, but not one that only leaves out a revocation. This node
@@ -498,7 +502,7 @@ class Neglect:
 
     def __init__(
         self,
-        chain: Chain,
+        chain: Blockchain,
         mempool: Mempool,
         primary: Callable[[], str],
         send_first: Callable[[Sequence[Transaction]], None],
@@ -522,12 +526,15 @@ class Neglect:
         if primary != self._judged_primary:
             # Start again for each primary: it is not responsible for blocks that an earlier one drafted.
             self._judged_primary, self._watched = primary, {}
-        waiting = self._mempool.fair(WATCHED_MAX)
+        waiting = self._mempool.in_fair_order(WATCHED_MAX)
         watched = [self._watched.get(transaction.id) for transaction in waiting]
         known = [each.transaction for each in watched if each is not None and now_ms >= each.judged_from_ms]
         if known:
             self._judge(
-                passed_over(known, transactions, header.time_ms, self._chain.ledger, self._chain.genesis), now_ms
+                find_censored_transactions(
+                    known, transactions, header.time_ms, self._chain.ledger, self._chain.genesis
+                ),
+                now_ms,
             )
         self._watched = {
             transaction.id: each

@@ -11,7 +11,14 @@ from caretrace.protocol.block import Certificate, Header
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.epochs import ReopenedLink
 from caretrace.protocol.transaction import ENVELOPE_BYTES_MAX
-from storage.snapshot import PARTS_MAX, PAST_BLOCK_BYTES_MAX, SEEN_BYTES_MAX, VALUE_BYTES_MAX, Part, SeenList
+from storage.snapshot import (
+    PARTS_MAX,
+    PAST_BLOCK_BYTES_MAX,
+    SEEN_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    SeenTransactionIds,
+    SnapshotChunk,
+)
 
 BATCH_ENVELOPES_MAX = 500
 BATCH_BYTES_MAX = 192 * 1024
@@ -60,7 +67,7 @@ class BlocksRequest(Value, frozen=True):
     epoch: Uint
 
 
-class BlocksAnswer(Value, frozen=True):
+class BlocksResponse(Value, frozen=True):
     """Encoded committed blocks in order, as many as fit, and the height of the answering node.
 
     ``reopenings`` end the asking node's epoch, and perhaps later ones, below the requested height. The blocks end where
@@ -72,7 +79,7 @@ class BlocksAnswer(Value, frozen=True):
     blocks: tuple[bytes, ...]
 
 
-class PartsRequest(Value, frozen=True):
+class SnapshotPartsRequest(Value, frozen=True):
     """Asks for parts of the state at a height, in this order.
 
     Of the first part, only entries after the key hash ``behind`` are wanted: zeros, or the last entry received of a
@@ -84,7 +91,7 @@ class PartsRequest(Value, frozen=True):
     parts: Annotated[tuple[Annotated[int, msgspec.Meta(ge=0, lt=PARTS_MAX)], ...], msgspec.Meta(max_length=PARTS_MAX)]
 
 
-class SeenRequest(Value, frozen=True):
+class SeenIdsRequest(Value, frozen=True):
     """Asks for the state's lists of known transaction ids at a height, after the list of this minute and block."""
 
     height: Uint
@@ -106,11 +113,11 @@ LEAVES: Form[tuple[bytes, ...]] = Form(_Leaves, 34 * LEAVES_MAX + 16)
 NEW_HEAD: Form[NewHead] = Form(NewHead, 192 * 1024)
 BLOCKS_REQUEST: Form[BlocksRequest] = Form(BlocksRequest, 32)
 HEIGHT: Form[int] = Form(Uint, 9)
-BLOCKS_ANSWER: Form[BlocksAnswer] = Form(BlocksAnswer, 2 * BLOCKS_BYTES_MAX)
-PARTS_REQUEST: Form[PartsRequest] = Form(PartsRequest, 3 * PARTS_MAX + 64)
-PARTS: Form[tuple[Part, ...]] = Form(tuple[tuple[_Entry, ...], ...], 2 * PARTS_BYTES_MAX + VALUE_BYTES_MAX)
-SEEN_REQUEST: Form[SeenRequest] = Form(SeenRequest, 32)
-SEEN: Form[tuple[SeenList, ...]] = Form(tuple[SeenList, ...], PARTS_BYTES_MAX + SEEN_BYTES_MAX)
+BLOCKS_RESPONSE: Form[BlocksResponse] = Form(BlocksResponse, 2 * BLOCKS_BYTES_MAX)
+PARTS_REQUEST: Form[SnapshotPartsRequest] = Form(SnapshotPartsRequest, 3 * PARTS_MAX + 64)
+PARTS: Form[tuple[SnapshotChunk, ...]] = Form(tuple[tuple[_Entry, ...], ...], 2 * PARTS_BYTES_MAX + VALUE_BYTES_MAX)
+SEEN_REQUEST: Form[SeenIdsRequest] = Form(SeenIdsRequest, 32)
+SEEN: Form[tuple[SeenTransactionIds, ...]] = Form(tuple[SeenTransactionIds, ...], PARTS_BYTES_MAX + SEEN_BYTES_MAX)
 HISTORY_REQUEST: Form[HistoryRequest] = Form(HistoryRequest, 16)
 HISTORY: Form[tuple[bytes, ...]] = Form(tuple[bytes, ...], HISTORY_BYTES_MAX + PAST_BLOCK_BYTES_MAX)
 
@@ -131,6 +138,6 @@ def encode_batches(envelopes: list[bytes]) -> list[bytes]:
     return batches
 
 
-def size_of(part: Part) -> int:
+def part_size_bytes(part: SnapshotChunk) -> int:
     """Return how much of a response the entries of a part use. If they use all of it, the part may have more."""
     return sum(40 + len(value) for _, value in part)

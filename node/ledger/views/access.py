@@ -25,18 +25,18 @@ from caretrace.protocol.study import EXPORT_ACTION, EXPORT_DETAIL, CohortPulled
 from caretrace.protocol.treatment import BY_TREATMENT, GROUNDS
 from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.access_decisions import (
-    about_record,
+    applicable_consents,
+    build_practitioner_request,
+    build_read_request,
+    count_consent_use,
     decide_at_holder,
     decide_for_delegate,
     decide_for_study,
-    read_request,
-    request_by,
-    spend,
-    spent_consents,
-    standing_consents,
-    why_withheld,
+    exhausted_consents,
+    permit_refusal_code,
+    with_record_facts,
 )
-from node.ledger.contracts.emergency import CASES, uncitable
+from node.ledger.contracts.emergency import CASES, emergency_read_refusal_code
 from node.ledger.contracts.entries import (
     ACCESSES,
     CONSENTS,
@@ -49,28 +49,34 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     StudyEntry,
-    present_name,
+    current_member_name,
 )
 from node.ledger.contracts.policy import (
     BECAUSE_OWN,
     CLAIM,
     OWN,
-    Decision,
+    PolicyDecision,
+    PolicyRequest,
     RecordFacts,
-    Request,
-    decide,
     decide_emergency,
-    difference,
-    explain,
+    evaluate_consents,
+    explain_decision,
+    first_mismatch,
     has_limits,
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_state import claim_ends_s, is_shut, load_holders, load_known, serving_members
-from node.ledger.contracts.rule import Overlay
-from node.ledger.contracts.signers import reads_as_patient, validity
-from node.ledger.views.emergency import list_cases
-from node.ledger.views.rendering import show_ground, show_id, show_time_ms
+from node.ledger.contracts.record_state import (
+    is_blocked_by_erasure,
+    legal_claim_ends_s,
+    load_holders,
+    load_record_facts,
+    serving_members,
+)
+from node.ledger.contracts.rule import StateOverlay
+from node.ledger.contracts.signers import enrolment_refusal_code, reads_as_patient
+from node.ledger.views.emergency import list_emergencies
+from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
 
 # --- Past requests ----------------------------------------------------------------------------------------------------
 # Attack: somebody repeats denied requests until they hide everything else in the patient's trail. So repeated requests
@@ -83,13 +89,13 @@ SAME = ("state", "actor", "action", "record", "purpose", "consent", "study", "ca
 """Entries repeat each other if these fields are equal."""
 
 
-def with_export_named(line: TrailLine, patient: str | None = None) -> TrailLine:
+def with_export_action(line: TrailLine, patient: str | None = None) -> TrailLine:
     """Return a trail entry, with the export action if it is a study's export. Other entries are unchanged."""
     is_export = (line.action, line.detail) == (CohortPulled.action, EXPORT_DETAIL)
     return replace(line, action=EXPORT_ACTION, patient=patient, purpose=STUDY_PURPOSE) if is_export else line
 
 
-class Accesses:
+class AccessHistory:
     """Collects the entries of a trail, oldest first, with the result of each request."""
 
     def __init__(self, state: StateReader, time_ms: int, unreachable: Mapping[str, str], *, is_folded: bool) -> None:
@@ -102,7 +108,7 @@ class Accesses:
 
     def add(self, entry: TrailLine, also: Collection[str] = ()) -> None:
         """Add the next entry of the trail (``trail.audit_trail``) if it is about reading, or one of ``also``."""
-        entry = with_export_named(entry)
+        entry = with_export_action(entry)
         # A record that is back after its erasure can be read again, so the patient sees it here too.
         if entry.action not in ACTIONS and entry.action not in also and not entry.repeats:
             return
@@ -157,9 +163,9 @@ def _result_of(state: StateReader, access: AccessEntry, time_ms: int, unreachabl
         return _Result("served" if access.received_height is None else "received")
     record = RECORDS.get(state, access.record)
     assert record is not None, "a permit is for a record that exists"
-    code = why_withheld(state, access, record, time_ms)
-    since = unreachable.get(present_name(record.custodian, state))
-    is_why = since is not None and since <= show_time_ms(access.until_ms)
+    code = permit_refusal_code(state, access, record, time_ms)
+    since = unreachable.get(current_member_name(record.custodian, state))
+    is_why = since is not None and since <= format_time_ms(access.until_ms)
     return _Result("not-served" if code else "permitted", code or UNSET, since if since and is_why else UNSET)
 
 
@@ -171,23 +177,23 @@ def show_access(state: StateReader, access: bytes, time_ms: int, unreachable: Ma
     record = RECORDS.get(state, entry.record)
     assert record is not None, "a permit is for a record that exists"
     result = _result_of(state, entry, time_ms, unreachable)
-    consent, ground = show_ground(entry.consent)
+    consent, ground = show_permit_basis(entry.consent)
     return AccessPermit(
-        access=show_id("access", access),
+        access=format_id("access", access),
         state=result.state,
         why=result.why,
         unreachable_since=result.unreachable_since,
-        record=show_id("record", entry.record),
-        patient=show_id("patient", record.patient),
+        record=format_id("record", entry.record),
+        patient=format_id("patient", record.patient),
         custodian=record.custodian,
-        requester=show_id("requester", entry.requester),
+        requester=format_id("requester", entry.requester),
         member=entry.member,
         purpose=entry.purpose,
         consent=consent,
         ground=ground,
-        study=show_id("study", entry.study),
-        case=show_id("case", entry.case),
-        until=show_time_ms(entry.until_ms),
+        study=format_id("study", entry.study),
+        case=format_id("case", entry.case),
+        until=format_time_ms(entry.until_ms),
         height=entry.height,
         served_height=entry.served_height,
         received_height=entry.received_height,
@@ -231,7 +237,7 @@ def check_consent(
     return shown
 
 
-def check_reads(
+def find_refused_reads(
     state: StateReader,
     requester: bytes,
     records: Iterable[bytes],
@@ -245,7 +251,7 @@ def check_reads(
     Readers leave them out of their requests. Before protocol version 3, the ledger accepts no more requests for a
     patient from somebody who was refused too often, not even permitted ones. ``case`` is an emergency to cite.
     """
-    draft, refused = Overlay(state), dict[bytes, str]()
+    draft, refused = StateOverlay(state), dict[bytes, str]()
     for record in records:
         facts = known(record) if RECORDS.get(state, record) else None
         found = _decide(draft, requester, record, purpose, time_ms, facts, case=case)
@@ -259,7 +265,7 @@ def check_reads(
 class _ExplainedDecision(NamedTuple):
     """A decision, a function that explains it to the patient, and the writes that count a use of its consent."""
 
-    decision: Decision
+    decision: PolicyDecision
     because: Callable[[], str]
     uses: Mapping[bytes, bytes | None]
 
@@ -285,10 +291,10 @@ def _decide(
     if purpose not in PURPOSES:
         return "purpose.unknown"
     holders, is_own = load_holders(state, record_id, record), reads_as_patient(state, record.patient, requester, time_s)
-    is_claim = not is_own and case is None and claim_ends_s(state, record_id, person, purpose, time_s) is not None
+    is_claim = not is_own and case is None and legal_claim_ends_s(state, record_id, person, purpose, time_s) is not None
     if is_claim and action == "read" and isinstance(person, Practitioner):
-        return validity(person, time_s, state) or _ExplainedDecision(CLAIM, lambda: _BECAUSE_CLAIM, {})
-    if is_shut(holders, is_own=is_own):
+        return enrolment_refusal_code(person, time_s, state) or _ExplainedDecision(CLAIM, lambda: _BECAUSE_CLAIM, {})
+    if is_blocked_by_erasure(holders, is_own=is_own):
         return "record.erased"
     if not serving_members(state, holders):
         return "record.unservable"
@@ -298,29 +304,34 @@ def _decide(
         return _ExplainedDecision(own, lambda: because, {})
     if isinstance(person, Patient):
         return "identity.not_practitioner"
-    if code := validity(person, time_s, state):
+    if code := enrolment_refusal_code(person, time_s, state):
         return code
-    asked = read_request(state, requester, person, record_id, record, purpose, time_s, action=action)
+    asked = build_read_request(state, requester, person, record_id, record, purpose, time_s, action=action)
     return _by_consents(state, record.patient, asked, time_ms, known, case)
 
 
 def _by_consents(
-    state: StateReader, patient: bytes, asked: Request, time_ms: int, known: RecordFacts | None, case: bytes | None
+    state: StateReader,
+    patient: bytes,
+    asked: PolicyRequest,
+    time_ms: int,
+    known: RecordFacts | None,
+    case: bytes | None,
 ) -> _ExplainedDecision | str:
     assert asked.practitioner is not None, "a practitioner asks"
-    consents = standing_consents(state, patient, asked)
+    consents = applicable_consents(state, patient, asked)
     if case is None:
-        ledgers = decide(consents, asked, spent_consents(state, consents, asked))
+        ledgers = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
     else:
         cited, categories = CASES.get(state, case), {*asked.categories, *(known.categories if known else ())}
         if cited is None:
             return "case.not_found"
-        if code := uncitable(cited, asked, patient, categories, time_ms):
+        if code := emergency_read_refusal_code(cited, asked, patient, categories, time_ms):
             return code
         ledgers = decide_emergency(consents, asked)
     decision = decide_at_holder(state, consents, asked, known, ledgers)
-    uses = spend(state, ledgers.consent, asked) if decision.is_permitted else {}
-    return _ExplainedDecision(decision, lambda: explain(decision, consents, asked), uses)
+    uses = count_consent_use(state, ledgers.consent, asked) if decision.is_permitted else {}
+    return _ExplainedDecision(decision, lambda: explain_decision(decision, consents, asked), uses)
 
 
 def check_for_study(
@@ -342,13 +353,13 @@ def check_for_study(
     if study.researcher != requester or not isinstance(person, Practitioner):
         return _checked("study.not_yours")
     holders = load_holders(state, record_id, record)
-    if is_shut(holders, is_own=False):
+    if is_blocked_by_erasure(holders, is_own=False):
         return _checked("record.erased")
     if not serving_members(state, holders):
         return _checked("record.unservable")
-    if code := validity(person, time_s, state):
+    if code := enrolment_refusal_code(person, time_s, state):
         return _checked(code)
-    asked = read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
+    asked = build_read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
     code, decision = decide_for_study(state, record.patient, asked, known=known)
     shown = _checked(code or "ok")
     if code == "consent.denied":
@@ -356,7 +367,7 @@ def check_for_study(
     if not code and (known is None or known.is_partial):
         shown.may_refuse = holders_deciding(state, record_id)
     if is_for_patient:
-        because = _why_for_study(state, record, study, asked.by(known) if known else asked, code, decision)
+        because = _why_for_study(state, record, study, asked.with_facts(known) if known else asked, code, decision)
         _add_reasons(shown, state, decision, because)
     return shown
 
@@ -369,10 +380,15 @@ def holders_deciding(state: StateReader, record_id: bytes) -> list[str]:
 
 
 def _why_for_study(
-    state: StateReader, record: RecordEntry, study: StudyEntry, asked: Request, code: str, decision: Decision
+    state: StateReader,
+    record: RecordEntry,
+    study: StudyEntry,
+    asked: PolicyRequest,
+    code: str,
+    decision: PolicyDecision,
 ) -> str:
     if decision.consent is not None:
-        return explain(decision, standing_consents(state, record.patient, asked), asked)
+        return explain_decision(decision, applicable_consents(state, record.patient, asked), asked)
     if not code:
         return "the patient takes part in the study"
     if code == "study.not_open":
@@ -388,21 +404,21 @@ def _checked(code: str) -> ReadCheck:
     return ReadCheck(decision="deny", code=code, message=REFUSALS[code].words, hint=REFUSALS[code].hint)
 
 
-def _add_reasons(shown: ReadCheck, state: StateReader, decision: Decision, because: str) -> None:
+def _add_reasons(shown: ReadCheck, state: StateReader, decision: PolicyDecision, because: str) -> None:
     shown.because = because
     if decision.consent in GROUNDS:
         shown.ground = GROUNDS[decision.consent]
     elif decision.consent is not None:
         entry = CONSENTS.get(state, decision.consent)
         assert entry is not None, "the consent that decided exists"
-        shown.consent = show_id("exclusion" if entry.is_exclusion else "consent", decision.consent)
+        shown.consent = format_id("exclusion" if entry.is_exclusion else "consent", decision.consent)
         shown.provision = provision_name(decision.path)
 
 
 # --- Until when a practitioner may read -------------------------------------------------------------------------------
 
 
-class Treatment:
+class PractitionerAccess:
     """One practitioner and one patient: the consents and emergencies that give access."""
 
     def __init__(self, state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> None:
@@ -410,7 +426,7 @@ class Treatment:
         self._state = state
         self._patient = patient
         self._time_ms = time_ms
-        self._asked = request_by(
+        self._asked = build_practitioner_request(
             state,
             did,
             who,
@@ -421,19 +437,19 @@ class Treatment:
             time_s=time_ms // 1000,
             version=version_in_force(state),
         )
-        self._consents = standing_consents(state, patient, self._asked)
+        self._consents = applicable_consents(state, patient, self._asked)
         # The lists of consents only name hospitals, not people, and include consents that have not begun. So check each
         # consent.
         self._grants = [
             entry.provision
             for _, entry in self._consents
             if not entry.is_exclusion
-            and difference(entry.provision, self._asked_under(entry)) not in ("period", "actor")
+            and first_mismatch(entry.provision, self._asked_under(entry)) not in ("period", "actor")
             and "read" in (entry.provision.actions or ("read",))
         ]
         self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
 
-    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "Treatment":
+    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "PractitionerAccess":
         """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
         rest = copy(self)
         rest._consents = [
@@ -444,15 +460,15 @@ class Treatment:
         rest._emergencies = self._emergencies if with_emergencies else []
         return rest
 
-    def _asked_under(self, entry: ConsentEntry) -> Request:
+    def _asked_under(self, entry: ConsentEntry) -> PolicyRequest:
         return self._asked.of_colleague() if entry.time_ms <= self._asked.asleep_until_ms else self._asked
 
     @cached_property
     def _emergencies(self) -> list[set[str]]:
         did = self._asked.practitioner
         assert did is not None, "a practitioner treats"
-        cases = [case for case in list_cases(self._state, did, self._time_ms).cases if case.permits]
-        about, member = show_id("patient", self._patient), self._asked.member
+        cases = [case for case in list_emergencies(self._state, did, self._time_ms).cases if case.permits]
+        about, member = format_id("patient", self._patient), self._asked.member
         return [set(case.categories) for case in cases if (case.patient, case.member) == (about, member)]
 
     @property
@@ -484,7 +500,7 @@ class Treatment:
         """Tell whether an exclusion forbids the practitioner everything, not only some records."""
         exclusions = [each for each in self._consents if each[1].is_exclusion]
         asked = replace(self._asked, purpose=purpose)
-        return any(decide(exclusions, each).reason == "excluded" for each in (asked, *asked.at_holder(None)))
+        return any(evaluate_consents(exclusions, each).reason == "excluded" for each in (asked, *asked.at_holder(None)))
 
     @property
     def until_s(self) -> int | None:
@@ -499,35 +515,35 @@ class Treatment:
         """
         asked, entry = self._about(record_id), RECORDS.get(self._state, record_id)
         if known is None and entry is not None and (marks := marks_in(entry.tags)):
-            known = replace(load_known(self._state, record_id, entry), marks=marks)
+            known = replace(load_record_facts(self._state, record_id, entry), marks=marks)
         categories = asked.categories if known is None else {*asked.categories, *known.categories}
         if any(categories <= opened for opened in self._emergencies):
             in_need = replace(asked, purpose=EMERGENCY_PURPOSE)
             if self._is_served(in_need, known, decide_emergency(self._consents, in_need)):
                 return True
         requests = (replace(asked, purpose=purpose) for purpose in self._purposes)
-        return any(self._is_served(each, known, decide(self._consents, each)) for each in requests)
+        return any(self._is_served(each, known, evaluate_consents(self._consents, each)) for each in requests)
 
     def is_counted(self, record_id: bytes) -> bool:
         """Whether a read of one of the patient's records may count against the limits of a consent."""
         limited = {name for name, entry in self._consents if has_limits(entry)}
         requests = (replace(self._about(record_id), purpose=purpose) for purpose in self._purposes)
-        return bool(limited) and any(decide(self._consents, each).consent in limited for each in requests)
+        return bool(limited) and any(evaluate_consents(self._consents, each).consent in limited for each in requests)
 
-    def _about(self, record_id: bytes) -> Request:
+    def _about(self, record_id: bytes) -> PolicyRequest:
         record = RECORDS.get(self._state, record_id)
         assert record is not None, "the caller has found the record"
-        return about_record(self._state, self._asked, record_id, record)
+        return with_record_facts(self._state, self._asked, record_id, record)
 
-    def _is_served(self, asked: Request, known: RecordFacts | None, ledgers: Decision) -> bool:
+    def _is_served(self, asked: PolicyRequest, known: RecordFacts | None, ledgers: PolicyDecision) -> bool:
         return decide_at_holder(self._state, self._consents, asked, known, ledgers).is_permitted
 
 
-def treats(state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> bool:
+def has_care_relationship(state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> bool:
     """Tell whether a practitioner may read for a patient's treatment, or has lately opened an emergency about them."""
     if not isinstance(PEOPLE.get(state, patient), Patient):
         return False
-    if "TREAT" in Treatment(state, did, who, patient, time_ms).purposes:
+    if "TREAT" in PractitionerAccess(state, did, who, patient, time_ms).purposes:
         return True
-    about = show_id("patient", patient)
-    return any(each.patient == about for each in list_cases(state, did, time_ms).cases)
+    about = format_id("patient", patient)
+    return any(each.patient == about for each in list_emergencies(state, did, time_ms).cases)

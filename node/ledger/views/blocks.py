@@ -6,16 +6,16 @@ from caretrace.answers.network import BlockSummary, CallSummary
 from caretrace.protocol.block import OUTCOME, single_outcomes
 from caretrace.protocol.codec import encode
 from caretrace.protocol.transaction import decode_transaction
-from node.ledger.views.rendering import show_time_ms
-from node.ledger.views.trail import Viewer
+from node.ledger.views.rendering import format_time_ms
+from node.ledger.views.trail import LedgerViewer
 from storage.ledger import Ledger
 
 
-def summarise_block(ledger: Ledger, height: int, viewer: Viewer | None, calls_max: int) -> BlockSummary:
+def summarise_block(ledger: Ledger, height: int, viewer: LedgerViewer | None, calls_max: int) -> BlockSummary:
     """Show a block above genesis with its first transactions. Those that do not concern the viewer are only counted.
 
     Raises:
-        HistoryError: this node does not store the block.
+        HistoryIncompleteError: this node does not store the block.
     """
     block, calls = ledger.block(height), []
     envelopes = block.envelopes[:calls_max]
@@ -38,7 +38,7 @@ def summarise_block(ledger: Ledger, height: int, viewer: Viewer | None, calls_ma
     validators = ledger.epochs.of(block.header.epoch).validators
     return BlockSummary(
         height=height,
-        time=show_time_ms(block.header.time_ms),
+        time=format_time_ms(block.header.time_ms),
         signers=[validators[signer].name for signer in block.certificate.signers],
         validators=len(validators),
         tx_count=block.header.tx_count,

@@ -13,14 +13,14 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import split_names_clause
 from caretrace.protocol.transaction import derived_id
-from node.formats.fhir.consent import StatedConsent, write_consent
-from node.formats.fhir.elements import Names
+from node.formats.fhir.consent import ParsedConsent, write_consent
+from node.formats.fhir.elements import LedgerNameMapper
 from node.ledger.contracts.access_decisions import (
+    applicable_consents,
+    build_read_request,
+    count_consent_use,
     exclusions_of_grantor,
-    read_request,
-    spend,
-    spent_consents,
-    standing_consents,
+    exhausted_consents,
 )
 from node.ledger.contracts.consent import (
     CARE_TEAM_LISTS,
@@ -28,7 +28,7 @@ from node.ledger.contracts.consent import (
     REQUEST_COUNTS,
     REQUEST_PLACES,
     REQUESTS,
-    RequestEntry,
+    ConsentRequestEntry,
 )
 from node.ledger.contracts.entries import (
     CONSENTS,
@@ -37,34 +37,34 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Patient,
     Practitioner,
-    asleep_until_ms,
+    grants_suspended_up_to_ms,
     load_validators,
 )
 from node.ledger.contracts.policy import (
-    Decision,
+    PolicyDecision,
+    PolicyRequest,
     RecordFacts,
-    Request,
-    decide,
     decide_as_holder,
     decide_emergency,
-    explain,
+    evaluate_consents,
+    explain_decision,
     names_nobody,
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.registry import execute
-from node.ledger.contracts.rule import Call, Overlay
+from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.rule import ExecutionContext, StateOverlay
 from node.ledger.views.access import holders_deciding
 from node.ledger.views.delegates import ExcludedDelegate
 from node.ledger.views.rendering import (
     LIST_LENGTH_MAX,
-    Keep,
-    chain,
+    EntryFilter,
+    format_id,
+    format_time_ms,
+    format_time_s,
     numbered_page,
-    show_id,
     show_provision,
-    show_time_ms,
-    show_time_s,
+    walk_linked_list,
 )
 
 # --- Consents and care teams ------------------------------------------------------------------------------------------
@@ -98,27 +98,27 @@ def show_consent(
     if whole is None:
         return None
     entry = viewer.redacted(whole) if viewer else whole
-    kind, paused = "exclusion" if entry.is_exclusion else "consent", paused_for(state, entry, time_s)
+    kind, paused = "exclusion" if entry.is_exclusion else "consent", paused_grantees(state, entry, time_s)
     provision, named_for = (entry.provision, ()) if entry.is_exclusion else split_names_clause(entry.provision)
     return Consent(
-        consent=show_id(kind, consent),
+        consent=format_id(kind, consent),
         kind=kind,
-        patient=show_id("patient", entry.patient),
+        patient=format_id("patient", entry.patient),
         status=_consent_status(entry, time_s),
-        paused=is_paused(state, entry, paused),
-        paused_for=[show_id("practitioner", each) for each in paused],
+        paused=is_consent_paused(state, entry, paused),
+        paused_for=[format_id("practitioner", each) for each in paused],
         emergency=entry.emergency,
         provision=show_provision(provision),
-        with_names=[show_id("study", each) for each in named_for],
+        with_names=[format_id("study", each) for each in named_for],
         withheld=entry != whole,
         uses=entry.uses,
         records_max=entry.records_max,
-        delegate=show_id("delegate", entry.delegate),
+        delegate=format_id("delegate", entry.delegate),
         delegate_excluded=bool(exclusions_of_grantor(state, entry, time_s)),
         dated=entry.dated,
         height=entry.height,
-        time=show_time_ms(entry.time_ms),
-        ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+        time=format_time_ms(entry.time_ms),
+        ended=None if entry.ended_ms is None else format_time_ms(entry.ended_ms),
     )
 
 
@@ -128,13 +128,13 @@ def list_consents(
     time_s: int,
     limit: int = LIST_LENGTH_MAX,
     before: bytes | None = None,
-    keep: Keep = None,
+    keep: EntryFilter = None,
     viewer: ExcludedDelegate | None = None,
 ) -> list[Consent]:
     """List a patient's consents and exclusions, also ended ones, the newest first; or those older than ``before``."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    found = chain(newest, lambda consent: CONSENTS.get(state, consent), limit, before, keep)
+    found = walk_linked_list(newest, lambda consent: CONSENTS.get(state, consent), limit, before, keep)
     return [shown for consent, _ in found if (shown := show_consent(state, consent, time_s, viewer)) is not None]
 
 
@@ -148,7 +148,7 @@ def _consent_status(entry: ConsentEntry, time_s: int) -> str:
 
 
 def show_as_fhir(
-    state: StateReader, consent: bytes, names: Names, time_s: int, viewer: ExcludedDelegate | None = None
+    state: StateReader, consent: bytes, names: LedgerNameMapper, time_s: int, viewer: ExcludedDelegate | None = None
 ) -> dict[str, Any] | None:
     """Show a consent or an exclusion as a FHIR R4 Consent; None if there is none.
 
@@ -165,9 +165,9 @@ def show_as_fhir(
         if entry.is_exclusion
         else Grant(split_names_clause(entry.provision)[0], entry.uses, patient, entry.records_max, entry.dated)
     )
-    paused = paused_for(state, entry, time_s)
-    is_active = entry.ended_ms is None and not is_paused(state, entry, paused)
-    stated = StatedConsent(
+    paused = paused_grantees(state, entry, time_s)
+    is_active = entry.ended_ms is None and not is_consent_paused(state, entry, paused)
+    stated = ParsedConsent(
         patient=entry.patient,
         performer=entry.delegate or entry.patient,
         call=call,
@@ -175,16 +175,16 @@ def show_as_fhir(
         paused_for=tuple(paused),
         is_withheld=entry != whole,
     )
-    moves_ms = [asleep_until_ms(state, entry.patient, each) for each in paused]
+    moves_ms = [grants_suspended_up_to_ms(state, entry.patient, each) for each in paused]
     name = entry.kind.id(consent)
     by_the_ledger = {
         "resourceType": "Consent",
         "id": name,
         "meta": {
             "versionId": "2" if entry.ended_ms is not None else f"1.{sum(moves_ms)}" if paused else "1",
-            "lastUpdated": show_time_ms(entry.ended_ms or max(moves_ms, default=entry.time_ms)),
+            "lastUpdated": format_time_ms(entry.ended_ms or max(moves_ms, default=entry.time_ms)),
         },
-        "dateTime": show_time_ms(entry.time_ms),
+        "dateTime": format_time_ms(entry.time_ms),
         "sourceReference": names.write_reference(name, "Consent"),
     }
     return by_the_ledger | write_consent(stated, names)
@@ -197,26 +197,28 @@ def show_care_team(state: StateReader, team: bytes) -> CareTeam | None:
         return None
     return CareTeam(
         team=IdKind.TEAM.id(team),
-        patient=show_id("patient", entry.patient),
-        practitioners=[show_id("practitioner", each) for each in entry.practitioners],
-        changed=show_time_ms(entry.time_ms),
+        patient=format_id("patient", entry.patient),
+        practitioners=[format_id("practitioner", each) for each in entry.practitioners],
+        changed=format_time_ms(entry.time_ms),
     )
 
 
-def list_care_teams(state: StateReader, patient: bytes, keep: Keep = None) -> list[CareTeam]:
+def list_care_teams(state: StateReader, patient: bytes, keep: EntryFilter = None) -> list[CareTeam]:
     """List a patient's care teams that are not empty."""
     teams = filter(keep, CARE_TEAM_LISTS.get(state, patient))
     return [shown for team in teams if (shown := show_care_team(state, team)) is not None]
 
 
-def draft(state: StateReader, header: Header, genesis: Genesis, patient: bytes, arguments: Grant | Exclude) -> Overlay:
+def apply_draft_consent(
+    state: StateReader, header: Header, genesis: Genesis, patient: bytes, arguments: Grant | Exclude
+) -> StateOverlay:
     """Return the state after a patient's grant or exclusion, by the ledger's own rule; nothing is written.
 
     Raises:
         ContractError: the ledger would refuse it.
     """
     person = PEOPLE.get(state, patient)
-    call = Call(
+    call = ExecutionContext(
         tx_id=bytes(32),
         signers=(patient if person is None else person.signing_key,),
         payer="" if person is None else person.member,
@@ -229,13 +231,13 @@ def draft(state: StateReader, header: Header, genesis: Genesis, patient: bytes, 
         chain_id=genesis.chain_id,
         version=version_in_force(state),
     )
-    overlay = Overlay(state)
-    overlay.apply(execute(call, state).writes)
+    overlay = StateOverlay(state)
+    overlay.apply(execute_rule(call, state).writes)
     return overlay
 
 
-def try_draft(
-    ledger: PastReads, state: Overlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
+def replay_reads_under_draft(
+    ledger: PastReads, state: StateOverlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
 ) -> Iterator[TriedRead]:
     """Yield each past request of a practitioner for a patient's records, with the result of the draft alone.
 
@@ -261,7 +263,7 @@ def _try_on(
     event: AccessPermitted | AccessDenied,
     outcome: Outcome,
     header: Header,
-    state: Overlay,
+    state: StateOverlay,
     entry: ConsentEntry,
     known: RecordFacts | None,
 ) -> TriedRead | None:
@@ -271,59 +273,59 @@ def _try_on(
     if not isinstance(person, Practitioner):
         return None
     time_s = max(header.time_ms // 1000, entry.provision.period.start or 0)
-    asked = read_request(
+    asked = build_read_request(
         *(state, event.requester, person, event.record, record, event.purpose, time_s),
         study=getattr(event, "study", None),
     )
     consents = [(_DRAFT, entry)]
     if event.case is None:
-        decision = decide(consents, asked, spent_consents(state, consents, asked))
+        decision = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
     else:
         decision = decide_emergency(consents, asked)
     decision, excluded_by = decide_as_holder(consents, asked, known, decision), None
     if decision.is_permitted:
-        state.apply(spend(state, decision.consent, asked))
+        state.apply(count_consent_use(state, decision.consent, asked))
         excluded_by = _excluded_by(state, record.patient, asked, known, is_emergency=event.case is not None)
     is_partial = known is None or known.is_partial
     return TriedRead(
-        time=show_time_ms(header.time_ms),
+        time=format_time_ms(header.time_ms),
         height=header.height,
         transaction=outcome.id.hex(),
         outcome="ok" if outcome.code == "ok" else "refused",
         code=outcome.code,
-        actor=show_id("requester", event.requester),
+        actor=format_id("requester", event.requester),
         member=event.member,
-        record=show_id("record", event.record),
+        record=format_id("record", event.record),
         category=record.category,
         purpose=event.purpose,
         decision=_word(decision),
         provision=None if decision.consent is None else provision_name(decision.path),
         because=_because(decision, consents, asked),
-        excluded_by=show_id("exclusion", excluded_by),
+        excluded_by=format_id("exclusion", excluded_by),
         may_refuse=holders_deciding(state, event.record) if decision.is_permitted and is_partial else [],
     )
 
 
 def _excluded_by(
-    state: Overlay, patient: bytes, asked: Request, known: RecordFacts | None, *, is_emergency: bool
+    state: StateOverlay, patient: bytes, asked: PolicyRequest, known: RecordFacts | None, *, is_emergency: bool
 ) -> bytes | None:
     """Return the exclusion in force that forbids this, whatever is granted; None if there is none."""
-    exclusions = [each for each in standing_consents(state, patient, asked) if each[1].is_exclusion]
-    deciding = decide_emergency if is_emergency else decide
+    exclusions = [each for each in applicable_consents(state, patient, asked) if each[1].is_exclusion]
+    deciding = decide_emergency if is_emergency else evaluate_consents
     decisions = (deciding(exclusions, each) for each in (asked, *asked.at_holder(known)))
     return next((each.consent for each in decisions if each.reason == "excluded"), None)
 
 
-def _word(decision: Decision) -> str:
+def _word(decision: PolicyDecision) -> str:
     if decision.consent is None:
         return "none"
     return "permit" if decision.is_permitted else "deny"
 
 
-def _because(decision: Decision, consents: list[tuple[bytes, ConsentEntry]], asked: Request) -> str:
+def _because(decision: PolicyDecision, consents: list[tuple[bytes, ConsentEntry]], asked: PolicyRequest) -> str:
     if decision.reason == "emergency":
         return "an emergency needs no grant"
-    words = explain(decision, consents, asked)
+    words = explain_decision(decision, consents, asked)
     return words.replace(IdKind.CONSENT.id(_DRAFT), "the draft").replace(IdKind.EXCLUSION.id(_DRAFT), "the draft")
 
 
@@ -331,16 +333,16 @@ def _because(decision: Decision, consents: list[tuple[bytes, ConsentEntry]], ask
 # A consent does not follow a practitioner to another hospital until the patient agrees.
 
 
-def paused_for(state: StateReader, entry: ConsentEntry, time_s: int) -> list[bytes]:
+def paused_grantees(state: StateReader, entry: ConsentEntry, time_s: int) -> list[bytes]:
     """Return the people whom a consent names but does not permit now, because they have changed hospital."""
     end_s = entry.provision.period.end
     if entry.ended_ms is not None or (end_s is not None and time_s > end_s) or version_in_force(state) < 3:
         return []
     permitted = dict.fromkeys(_permitted(state, entry.provision, is_grant=not entry.is_exclusion))
-    return [each for each in permitted if entry.time_ms <= asleep_until_ms(state, entry.patient, each)]
+    return [each for each in permitted if entry.time_ms <= grants_suspended_up_to_ms(state, entry.patient, each)]
 
 
-def is_paused(state: StateReader, entry: ConsentEntry, paused: list[bytes]) -> bool:
+def is_consent_paused(state: StateReader, entry: ConsentEntry, paused: list[bytes]) -> bool:
     """Tell whether a consent decides nothing now: it is only for the ``paused`` people, and denies nothing."""
     root = entry.provision
     if not paused or root.members or root.roles or root.studies or names_nobody(root):
@@ -371,7 +373,7 @@ def _named(state: StateReader, provision: Provision) -> Iterator[bytes]:
 # --- Requests for a consent -------------------------------------------------------------------------------------------
 
 
-def show_request(state: StateReader, request: bytes, time_ms: int) -> ConsentRequest | None:
+def show_consent_request(state: StateReader, request: bytes, time_ms: int) -> ConsentRequest | None:
     """Show a request as of a given time; None if there is none.
 
     Its status is ``open`` until the patient has ``granted`` or ``declined`` it, or it has ``expired``.
@@ -380,39 +382,46 @@ def show_request(state: StateReader, request: bytes, time_ms: int) -> ConsentReq
     return None if entry is None else _shown_request(request, entry, time_ms)
 
 
-def _shown_request(request: bytes, entry: RequestEntry, time_ms: int) -> ConsentRequest:
+def _shown_request(request: bytes, entry: ConsentRequestEntry, time_ms: int) -> ConsentRequest:
     return ConsentRequest(
-        request=show_id("request", request),
+        request=format_id("request", request),
         status=_request_status(entry, time_ms),
-        patient=show_id("patient", entry.patient),
-        practitioner=show_id("practitioner", entry.practitioner),
+        patient=format_id("patient", entry.patient),
+        practitioner=format_id("practitioner", entry.practitioner),
         member=entry.member,
         purpose=entry.purpose,
         categories=list(entry.categories),
-        until=show_time_s(entry.until_s),
-        time=show_time_ms(entry.time_ms),
-        ends=show_time_ms(entry.ends_ms),
-        answered=None if entry.answered_ms is None else show_time_ms(entry.answered_ms),
-        answered_by=None if entry.answered_ms is None else show_id("patient", entry.delegate or entry.patient),
-        consent=show_id("consent", entry.consent),
+        until=format_time_s(entry.until_s),
+        time=format_time_ms(entry.time_ms),
+        ends=format_time_ms(entry.ends_ms),
+        answered=None if entry.answered_ms is None else format_time_ms(entry.answered_ms),
+        answered_by=None if entry.answered_ms is None else format_id("patient", entry.delegate or entry.patient),
+        consent=format_id("consent", entry.consent),
         height=entry.height,
         transaction=entry.transaction.hex(),
     )
 
 
-def _request_status(entry: RequestEntry, time_ms: int) -> str:
+def _request_status(entry: ConsentRequestEntry, time_ms: int) -> str:
     if entry.answered_ms is not None:
         return "declined" if entry.consent is None else "granted"
     return "open" if time_ms <= entry.ends_ms else "expired"
 
 
-def list_requests(
-    state: StateReader, person: bytes, time_ms: int, *, before: int | None, limit: int, is_open: bool, keep: Keep = None
+def list_consent_requests(
+    state: StateReader,
+    person: bytes,
+    time_ms: int,
+    *,
+    before: int | None,
+    limit: int,
+    is_open: bool,
+    keep: EntryFilter = None,
 ) -> tuple[list[ConsentRequest], int | None]:
     """List the requests to a patient, or those by a practitioner, the newest first.
 
     Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer
     that can still be answered.
     """
-    tables, show = (REQUEST_COUNTS, REQUEST_PLACES), partial(show_request, state, time_ms=time_ms)
+    tables, show = (REQUEST_COUNTS, REQUEST_PLACES), partial(show_consent_request, state, time_ms=time_ms)
     return numbered_page(state, person, tables, show, before=before, limit=limit, is_open=is_open, keep=keep)

@@ -16,7 +16,7 @@ from node.ledger.contracts.access_decisions import decide_for_delegate, exclusio
 from node.ledger.contracts.entries import CONSENTS, RECORDS, ConsentEntry
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.signers import DELEGATES
-from node.ledger.views.trail import LedgerReader, Viewer
+from node.ledger.views.trail import LedgerReader, LedgerViewer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +75,7 @@ def excluded_delegate(state: StateReader, patient: bytes, did: bytes, time_s: in
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DelegateViewer(Viewer):
+class DelegateViewer(LedgerViewer):
     """An excluded delegate who views the patient's trail. ``records`` are those that they may know of."""
 
     delegate: ExcludedDelegate
@@ -89,9 +89,9 @@ class DelegateViewer(Viewer):
     @override
     def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:
         """Tell whether the delegate may see every entry of an outcome."""
-        return all(self.sees_line(ledger.state, each) for each in single_outcomes(outcome))
+        return all(self.sees_entry(ledger.state, each) for each in single_outcomes(outcome))
 
-    def sees_line(self, state: StateReader, outcome: Outcome) -> bool:
+    def sees_entry(self, state: StateReader, outcome: Outcome) -> bool:
         """Tell whether the delegate may see an outcome that is about one record at most."""
         event = outcome.events[0]
         if getattr(event, "study", None) or hasattr(event, "left"):

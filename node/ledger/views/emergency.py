@@ -8,15 +8,15 @@ from node.ledger.contracts.emergency import (
     CASES,
     UNJUSTIFIED,
     EmergencyEntry,
-    permits,
-    restores_trust,
+    emergency_permits_reads,
+    review_lifts_cosigner_need,
     reviewers_of,
 )
 from node.ledger.contracts.treatment import has_others_treating
-from node.ledger.views.rendering import PAGE_LENGTH_MAX, Keep, numbered_page, show_id, show_time_ms
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, EntryFilter, format_id, format_time_ms, numbered_page
 
 
-def show_case(state: StateReader, case: bytes, time_ms: int) -> Emergency | None:
+def show_emergency(state: StateReader, case: bytes, time_ms: int) -> Emergency | None:
     """Show an emergency at this time; None if there is none. Before its review, its status is ``open``."""
     entry = CASES.get(state, case)
     return None if entry is None else _shown(state, case, entry, time_ms)
@@ -25,31 +25,33 @@ def show_case(state: StateReader, case: bytes, time_ms: int) -> Emergency | None
 def _shown(state: StateReader, case: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
     has_consequences = has_others_treating(state, entry.member)
     return Emergency(
-        case=show_id("case", case),
+        case=format_id("case", case),
         status=entry.verdict or "open",
-        patient=show_id("patient", entry.patient),
-        practitioner=show_id("practitioner", entry.practitioner),
+        patient=format_id("patient", entry.patient),
+        practitioner=format_id("practitioner", entry.practitioner),
         member=entry.member,
-        second=show_id("second", entry.second),
+        second=format_id("second", entry.second),
         reason=entry.reason,
         categories=list(entry.categories),
-        time=show_time_ms(entry.time_ms),
-        until=show_time_ms(entry.until_ms),
-        permits=permits(entry, time_ms),
-        review_by=show_time_ms(entry.review_by_ms),
+        time=format_time_ms(entry.time_ms),
+        until=format_time_ms(entry.until_ms),
+        permits=emergency_permits_reads(entry, time_ms),
+        review_by=format_time_ms(entry.review_by_ms),
         overdue=entry.verdict is None and time_ms > entry.review_by_ms,
         reviewers=[] if entry.verdict else list(reviewers_of(entry, state)),
         reviewer=entry.reviewer,
-        reviewed=None if entry.reviewed_ms is None else show_time_ms(entry.reviewed_ms),
+        reviewed=None if entry.reviewed_ms is None else format_time_ms(entry.reviewed_ms),
         verdict_has_consequences=has_consequences and entry.verdict is None,
-        justified_restores_trust=has_consequences and entry.verdict is None and restores_trust(entry, state),
+        justified_restores_trust=has_consequences
+        and entry.verdict is None
+        and review_lifts_cosigner_need(entry, state),
         practitioner_needs_second=has_consequences and UNJUSTIFIED.get(state, entry.practitioner) is not None,
         height=entry.height,
         transaction=entry.transaction.hex(),
     )
 
 
-def list_cases(
+def list_emergencies(
     state: StateReader,
     subject: bytes,
     time_ms: int,
@@ -57,7 +59,7 @@ def list_cases(
     before: int | None = None,
     limit: int = PAGE_LENGTH_MAX,
     is_open: bool = False,
-    keep: Keep = None,
+    keep: EntryFilter = None,
 ) -> EmergencyPage:
     """List the emergencies about a person, or of a member by its organisation key, the newest first.
 

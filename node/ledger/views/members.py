@@ -27,7 +27,7 @@ from caretrace.protocol.members import (
     Succeed,
     proposed_upgrade,
 )
-from node.ledger.contracts.emergency import load_unjustified
+from node.ledger.contracts.emergency import load_unjustified_emergency
 from node.ledger.contracts.entries import (
     MEMBER_NAMES,
     MEMBERS,
@@ -38,10 +38,10 @@ from node.ledger.contracts.entries import (
     ProposalEntry,
     load_validators,
 )
-from node.ledger.contracts.members import EVIDENCE, NEWEST_EVIDENCE, SEATS
+from node.ledger.contracts.members import EVIDENCE, NEWEST_EVIDENCE, VALIDATOR_OFFERS
 from node.ledger.contracts.signers import load_officers
 from node.ledger.contracts.treatment import TREATING, has_others_treating
-from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, chain, show_id, show_time_ms
+from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, format_id, format_time_ms, walk_linked_list
 
 
 def show_member(state: StateReader, name: str) -> Member | None:
@@ -52,31 +52,31 @@ def show_member(state: StateReader, name: str) -> Member | None:
     member = MEMBERS.get(state, name)
     if member is None:
         return None
-    judged = load_unjustified(state, member.organisation_key) if has_others_treating(state, name) else None
+    judged = load_unjustified_emergency(state, member.organisation_key) if has_others_treating(state, name) else None
     successor = SUCCESSORS.get(state, name)
-    entry, seat_ms = load_officers(member, state), SEATS.get(state, name)
+    entry, seat_ms = load_officers(member, state), VALIDATOR_OFFERS.get(state, name)
     appointed = None
     if entry.next:
-        appointed = NextOfficers(keys=_keys(entry.next), needed=entry.next.needed, from_=show_time_ms(entry.next_ms))
+        appointed = NextOfficers(keys=_keys(entry.next), needed=entry.next.needed, from_=format_time_ms(entry.next_ms))
     return Member(
         name=member.name,
         roles=list(member.roles),
         validates=load_validators(state).position(name) is not None,
         removed=not member.roles,
         successor=None if successor is None else successor.member,
-        succeeded=None if successor is None else show_time_ms(successor.time_ms),
+        succeeded=None if successor is None else format_time_ms(successor.time_ms),
         predecessors=list(PREDECESSORS.get(state, name)),
         treats=TREATING.get(state, name) if member.roles else False,
-        second_needed_after=None if judged is None else show_time_ms(judged.reviewed_ms or 0),
+        second_needed_after=None if judged is None else format_time_ms(judged.reviewed_ms or 0),
         addresses=list(member.addresses),
         organisation_key=member.organisation_key.hex(),
         node_key=member.node_key.hex(),
         service_key=member.service_key.hex(),
         encryption_key=member.encryption_key.hex(),
-        keys_replaced=None if member.rekeyed_ms is None else show_time_ms(member.rekeyed_ms),
+        keys_replaced=None if member.rekeyed_ms is None else format_time_ms(member.rekeyed_ms),
         officers=answers.Officers(keys=_keys(entry.officers), needed=entry.officers.needed),
         next_officers=appointed,
-        seat_offered_until=None if seat_ms is None or "validator" in member.roles else show_time_ms(seat_ms),
+        seat_offered_until=None if seat_ms is None or "validator" in member.roles else format_time_ms(seat_ms),
     )
 
 
@@ -101,15 +101,15 @@ def _shown(state: StateReader, proposal: bytes, entry: ProposalEntry, time_ms: i
     validators = load_validators(state)
     voters = frozenset(validator.name for validator in validators.validators)
     return Proposal(
-        proposal=show_id("proposal", proposal),
+        proposal=format_id("proposal", proposal),
         member=entry.member,
         change=_show_change(entry.change),
         evidence=None if entry.evidence is None else _cited(state, entry.evidence),
         status=_status(entry, time_ms),
         height=entry.height,
-        time=show_time_ms(entry.time_ms),
-        until=show_time_ms(entry.until_ms),
-        ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+        time=format_time_ms(entry.time_ms),
+        until=format_time_ms(entry.until_ms),
+        ended=None if entry.ended_ms is None else format_time_ms(entry.ended_ms),
         votes=[Vote(member=ballot.member, approve=ballot.approve) for ballot in entry.ballots],
         approvals=entry.supporters(voters),
         rejections=entry.opponents(voters),
@@ -119,7 +119,7 @@ def _shown(state: StateReader, proposal: bytes, entry: ProposalEntry, time_ms: i
 
 def _cited(state: StateReader, evidence: bytes) -> str | None:
     # The contract accepts any 32 bytes, so unknown ones must not look like evidence.
-    return evidence.hex() if EVIDENCE.get(state, evidence) is None else show_id("evidence", evidence)
+    return evidence.hex() if EVIDENCE.get(state, evidence) is None else format_id("evidence", evidence)
 
 
 def _show_change(change: Change) -> ProposedChange:
@@ -129,7 +129,7 @@ def _show_change(change: Change) -> ProposedChange:
     shown = ProposedChange(kind=change.kind, name=change.name)
     match change:
         case Appoint():
-            shown.practitioner, shown.office = show_id("practitioner", change.practitioner), change.office
+            shown.practitioner, shown.office = format_id("practitioner", change.practitioner), change.office
         case SetRole():
             shown.role = change.role
         case Reappoint():
@@ -137,7 +137,7 @@ def _show_change(change: Change) -> ProposedChange:
         case AssignPrefix():
             shown.prefix, shown.holds = change.prefix, change.holds
             if upgrade := proposed_upgrade(change):
-                shown.kind, shown.version, shown.at = "upgrade", upgrade.version, show_time_ms(upgrade.at_ms)
+                shown.kind, shown.version, shown.at = "upgrade", upgrade.version, format_time_ms(upgrade.at_ms)
         case SetRegulator():
             shown.regulates = change.regulates
         case SetTreating():
@@ -187,7 +187,7 @@ def show_evidence(state: StateReader, evidence: bytes) -> Evidence | None:
     if entry is None:
         return None
     return Evidence(
-        evidence=show_id("evidence", evidence),
+        evidence=format_id("evidence", evidence),
         member=entry.member,
         node_key=entry.node_key.hex(),
         reporter=entry.reporter,
@@ -195,11 +195,11 @@ def show_evidence(state: StateReader, evidence: bytes) -> Evidence | None:
         view=entry.view,
         height=entry.height,
         transaction=entry.transaction.hex(),
-        time=show_time_ms(entry.time_ms),
+        time=format_time_ms(entry.time_ms),
     )
 
 
 def list_evidence(state: StateReader, limit: int = LIST_LENGTH_MAX, before: bytes | None = None) -> list[Evidence]:
     """List all evidence, the newest first, or that which is older than ``before``."""
-    found = chain(NEWEST_EVIDENCE.get(state), lambda evidence: EVIDENCE.get(state, evidence), limit, before)
+    found = walk_linked_list(NEWEST_EVIDENCE.get(state), lambda evidence: EVIDENCE.get(state, evidence), limit, before)
     return [shown for evidence, _ in found if (shown := show_evidence(state, evidence)) is not None]

@@ -50,8 +50,8 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Patient,
     Practitioner,
-    all_names,
-    present_name,
+    current_member_name,
+    member_and_predecessors,
     successors_of,
 )
 from node.ledger.contracts.people import RECOVERY_WAIT_MS, is_delegate
@@ -64,17 +64,24 @@ from node.ledger.contracts.signers import (
     RECOVERIES,
     RECOVERY_LIFETIME_MS,
     RecoveryCase,
-    is_asleep,
+    enrolment_refusal_code,
+    is_delegation_suspended,
     is_unclaimed,
-    load_speaker,
-    may_act,
+    load_key_owner,
+    may_act_for_patient,
     pending_recoveries,
-    validity,
 )
-from node.ledger.views.access import Treatment
-from node.ledger.views.consent import list_requests, paused_for
-from node.ledger.views.emergency import list_cases
-from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, chain, show_id, show_time_ms, show_time_s
+from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.consent import list_consent_requests, paused_grantees
+from node.ledger.views.emergency import list_emergencies
+from node.ledger.views.rendering import (
+    LIST_LENGTH_MAX,
+    PAGE_LENGTH_MAX,
+    format_id,
+    format_time_ms,
+    format_time_s,
+    walk_linked_list,
+)
 from storage.ledger import Ledger
 
 # --- People, their delegates and their keys ---------------------------------------------------------------------------
@@ -85,20 +92,20 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
 
     A later key of the person, written as a DID, finds them too, because it signs their transactions.
     """
-    speaker = load_speaker(state, did)
+    speaker = load_key_owner(state, did)
     if speaker is None:
         return None
     did, person = speaker
     shown = Person(
-        did=show_id("patient", did),
+        did=format_id("patient", did),
         kind="patient",
         member=person.member,
-        present_member=present_name(person.member, state),
+        present_member=current_member_name(person.member, state),
         signing_key=person.signing_key.hex(),
         sealing_key=person.sealing_key.hex(),
     )
     if isinstance(person, Patient):
-        shown.custodians = list(dict.fromkeys(present_name(name, state) for name in CUSTODIANS.get(state, did)))
+        shown.custodians = list(dict.fromkeys(current_member_name(name, state) for name in CUSTODIANS.get(state, did)))
         shown.successions = _show_successions(state, did, person, time_s)
         shown.delegates = [
             found for each in DELEGATES.get(state, did) if (found := _delegation(state, did, each, time_s))
@@ -106,9 +113,9 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
         shown.recovery, shown.unclaimed = _recovery(state, did, time_s), is_unclaimed(state, did)
         return shown
     shown.kind, shown.role, shown.kept_by_member = "practitioner", person.role, KEPT_KEYS.get(state, did)
-    shown.valid_from, shown.valid_until = show_time_s(person.valid_from_s), show_time_s(person.valid_until_s)
-    shown.revoked = None if person.revoked_ms is None else show_time_ms(person.revoked_ms)
-    shown.status = (validity(person, time_s, state) or "identity.valid").partition(".")[2]
+    shown.valid_from, shown.valid_until = format_time_s(person.valid_from_s), format_time_s(person.valid_until_s)
+    shown.revoked = None if person.revoked_ms is None else format_time_ms(person.revoked_ms)
+    shown.status = (enrolment_refusal_code(person, time_s, state) or "identity.valid").partition(".")[2]
     return shown
 
 
@@ -116,13 +123,13 @@ def _delegation(state: StateReader, patient: bytes, delegate: bytes, time_s: int
     """Show what somebody may do for a patient now, until when, and who attested a guardian; None if they may not."""
     entry = DELEGATIONS.get(state, patient, delegate)
     # A practitioner whose enrolment was revoked can no longer act for a patient.
-    if entry is None or not may_act(state, patient, delegate, entry.scopes[0], time_s):
+    if entry is None or not may_act_for_patient(state, patient, delegate, entry.scopes[0], time_s):
         return None
     attested_by = list(dict.fromkeys(GUARDIANS.get(state, patient, delegate)))
     return Delegation(
-        delegate=show_id("delegate", delegate),
+        delegate=format_id("delegate", delegate),
         scopes=list(entry.scopes),
-        until=show_time_s(entry.until_s),
+        until=format_time_s(entry.until_s),
         attested_by=attested_by,
     )
 
@@ -132,9 +139,11 @@ def _recovery(state: StateReader, patient: bytes, time_s: int) -> Recovery | Non
     entry = RECOVERIES.get(state, patient)
     if entry is None:
         return None
-    hospitals = {present_name(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))}
+    hospitals = {
+        current_member_name(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))
+    }
     return Recovery(
-        parties=[show_id("party", party) for party in entry.parties],
+        parties=[format_id("party", party) for party in entry.parties],
         shared_hospital=hospitals.pop() if len(hospitals) == 1 else None,
         under_way=[_recovery_case(case) for case in pending_recoveries(entry, time_s * 1000)],
     )
@@ -144,14 +153,14 @@ def _recovery_case(case: RecoveryCase) -> PendingRecovery:
     finishes_ms = None if case.confirmed_ms is None else case.confirmed_ms + RECOVERY_WAIT_MS
     return PendingRecovery(
         new_key=case.signing_key.hex(),
-        started_by=show_id("party", case.first),
-        confirmed_by=show_id("party", case.second),
-        finishes=None if finishes_ms is None else show_time_ms(finishes_ms),
-        ends=show_time_ms(case.started_ms + RECOVERY_LIFETIME_MS),
+        started_by=format_id("party", case.first),
+        confirmed_by=format_id("party", case.second),
+        finishes=None if finishes_ms is None else format_time_ms(finishes_ms),
+        ends=format_time_ms(case.started_ms + RECOVERY_LIFETIME_MS),
     )
 
 
-def show_new_key(state: StateReader, patient: bytes, signing_key: bytes, time_ms: int) -> RecoveryProgress:
+def show_recovery_progress(state: StateReader, patient: bytes, signing_key: bytes, time_ms: int) -> RecoveryProgress:
     """Show how many people have confirmed a new key of a patient, and when it can replace the lost one."""
     entry = RECOVERIES.get(state, patient)
     case = next((case for case in pending_recoveries(entry, time_ms) if case.signing_key == signing_key), None)
@@ -169,7 +178,7 @@ def list_practitioners(
     return [shown for shown in listed if shown is not None]
 
 
-def count_ending(state: StateReader, member: str, time_s: int, within_s: int) -> int:
+def count_expiring_enrolments(state: StateReader, member: str, time_s: int, within_s: int) -> int:
     """Count a member's practitioners whose enrolment is valid now and ends soon.
 
     People whose key the hospital keeps are not counted, because logging in renews their enrolment.
@@ -192,14 +201,16 @@ def _enrolled(
         return (person := load(did)) is not None and person.member in names
 
     # The people of predecessors follow the member's own.
-    names, last = all_names(member, state), None if before is None else load(before)
+    names, last = member_and_predecessors(member, state), None if before is None else load(before)
     if any(ARRIVAL_COUNTS.get(state, name) for name in names):
         dids = list(dict.fromkeys(did for name in names for did in _ever_enrolled(state, name, load)))
         rest = dids if before is None else dids[dids.index(before) + 1 :]
         return islice(((did, person) for did in rest if is_here(did) and (person := load(did))), limit)
     first = names.index(last.member) if last and last.member in names else 0
     chains = (
-        chain(NEWEST_PRACTITIONERS.get(state, name), load, limit, before if name == names[first] else None, is_here)
+        walk_linked_list(
+            NEWEST_PRACTITIONERS.get(state, name), load, limit, before if name == names[first] else None, is_here
+        )
         for name in names[first:]
     )
     return islice((each for people in chains for each in people), limit)
@@ -209,13 +220,13 @@ def _ever_enrolled(state: StateReader, member: str, load: Callable[[bytes], Prac
     """Yield who came to a member from another one, and then its own chain. People stay in their first chain."""
     numbers = reversed(range(ARRIVAL_COUNTS.get(state, member)))
     yield from filter(None, (ARRIVALS.get(state, number, member) for number in numbers))
-    yield from (did for did, _ in chain(NEWEST_PRACTITIONERS.get(state, member), load, sys.maxsize))
+    yield from (did for did, _ in walk_linked_list(NEWEST_PRACTITIONERS.get(state, member), load, sys.maxsize))
 
 
 # --- Moves ------------------------------------------------------------------------------------------------------------
 
 
-def show_moved(state: StateReader, did: bytes, time_s: int) -> list[MovedPractitioner]:
+def list_moved_practitioners(state: StateReader, did: bytes, time_s: int) -> list[MovedPractitioner]:
     """List moved practitioners who need a patient's agreement, with their suspended consents and delegations.
 
     This reads all of the patient's consents, unless no practitioner has ever come to a current member.
@@ -228,7 +239,7 @@ def show_moved(state: StateReader, did: bytes, time_s: int) -> list[MovedPractit
     while consent is not None:
         entry = CONSENTS.get(state, consent)
         assert entry is not None, "a patient's list leads to consents that exist"
-        for practitioner in paused_for(state, entry, time_s):
+        for practitioner in paused_grantees(state, entry, time_s):
             waiting.setdefault(practitioner, []).append(entry.kind.id(consent))
         consent = entry.previous
     scopes = {
@@ -236,26 +247,30 @@ def show_moved(state: StateReader, did: bytes, time_s: int) -> list[MovedPractit
         for delegate in DELEGATES.get(state, did)
         if is_delegate(state, did, delegate, time_s)
         and (delegation := DELEGATIONS.get(state, did, delegate))
-        and is_asleep(state, did, delegate, delegation)
+        and is_delegation_suspended(state, did, delegate, delegation)
     }
     return [
         MovedPractitioner(
-            practitioner=show_id("practitioner", each),
+            practitioner=format_id("practitioner", each),
             before=move.before,
             member=person.member,
-            time=show_time_ms(move.time_ms),
+            time=format_time_ms(move.time_ms),
             consents=waiting.get(each, []),
             scopes=list(scopes.get(each, ())),
         )
         for each in dict.fromkeys((*waiting, *scopes))
         if (move := MOVES.get(state, each))
         and isinstance(person := PEOPLE.get(state, each), Practitioner)
-        and not validity(person, time_s, state)
+        and not enrolment_refusal_code(person, time_s, state)
     ]
 
 
 def _has_anybody_moved(state: StateReader) -> bool:
-    return any(ARRIVAL_COUNTS.get(state, name) for each in MEMBER_NAMES.get(state) for name in all_names(each, state))
+    return any(
+        ARRIVAL_COUNTS.get(state, name)
+        for each in MEMBER_NAMES.get(state)
+        for name in member_and_predecessors(each, state)
+    )
 
 
 # --- Successions ------------------------------------------------------------------------------------------------------
@@ -271,7 +286,7 @@ def _show_successions(state: StateReader, did: bytes, patient: Patient, time_s: 
             member=member,
             successor=successor,
             status=status,
-            time=show_time_ms(time_ms),
+            time=format_time_ms(time_ms),
             excluded=(
                 any(
                     line.is_exclusion and (line.end_s is None or time_s <= line.end_s)
@@ -326,41 +341,41 @@ def page_of_patients(
     return shown, None
 
 
-def show_named(
+def show_consenting_patient(
     state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int
 ) -> PractitionersPatient | None:
     """Show until when a patient's consents let a practitioner read.
 
     Return None unless one of them names the practitioner.
     """
-    treatment = Treatment(state, did, who, patient, time_ms)
+    treatment = PractitionerAccess(state, did, who, patient, time_ms)
     return _shown(state, patient, treatment) if treatment.is_by_name and treatment.purposes else None
 
 
-def list_recent(ledger: Ledger, did: bytes, who: Practitioner) -> list[PractitionersPatient]:
+def list_recent_patients(ledger: Ledger, did: bytes, who: Practitioner) -> list[PractitionersPatient]:
     """List the patients whose records a practitioner requested in the last 30 days, the newest first.
 
     The list has at most 20 patients, and only uses blocks that are stored here.
     """
     state, time_ms = ledger.state, ledger.head.header.time_ms
-    cases = list_cases(state, did, time_ms).cases
+    cases = list_emergencies(state, did, time_ms).cases
     emergencies = {case.patient: case.until for case in cases if case.permits}
     recent = []
     for patient, last_ms in islice(_dealt_with(ledger, did, time_ms - RECENT_MS), RECENT_MAX):
-        shown = _shown(state, patient, Treatment(state, did, who, patient, time_ms))
-        shown.last, shown.emergency_until = show_time_ms(last_ms), emergencies.get(shown.patient)
+        shown = _shown(state, patient, PractitionerAccess(state, did, who, patient, time_ms))
+        shown.last, shown.emergency_until = format_time_ms(last_ms), emergencies.get(shown.patient)
         recent.append(shown)
     return recent
 
 
-def _shown(state: StateReader, patient: bytes, treatment: Treatment) -> PractitionersPatient:
+def _shown(state: StateReader, patient: bytes, treatment: PractitionerAccess) -> PractitionersPatient:
     until_s = treatment.until_s
     return PractitionersPatient(
-        patient=show_id("patient", patient),
+        patient=format_id("patient", patient),
         member=_hospital(state, patient),
         let_in=bool(treatment.purposes),
         purposes=treatment.purposes,
-        until=None if until_s is None else show_time_s(until_s),
+        until=None if until_s is None else format_time_s(until_s),
     )
 
 
@@ -387,19 +402,21 @@ def _dealt_with(ledger: Ledger, did: bytes, from_ms: int) -> Iterator[tuple[byte
         if not isinstance(event, _DEALINGS) or getattr(event, "study", None) or event.patient in found:
             continue
         found.add(event.patient)
-        if not may_act(state, event.patient, did, "read", time_s):
+        if not may_act_for_patient(state, event.patient, did, "read", time_s):
             yield event.patient, ledger.header(height).time_ms
 
 
-def show_represented(state: StateReader, patient: bytes, delegate: bytes, time_ms: int) -> RepresentedPatient | None:
+def show_represented_patient(
+    state: StateReader, patient: bytes, delegate: bytes, time_ms: int
+) -> RepresentedPatient | None:
     """Show what somebody may do for a patient now, and how many requests wait for their answer; None if nothing."""
     shown = _delegation(state, patient, delegate, time_ms // 1000)
     if shown is None:
         return None
     may_answer = "consent" in shown.scopes
-    waiting, _ = list_requests(state, patient, time_ms, before=None, limit=PAGE_LENGTH_MAX, is_open=True)
+    waiting, _ = list_consent_requests(state, patient, time_ms, before=None, limit=PAGE_LENGTH_MAX, is_open=True)
     return RepresentedPatient(
-        patient=show_id("patient", patient),
+        patient=format_id("patient", patient),
         member=_hospital(state, patient),
         scopes=shown.scopes,
         until=shown.until,
@@ -427,14 +444,14 @@ def all_patients(ledger: Ledger) -> Iterator[tuple[bytes, Patient]]:
     state = ledger.state
     for value in state.values():
         if value.startswith(_PATIENT):
-            speaker = load_speaker(state, _decode_patient(value).signing_key)
+            speaker = load_key_owner(state, _decode_patient(value).signing_key)
             assert speaker is not None, "a registered patient has a signing key"
             did, patient = speaker
             assert isinstance(patient, Patient), "a key belongs to one person"
             yield did, patient
 
 
-class NamedPeople:
+class GranteeIndex:
     """Knows for each person the patients who have named them: in a consent, in a care team, or as their delegate.
 
     It reads the state once, and then each block.
@@ -454,7 +471,7 @@ class NamedPeople:
         for transaction in transactions:
             patient, people = _named_by(transaction.arguments)
             if people:
-                speaker = load_speaker(self._ledger.state, patient or transaction.body.signers[0])
+                speaker = load_key_owner(self._ledger.state, patient or transaction.body.signers[0])
                 if speaker is not None and isinstance(speaker[1], Patient):
                     self._add(speaker[0], people)
 
@@ -485,7 +502,7 @@ class NamedPeople:
             if number % VALUES_PER_TURN == 0:
                 yield True
         for number, key in enumerate(keys, start=1):
-            speaker = load_speaker(state, key)
+            speaker = load_key_owner(state, key)
             assert speaker is not None, "a registered patient has a signing key"
             self._add(speaker[0], self._named_in_state(speaker[0]))
             if number % VALUES_PER_TURN == 0:

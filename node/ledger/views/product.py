@@ -24,7 +24,7 @@ from caretrace.protocol.product_state import (
     judge,
     unit_count,
 )
-from node.ledger.views.rendering import show_id, show_time_ms, show_time_s
+from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 
 
 class UnitVerdict(NamedTuple):
@@ -37,7 +37,7 @@ class UnitVerdict(NamedTuple):
     maker: str
 
 
-def show_verdict(state: StateReader, series_id: bytes, number: int, time_s: int) -> UnitVerdict:
+def show_unit_verdict(state: StateReader, series_id: bytes, number: int, time_s: int) -> UnitVerdict:
     """Show whether a commissioned unit may be used, and its lot."""
     series = SERIES.get(state, series_id)
     assert series is not None, "what is looked up was commissioned"
@@ -45,7 +45,7 @@ def show_verdict(state: StateReader, series_id: bytes, number: int, time_s: int)
     assert lot is not None, "every series is of a lot"
     judged = judge(lot, series, number, UNITS.get(state, unit_id(series_id, number)), time_s)
     return UnitVerdict(
-        verdict=judged.verdict, reason=judged.reason, lot=lot.lot, expiry=show_time_s(lot.expiry_s), maker=lot.member
+        verdict=judged.verdict, reason=judged.reason, lot=lot.lot, expiry=format_time_s(lot.expiry_s), maker=lot.member
     )
 
 
@@ -58,11 +58,11 @@ def show_lot(state: StateReader, lot: bytes) -> LotStatus | None:
         gtin=entry.gtin,
         lot=entry.lot,
         maker=entry.member,
-        expiry=show_time_s(entry.expiry_s),
+        expiry=format_time_s(entry.expiry_s),
         recalled=entry.level is not None,
         level=entry.level,
         recaller=entry.recaller,
-        recalled_at=None if entry.recalled_ms is None else show_time_ms(entry.recalled_ms),
+        recalled_at=None if entry.recalled_ms is None else format_time_ms(entry.recalled_ms),
     )
 
 
@@ -76,7 +76,7 @@ def show_quarantine(state: StateReader, quarantine: bytes, time_ms: int) -> Quar
     lot = LOTS.get(state, series.lot)
     assert lot is not None, "every series is of a lot"
     return QuarantinedPacks(
-        quarantine=show_id("quarantine", quarantine),
+        quarantine=format_id("quarantine", quarantine),
         status=entry.finding or ("overdue" if time_ms > entry.due_ms else "open"),
         reason=entry.reason,
         member=entry.member,
@@ -84,14 +84,14 @@ def show_quarantine(state: StateReader, quarantine: bytes, time_ms: int) -> Quar
         lot=lot.lot,
         maker=lot.member,
         units=unit_count(entry.runs),
-        time=show_time_ms(entry.time_ms),
-        due=show_time_ms(entry.due_ms),
+        time=format_time_ms(entry.time_ms),
+        due=format_time_ms(entry.due_ms),
         resolver=entry.resolver,
-        resolved=None if entry.resolved_ms is None else show_time_ms(entry.resolved_ms),
+        resolved=None if entry.resolved_ms is None else format_time_ms(entry.resolved_ms),
     )
 
 
-def show_rights(state: StateReader) -> ProductRights:
+def show_product_rights(state: StateReader) -> ProductRights:
     """Show which member makes products under which company prefix, and which members are regulators."""
     # Some prefixes stand for protocol upgrades, not for companies.
     companies = [each for each in COMPANY_PREFIXES.get(state) if upgrade_of(each.prefix) is None]

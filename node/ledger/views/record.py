@@ -11,7 +11,7 @@ from caretrace.answers.record import (
 )
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.erasure_certificate import Holder, HoldersEntry
-from node.ledger.contracts.entries import RECORDS, all_names, present_name
+from node.ledger.contracts.entries import RECORDS, current_member_name, member_and_predecessors
 from node.ledger.contracts.record import (
     CORRECTION_COUNTS,
     CORRECTION_PLACES,
@@ -22,15 +22,15 @@ from node.ledger.contracts.record import (
 from node.ledger.contracts.record_state import (
     ERASURE_COUNTS,
     VERSIONS_MAX,
-    load_erasure_place,
     load_holders,
     load_kinds,
+    load_pending_erasure_at,
     load_versions,
+    members_with_revoked_copy,
     serving_members,
-    taken_back_from,
 )
 from node.ledger.contracts.signers import is_removed
-from node.ledger.views.rendering import numbered_page, show_id, show_time_ms, show_time_s
+from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, numbered_page
 
 
 def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) -> Record | None:
@@ -46,10 +46,10 @@ def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) 
     named = versions[:VERSIONS_MAX] if is_in_list and record != versions[-1] else versions
     keeping = (holder.member for holder in holders.holders if holder.destroyed_ms is None)
     return Record(
-        record=show_id("record", record),
-        patient=show_id("patient", entry.patient),
+        record=format_id("record", record),
+        patient=format_id("patient", entry.patient),
         custodian=entry.custodian,
-        present_custodian=present_name(entry.custodian, state),
+        present_custodian=current_member_name(entry.custodian, state),
         servable=holders.requested_ms is None and bool(serving_members(state, holders)),
         category=entry.category,
         categories=list(kinds.categories),
@@ -58,13 +58,13 @@ def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) 
         years=[kinds.first_year or None, kinds.last_year or None] if kinds.first_year or kinds.last_year else None,
         commitment=entry.commitment.hex(),
         height=entry.height,
-        time=show_time_ms(entry.time_ms),
+        time=format_time_ms(entry.time_ms),
         version=place + 1,
-        amends=show_id("record", versions[place - 1]) if place else None,
-        newest=show_id("record", versions[-1]),
-        versions=[show_id("record", version) for version in named],
-        holders=list(dict.fromkeys(present_name(name, state) for name in keeping)),
-        taken_back=list(taken_back_from(state, record, holders)),
+        amends=format_id("record", versions[place - 1]) if place else None,
+        newest=format_id("record", versions[-1]),
+        versions=[format_id("record", version) for version in named],
+        holders=list(dict.fromkeys(current_member_name(name, state) for name in keeping)),
+        taken_back=list(members_with_revoked_copy(state, record, holders)),
         erasure=_erasure_status(state, holders),
     )
 
@@ -81,10 +81,10 @@ def show_erasure(state: StateReader, record: bytes) -> Erasure | None:
     holders = load_holders(state, record, entry)
     missing = [holder.member for holder in holders.holders if holder.is_missing]
     return Erasure(
-        record=show_id("record", record),
-        patient=show_id("patient", entry.patient),
+        record=format_id("record", record),
+        patient=format_id("patient", entry.patient),
         status=_erasure_status(state, holders) or "not-requested",
-        requested=None if holders.requested_ms is None else show_time_ms(holders.requested_ms),
+        requested=None if holders.requested_ms is None else format_time_ms(holders.requested_ms),
         transaction=None if holders.transaction is None else holders.transaction.hex(),
         holders=[_answer(state, each) for each in holders.holders],
         missing=[member for member in missing if not is_removed(member, state)],
@@ -94,8 +94,14 @@ def show_erasure(state: StateReader, record: bytes) -> Erasure | None:
 
 def list_erasures(state: StateReader, member: str, first: int, limit: int) -> list[Erasure]:
     """List the records that a member still has to erase, from an index on, also those that it must keep for a time."""
-    places = ((number, name) for name in all_names(member, state) for number in range(ERASURE_COUNTS.get(state, name)))
-    listed = (show_erasure(state, load_erasure_place(state, *place)) for place in islice(places, first, first + limit))
+    places = (
+        (number, name)
+        for name in member_and_predecessors(member, state)
+        for number in range(ERASURE_COUNTS.get(state, name))
+    )
+    listed = (
+        show_erasure(state, load_pending_erasure_at(state, *place)) for place in islice(places, first, first + limit)
+    )
     return [shown for shown in listed if shown is not None]
 
 
@@ -108,11 +114,11 @@ def _answer(state: StateReader, holder: Holder) -> HolderAnswer:
     return HolderAnswer(
         member=holder.member,
         answer=answer,
-        destroyed=None if holder.destroyed_ms is None else show_time_ms(holder.destroyed_ms),
+        destroyed=None if holder.destroyed_ms is None else format_time_ms(holder.destroyed_ms),
         basis=holder.basis,
-        until=None if holder.until_s is None else show_time_s(holder.until_s),
+        until=None if holder.until_s is None else format_time_s(holder.until_s),
         transaction=None if holder.transaction is None else holder.transaction.hex(),
-        present_member=present_name(holder.member, state),
+        present_member=current_member_name(holder.member, state),
     )
 
 
@@ -132,16 +138,16 @@ def _shown_correction(state: StateReader, record: bytes, entry: CorrectionEntry)
     about, correction = RECORDS.get(state, record), correction_of(state, record)
     assert about is not None, "a request is about a record that exists"
     return Correction(
-        record=show_id("record", record),
+        record=format_id("record", record),
         status="corrected" if correction else "refused" if entry.refusal else "open",
-        patient=show_id("patient", about.patient),
+        patient=format_id("patient", about.patient),
         custodian=about.custodian,
         category=about.category,
-        requested_by=show_id("patient", entry.delegate or about.patient),
-        time=show_time_ms(entry.time_ms),
+        requested_by=format_id("patient", entry.delegate or about.patient),
+        time=format_time_ms(entry.time_ms),
         transaction=entry.transaction.hex(),
-        correction=show_id("record", correction),
-        refused=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+        correction=format_id("record", correction),
+        refused=None if entry.ended_ms is None else format_time_ms(entry.ended_ms),
         refusal=None if entry.refusal is None else entry.refusal.hex(),
     )
 

@@ -27,7 +27,7 @@ from node.ledger.contracts.entries import (
     RecordEntry,
 )
 from node.ledger.contracts.members import EvidenceEntry
-from node.ledger.contracts.policy import show_day
+from node.ledger.contracts.policy import format_day_number
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _LAST_S = 253_402_300_799
@@ -46,39 +46,39 @@ _LISTED = {
 _NESTED = frozenset({"participants", "permitted", "refused", "reads"})
 
 
-def show_time_ms(time_ms: int) -> str:
+def format_time_ms(time_ms: int) -> str:
     """Format a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
     moment = _EPOCH + timedelta(milliseconds=min(time_ms, _LAST_S * 1000))
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def show_time_s(time_s: int) -> str:
+def format_time_s(time_s: int) -> str:
     """Format a time in seconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
     moment = _EPOCH + timedelta(seconds=min(time_s, _LAST_S))
     return moment.isoformat().replace("+00:00", "Z")
 
 
 @overload
-def show_id(kind: str, raw: bytes) -> str: ...
+def format_id(kind: str, raw: bytes) -> str: ...
 @overload
-def show_id(kind: str, raw: bytes | None) -> str | None: ...
-def show_id(kind: str, raw: bytes | None) -> str | None:
+def format_id(kind: str, raw: bytes | None) -> str | None: ...
+def format_id(kind: str, raw: bytes | None) -> str | None:
     """Format an identifier: a DID for a person, a typed id for anything that the ledger created."""
     if raw is None:
         return None
     return encode_did(raw) if kind in _PEOPLE else _THINGS[kind].id(raw)
 
 
-def show_ground(consent: bytes | None) -> tuple[str | None, Omittable[str]]:
+def show_permit_basis(consent: bytes | None) -> tuple[str | None, Omittable[str]]:
     """Show the consent that a permit names, or the legal basis (``ground``) that it names instead."""
-    return (None, GROUNDS[consent]) if consent in GROUNDS else (show_id("consent", consent), UNSET)
+    return (None, GROUNDS[consent]) if consent in GROUNDS else (format_id("consent", consent), UNSET)
 
 
 def _show_period(period: Period) -> answers.Period:
     """Show a period of block time; an open end is None."""
     return answers.Period(
-        start=None if period.start is None else show_time_s(period.start),
-        end=None if period.end is None else show_time_s(period.end),
+        start=None if period.start is None else format_time_s(period.start),
+        end=None if period.end is None else format_time_s(period.end),
     )
 
 
@@ -97,7 +97,7 @@ def show_provision(provision: Provision) -> answers.Provision:
         categories=list(provision.categories),
         tags=[tag.hex() for tag in provision.tags],
         records=[IdKind.RECORD.id(record) for record in provision.records],
-        days=answers.Days(start=show_day(provision.days.start), end=show_day(provision.days.end)),
+        days=answers.Days(start=format_day_number(provision.days.start), end=format_day_number(provision.days.end)),
         provisions=[show_provision(child) for child in provision.provisions],
     )
 
@@ -127,18 +127,18 @@ def _fields(struct: msgspec.Struct) -> dict[str, Any]:
     for name in struct.__struct_fields__:
         value = getattr(struct, name)
         if name == "consent":
-            consent, ground = show_ground(value)
+            consent, ground = show_permit_basis(value)
             shown |= {"consent": consent} | ({"ground": ground} if ground else {})
         elif name in _PEOPLE or name in _THINGS:
-            shown[name] = show_id(name, value)
+            shown[name] = format_id(name, value)
         elif name.endswith("_ms"):
-            shown[name.removesuffix("_ms")] = show_time_ms(value)
+            shown[name.removesuffix("_ms")] = format_time_ms(value)
         elif name.endswith("_s"):
-            shown[name.removesuffix("_s")] = show_time_s(value)
+            shown[name.removesuffix("_s")] = format_time_s(value)
         elif isinstance(value, bytes):
             shown[name] = value.hex()
         elif name in _LISTED:
-            shown[name] = [show_id(_LISTED[name], each) for each in value]
+            shown[name] = [format_id(_LISTED[name], each) for each in value]
         elif name == "officers":
             shown[name] = [key.hex() for key in value]
         elif name in _NESTED:
@@ -163,12 +163,16 @@ class _WithStatus(Protocol):
 
 
 S = TypeVar("S", bound=_WithStatus)
-Keep = Callable[[bytes], bool] | None
+EntryFilter = Callable[[bytes], bool] | None
 """Tells by its id whether a list shows an entry. None shows all."""
 
 
-def chain(
-    newest: bytes | None, load: Callable[[bytes], T | None], limit: int, before: bytes | None = None, keep: Keep = None
+def walk_linked_list(
+    newest: bytes | None,
+    load: Callable[[bytes], T | None],
+    limit: int,
+    before: bytes | None = None,
+    keep: EntryFilter = None,
 ) -> Iterator[tuple[bytes, T]]:
     """Yield the entries of a list in the state, with their ids, the newest first and at most ``limit``.
 
@@ -217,7 +221,7 @@ def numbered_page(
     before: int | None,
     limit: int,
     is_open: bool,
-    keep: Keep = None,
+    keep: EntryFilter = None,
 ) -> tuple[list[S], int | None]:
     """Show a page of a subject's numbered list, and return the ``before`` of the next page; None after the last.
 

@@ -31,13 +31,13 @@ from node.ledger.contracts.study import (
     RESULTS,
     SEALED_RESULT_COUNTS,
     SEALED_RESULTS,
-    is_open,
+    is_public_participant,
+    is_study_open,
     plan_of,
     sealed_rules_by_member,
-    takes_part,
 )
 from node.ledger.contracts.study_export import EXPORTED_COUNTS
-from node.ledger.views.rendering import PAGE_LENGTH_MAX, show_id, show_time_ms, show_time_s
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms, format_time_s
 
 
 def show_study(state: StateReader, study: bytes, time_s: int, count_min: int) -> Study | None:
@@ -52,9 +52,9 @@ def _shown(state: StateReader, study: bytes, entry: StudyEntry, time_s: int, cou
     is_shown = entry.participants + sealed >= count_min
     left = next(((line.page, line.pages) for line in ENROLLING.get(state).work if line.study == study), None)
     return Study(
-        study=show_id("study", study),
+        study=format_id("study", study),
         status=_status(entry, time_s),
-        researcher=show_id("researcher", entry.researcher),
+        researcher=format_id("researcher", entry.researcher),
         member=entry.member,
         version=entry.version,
         protocol=terms.protocol.hex(),
@@ -64,18 +64,18 @@ def _shown(state: StateReader, study: bytes, entry: StudyEntry, time_s: int, cou
         diseases=list(terms.diseases),
         modifiers=[show_term(term) for term in terms.modifiers],
         categories=list(terms.categories),
-        start=show_time_s(terms.start_s),
-        end=show_time_s(terms.end_s),
-        board=show_id("board", entry.board),
-        approved=None if entry.approved_ms is None else show_time_ms(entry.approved_ms),
-        stopped=None if entry.stopped_ms is None else show_time_ms(entry.stopped_ms),
+        start=format_time_s(terms.start_s),
+        end=format_time_s(terms.end_s),
+        board=format_id("board", entry.board),
+        approved=None if entry.approved_ms is None else format_time_ms(entry.approved_ms),
+        stopped=None if entry.stopped_ms is None else format_time_ms(entry.stopped_ms),
         participants=entry.participants + sealed if is_shown else None,
         participants_below=None if is_shown else count_min,
         participants_estimated=bool(sealed_rules_by_member(state)),
         exported=EXPORTED_COUNTS.get(state, study, entry.version),
         enrolling=None if left is None else EnrolmentProgress(pages_done=left[0], pages=left[1]),
         height=entry.height,
-        time=show_time_ms(entry.time_ms),
+        time=format_time_ms(entry.time_ms),
     )
 
 
@@ -108,9 +108,9 @@ def _entry(state: StateReader, study: bytes) -> StudyEntry:
     return entry
 
 
-def list_boards(state: StateReader) -> list[str]:
+def list_ethics_boards(state: StateReader) -> list[str]:
     """List the appointed ethics boards, by DID."""
-    return [show_id("board", board) for board in ETHICS_BOARDS.get(state)]
+    return [format_id("board", board) for board in ETHICS_BOARDS.get(state)]
 
 
 def show_research_of(state: StateReader, patient: bytes, time_s: int) -> PatientResearch:
@@ -126,19 +126,19 @@ def show_research_of(state: StateReader, patient: bytes, time_s: int) -> Patient
             modifiers=[show_term(term) for term in stated.modifiers],
             categories=list(stated.categories),
             members=list(stated.members),
-            researchers=[show_id("researcher", researcher) for researcher in stated.researchers],
-            studies=[show_id("study", study) for study in stated.studies],
-            until=None if stated.until_s is None else show_time_s(stated.until_s),
-            time=show_time_ms(entry.time_ms),
-            ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+            researchers=[format_id("researcher", researcher) for researcher in stated.researchers],
+            studies=[format_id("study", study) for study in stated.studies],
+            until=None if stated.until_s is None else format_time_s(stated.until_s),
+            time=format_time_ms(entry.time_ms),
+            ended=None if entry.ended_ms is None else format_time_ms(entry.ended_ms),
         )
     studies = [
         show_participation(state, line.study, patient)
         for line in OPEN_STUDIES.get(state)
-        if is_open(_entry(state, line.study), time_s)
-        and takes_part(state, line.study, _entry(state, line.study), patient)
+        if is_study_open(_entry(state, line.study), time_s)
+        and is_public_participant(state, line.study, _entry(state, line.study), patient)
     ]
-    return PatientResearch(patient=show_id("patient", patient), rule=rule, studies=[each for each in studies if each])
+    return PatientResearch(patient=format_id("patient", patient), rule=rule, studies=[each for each in studies if each])
 
 
 def show_participation(state: StateReader, study: bytes, patient: bytes) -> Participation | None:
@@ -146,16 +146,16 @@ def show_participation(state: StateReader, study: bytes, patient: bytes) -> Part
     entry = PARTICIPANTS.get(state, study, patient)
     if entry is None:
         return None
-    takes = takes_part(state, study, _entry(state, study), patient)
+    takes = is_public_participant(state, study, _entry(state, study), patient)
     return Participation(
-        study=show_id("study", study),
-        patient=show_id("patient", patient),
+        study=format_id("study", study),
+        patient=format_id("patient", patient),
         takes_part=takes,
         version=entry.version or None,
         reason=_reason(entry.permission, entry.modifiers) if entry.version else None,
-        time=show_time_ms(entry.time_ms),
+        time=format_time_ms(entry.time_ms),
         ending=entry.ending if entry.ending or takes else "new-version",
-        ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+        ended=None if entry.ended_ms is None else format_time_ms(entry.ended_ms),
         results=show_results(state, study, patient),
     )
 
@@ -165,7 +165,7 @@ def show_results(state: StateReader, study: bytes, patient: bytes) -> StudyResul
     results = RESULTS.get(state, study, patient)
     if results is None:
         return None
-    return StudyResult(sha256=results.digest.hex(), pointer=results.pointer.hex(), time=show_time_ms(results.time_ms))
+    return StudyResult(sha256=results.digest.hex(), pointer=results.pointer.hex(), time=format_time_ms(results.time_ms))
 
 
 def list_sealed_results(state: StateReader, study: bytes, before: int | None) -> StudyResultPage:
@@ -175,7 +175,7 @@ def list_sealed_results(state: StateReader, study: bytes, before: int | None) ->
     start = max(0, end - PAGE_LENGTH_MAX)
     entries = filter(None, (SEALED_RESULTS.get(state, study, number) for number in reversed(range(start, end))))
     shown = [
-        StudyResult(sha256=each.digest.hex(), pointer=pointer.hex(), time=show_time_ms(each.time_ms))
+        StudyResult(sha256=each.digest.hex(), pointer=pointer.hex(), time=format_time_ms(each.time_ms))
         for each in entries
         for pointer in each.pointers
     ]
@@ -186,10 +186,10 @@ def _reason(permission: str, modifiers: tuple[str, ...]) -> ResearchTerms:
     return ResearchTerms(permission=show_term(permission), modifiers=[show_term(term) for term in modifiers])
 
 
-def add_research(line: TrailLine, event: Event, subject: bytes) -> None:
+def add_study_fields(line: TrailLine, event: Event, subject: bytes) -> None:
     """Add the study to an entry of a trail, and why its subject was enrolled, without other patients."""
     if (study := getattr(event, "study", None)) is not None:
-        line.study = show_id("study", study)
+        line.study = format_id("study", study)
     if isinstance(event, StudyEnrolled):
         line.version = event.version
         if own := next((each for each in event.participants if each.patient == subject), None):
@@ -198,6 +198,6 @@ def add_research(line: TrailLine, event: Event, subject: bytes) -> None:
         line.detail = EXPORT_DETAIL
     if isinstance(event, ResearchRuleSet):
         line.reason = _reason(event.permission, event.modifiers)
-        line.joined = [show_id("study", each) for each in event.joined]
+        line.joined = [format_id("study", each) for each in event.joined]
     if (left := getattr(event, "left", None)) is not None:
-        line.left = [show_id("study", each) for each in left]
+        line.left = [format_id("study", each) for each in left]

@@ -53,14 +53,20 @@ from node.ledger.contracts.entries import (
     RECORDS,
     STUDIES,
     Patient,
-    all_names,
     former_hospitals,
     load_member,
+    member_and_predecessors,
 )
 from node.ledger.contracts.people import CLAIMS
-from node.ledger.contracts.signers import DELEGATES, is_unclaimed, load_signing_keys, load_speaker, may_act
-from node.ledger.views.rendering import show_events, show_ground, show_id, show_time_ms, show_time_s
-from node.ledger.views.study import add_research
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    is_unclaimed,
+    load_key_owner,
+    load_signing_keys,
+    may_act_for_patient,
+)
+from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, show_events, show_permit_basis
+from node.ledger.views.study import add_study_fields
 
 # --- Transactions and trails ------------------------------------------------------------------------------------------
 # A read is one entry: who requested it, and whether the record was served after the permit. A permit that was not
@@ -88,7 +94,7 @@ class LedgerReader(Protocol):
         ...
 
     def check_history(self) -> None:
-        """Raise ``HistoryError`` unless all blocks are stored."""
+        """Raise ``HistoryIncompleteError`` unless all blocks are stored."""
         ...
 
     def header(self, height: int) -> Header:
@@ -128,7 +134,7 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
         height=height,
         index=index,
         status=outcome.code,
-        time=show_time_ms(ledger.header(height).time_ms),
+        time=format_time_ms(ledger.header(height).time_ms),
         method=_transaction(ledger, height, index).body.method,
         events=show_events(outcome),
     )
@@ -137,16 +143,16 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
     return shown
 
 
-def audit(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
+def audit_trail(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
     """Yield the audit trail of a person (by DID) or an object (by id), or the ``part`` that ``trail_outcomes`` finds.
 
     Fields as in docs/spec/contracts/audit.md.
     """
-    for found in outcomes_of(ledger, subject, head_height, **part):
+    for found in trail_outcomes(ledger, subject, head_height, **part):
         yield from show_outcome(ledger, *found, subject)
 
 
-def outcomes_of(
+def trail_outcomes(
     ledger: LedgerReader,
     subject: bytes,
     head_height: int,
@@ -175,7 +181,7 @@ def outcomes_of(
             yield height, index, header.time_ms, outcome
 
 
-def show_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberRemoval:
+def show_member_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberRemoval:
     """Show when a member was removed from the network, and by which transaction."""
     entry = load_member(ledger.state, member)
     retired = MEMBER_KEYS.get(ledger.state, entry.node_key)
@@ -184,7 +190,7 @@ def show_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberR
     for height, index in ledger.trail(entry.organisation_key, from_height=start):
         outcome = ledger.outcome(height, index)
         if any(isinstance(event, MemberChanged) and not event.roles for event in outcome.events):
-            time = show_time_ms(ledger.header(height).time_ms)
+            time = format_time_ms(ledger.header(height).time_ms)
             return MemberRemoval(height=height, time=time, transaction=outcome.id.hex())
     raise AssertionError("its organisation's trail says so")
 
@@ -193,7 +199,7 @@ def _first_height(ledger: LedgerReader, head_height: int, from_ms: int, after: i
     """Return the lowest height above ``after`` whose block time is not before ``from_ms``.
 
     Raises:
-        HistoryError: blocks in this period may be missing here.
+        HistoryIncompleteError: blocks in this period may be missing here.
     """
     lowest = ledger.history_from if ledger.history_from > 1 else 0
     heights = range(lowest, head_height + 1)
@@ -260,30 +266,30 @@ def _show_entry(
     record = getattr(event, "record", None)
     entry = None if record is None else RECORDS.get(ledger.state, record)
     act = _done(ledger, event, height, index) if is_ok and event.action else _tried(ledger, height, index)
-    consent, ground = show_ground(getattr(event, "consent", None))
+    consent, ground = show_permit_basis(getattr(event, "consent", None))
     line = TrailLine(
-        time=show_time_ms(time_ms),
+        time=format_time_ms(time_ms),
         height=height,
         transaction=outcome.id.hex(),
         actor=act.actor,
         member=act.member,
         action=act.action,
-        for_=show_id("patient", act.patient) or UNSET,
-        patient=show_id("patient", getattr(event, "patient", None)),
-        record=show_id("record", record),
+        for_=format_id("patient", act.patient) or UNSET,
+        patient=format_id("patient", getattr(event, "patient", None)),
+        record=format_id("record", record),
         category=None if entry is None else entry.category,
         custodian=None if entry is None else entry.custodian,
         purpose=getattr(event, "purpose", None),
-        consent=consent or show_id("exclusion", getattr(event, "exclusion", None)),
+        consent=consent or format_id("exclusion", getattr(event, "exclusion", None)),
         ground=ground,
         outcome="ok" if is_ok else "refused",
         code=outcome.code,
-        proposal=show_id("proposal", getattr(event, "proposal", None)) or UNSET,
+        proposal=format_id("proposal", getattr(event, "proposal", None)) or UNSET,
     )
     _add_emergency(line, ledger.state, event)
     if isinstance(event, AccessPermitted):
         _add_serving(line, ledger, event)
-    add_research(line, event, subject)
+    add_study_fields(line, event, subject)
     _add_details(line, ledger.state, event)
     if isinstance(event, DelegationMade | GuardianAppointed):
         _add_delegation(line, event)
@@ -322,7 +328,7 @@ def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
     body, method = transaction.body, transaction.method
     if method.by_member:
         return _Act(body.payer, body.payer, method.action)
-    did, _ = load_speaker(ledger.state, body.signers[0]) or (body.signers[0], None)
+    did, _ = load_key_owner(ledger.state, body.signers[0]) or (body.signers[0], None)
     return _Act(encode_did(did), body.payer, method.action)
 
 
@@ -330,7 +336,7 @@ def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted) 
     """Add whether, when and by which transaction a permitted read was served."""
     access = ACCESSES.get(ledger.state, event.access)
     assert access is not None, "the state has every permit"
-    line.access, line.until = show_id("access", event.access), show_time_ms(access.until_ms)
+    line.access, line.until = format_id("access", event.access), format_time_ms(access.until_ms)
     line.served = access.served_height is not None
     if access.served_height is None:
         return
@@ -345,7 +351,7 @@ def _came_of_it(ledger: LedgerReader, access: bytes, from_height: int, kind: typ
     for height, index in ledger.trail(access, from_height=from_height):
         outcome = ledger.outcome(height, index)
         if outcome.code == "ok" and isinstance(single_outcomes(outcome)[0].events[0], kind):
-            return outcome.id.hex(), show_time_ms(ledger.header(height).time_ms)
+            return outcome.id.hex(), format_time_ms(ledger.header(height).time_ms)
     raise AssertionError("the trail of an access has what the state says was done")
 
 
@@ -356,30 +362,34 @@ def _add_emergency(line: TrailLine, state: StateReader, event: Event) -> None:
         if isinstance(event, EmergencyDenied):
             line.emergency, line.reason = True, event.reason
         if isinstance(event, EmergencyVouched):
-            line.practitioner, line.until = encode_did(event.practitioner), show_time_ms(event.until_ms)
+            line.practitioner, line.until = encode_did(event.practitioner), format_time_ms(event.until_ms)
         return
     case = CASES.get(state, raw)
-    line.emergency, line.case, line.reason = True, show_id("case", raw), None if case is None else case.reason
+    line.emergency, line.case, line.reason = True, format_id("case", raw), None if case is None else case.reason
     if isinstance(event, EmergencyReviewed):
         line.verdict = event.verdict
     if case is not None and isinstance(event, EmergencyOpened):
-        line.second, line.review_by = show_id("second", event.second) or UNSET, show_time_ms(case.review_by_ms)
-        line.reviewed = None if case.reviewed_ms is None else show_time_ms(case.reviewed_ms)
+        line.second, line.review_by = format_id("second", event.second) or UNSET, format_time_ms(case.review_by_ms)
+        line.reviewed = None if case.reviewed_ms is None else format_time_ms(case.reviewed_ms)
 
 
 def _add_delegation(line: TrailLine, event: DelegationMade | GuardianAppointed) -> None:
     """Add who may now act for a patient, in what, until when, and which members attested a guardian."""
-    line.delegate, line.scopes, line.until = encode_did(event.delegate), list(event.scopes), show_time_s(event.until_s)
+    line.delegate, line.scopes, line.until = (
+        encode_did(event.delegate),
+        list(event.scopes),
+        format_time_s(event.until_s),
+    )
     line.attested_by = [event.other_member, event.member] if isinstance(event, GuardianAppointed) else []
 
 
 def _add_request(line: TrailLine, told: tuple[Event, ...]) -> None:
     """Add the request for a consent that was made or answered."""
     request = next((each.request for each in told if isinstance(each, RequestEvent)), None)
-    line.request = show_id("request", request) or UNSET
+    line.request = format_id("request", request) or UNSET
     if isinstance(event := told[0], ConsentRequested):
         line.categories = list(event.categories)
-        line.until, line.ends = show_time_s(event.until_s), show_time_ms(event.ends_ms)
+        line.until, line.ends = format_time_s(event.until_s), format_time_ms(event.ends_ms)
 
 
 def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
@@ -388,17 +398,17 @@ def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
         case RecordAmended():
             before, after = (RECORDS.get(state, record) for record in (event.amends, event.record))
             removed = {*before.tags} - {*after.tags} if before and after else ()
-            line.amends, line.labels_removed = show_id("record", event.amends), len(removed) or UNSET
+            line.amends, line.labels_removed = format_id("record", event.amends), len(removed) or UNSET
         case RecordAddedAgain():
-            line.repeats = show_id("record", event.repeats)
+            line.repeats = format_id("record", event.repeats)
         case RecordRetained():
-            line.basis, line.until = event.basis, show_time_s(event.until_s)
+            line.basis, line.until = event.basis, format_time_s(event.until_s)
         case CopyTakenBack() | LabelsReleased() | PatientMoved():
             line.other_member = event.other_member
         case PractitionerFollowed():
             line.practitioner, line.other_member = encode_did(event.practitioner), event.other_member
         case TreatmentDeclared():
-            line.reason, line.start, line.until = event.reason, show_time_s(event.start_s), show_time_s(event.end_s)
+            line.reason, line.start, line.until = event.reason, format_time_s(event.start_s), format_time_s(event.end_s)
         case PatientRegistered() if is_unclaimed(state, event.patient) or CLAIMS.get(state, event.patient):
             line.without_key = True
         case KeyRotated() if CLAIMS.get(state, event.person) == line.height:
@@ -436,7 +446,7 @@ _TABLES: dict[str, Any] = {"access": ACCESSES, "request": REQUESTS, "team": CARE
 
 
 @dataclass(frozen=True, slots=True)
-class Viewer:
+class LedgerViewer:
     """Somebody who reads the ledger on behalf of a member. ``people`` are those whose keys the viewer also holds."""
 
     member: str
@@ -453,14 +463,18 @@ class Viewer:
         return all(self._is_among(ledger.state, _of_line(ledger, height, index, each)) for each in singles)
 
     def _is_among(self, state: StateReader, parties: Parties) -> bool:
-        own = (*all_names(self.member, state), EVERY_MEMBER)
+        own = (*member_and_predecessors(self.member, state), EVERY_MEMBER)
         return any(party in own if isinstance(party, str) else self._acts_for(state, party) for party in parties)
 
     def _acts_for(self, state: StateReader, did: bytes) -> bool:
         if did in self.people:
             return True
         delegates = self.people.intersection(DELEGATES.get(state, did)) if self.people else ()
-        return any(may_act(state, did, each, scope, self.time_s) for each in delegates for scope in ("read", "consent"))
+        return any(
+            may_act_for_patient(state, did, each, scope, self.time_s)
+            for each in delegates
+            for scope in ("read", "consent")
+        )
 
 
 def _parties_of(state: StateReader, kind: str, raw: bytes) -> Parties:
@@ -539,11 +553,13 @@ def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) ->
         # Only the transaction says who made this transaction.
         body = _transaction(ledger, height, index).body
         yield body.payer
-        if speaker := load_speaker(state, body.signers[0]):
+        if speaker := load_key_owner(state, body.signers[0]):
             yield from _of_people(state, speaker[:1])
 
 
-def seen_parts(viewer: Viewer | None, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> list[Outcome]:
+def visible_outcomes(
+    viewer: LedgerViewer | None, ledger: LedgerReader, height: int, index: int, outcome: Outcome
+) -> list[Outcome]:
     """Return an outcome if the viewer may see all of it. Else return its parts about the records that they may see."""
     if viewer is None or viewer.sees_outcome(ledger, height, index, outcome):
         return [outcome]
@@ -551,8 +567,8 @@ def seen_parts(viewer: Viewer | None, ledger: LedgerReader, height: int, index: 
     return [each for each in singles if each is not outcome and viewer.sees_outcome(ledger, height, index, each)]
 
 
-def audit_for(
-    viewer: Viewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
+def audit_trail_for_viewer(
+    viewer: LedgerViewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
 ) -> Iterator[tuple[int, TrailLine | None]]:
     """Yield the entries of a trail with their heights, as ``audit_trail`` finds them. Without a viewer, yield all.
 
@@ -561,8 +577,8 @@ def audit_for(
     """
     if viewer is not None and viewer.sees(ledger.state, "person", subject):
         viewer = None
-    for height, index, time_ms, outcome in outcomes_of(ledger, subject, head_height, **part):
-        seen = seen_parts(viewer, ledger, height, index, outcome)
+    for height, index, time_ms, outcome in trail_outcomes(ledger, subject, head_height, **part):
+        seen = visible_outcomes(viewer, ledger, height, index, outcome)
         if not seen:
             yield HIDDEN
         for each in seen:
@@ -573,7 +589,7 @@ def audit_for(
 # The ledger has no index for this: it would cost every transaction a write, and officers look at a few days only.
 
 
-def audit_network(
+def network_audit_trail(
     ledger: LedgerReader,
     head_height: int,
     *,
@@ -582,7 +598,7 @@ def audit_network(
     after: int = 0,
     member: str | None = None,
     is_newest_first: bool = False,
-    viewer: Viewer | None = None,
+    viewer: LedgerViewer | None = None,
 ) -> Iterator[tuple[int, TrailLine | None]]:
     """Yield the height of every outcome between two block times, oldest first, with its entry of the trail.
 
@@ -591,14 +607,14 @@ def audit_network(
 
     An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists.
     """
-    names = set() if member is None else set(all_names(member, ledger.state))
+    names = set() if member is None else set(member_and_predecessors(member, ledger.state))
     heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
     for height in reversed(heights) if is_newest_first else heights:
         time_ms = ledger.header(height).time_ms
         outcomes = list(enumerate(ledger.outcomes(height)))
         for index, encoded in reversed(outcomes) if is_newest_first else outcomes:
             outcome = OUTCOME.decode(encoded)
-            seen = seen_parts(viewer, ledger, height, index, outcome)
+            seen = visible_outcomes(viewer, ledger, height, index, outcome)
             lines = [line for part in seen for line in show_outcome(ledger, height, index, time_ms, part)]
             if not lines:
                 yield height, None

@@ -3,25 +3,25 @@
 from caretrace.answers.treatment import Treatment
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import DeclareTreatment
-from node.ledger.contracts.access_decisions import standing_consents
-from node.ledger.contracts.entries import MEMBER_NAMES, all_names
+from node.ledger.contracts.access_decisions import applicable_consents
+from node.ledger.contracts.entries import MEMBER_NAMES, member_and_predecessors
 from node.ledger.contracts.policy import (
-    Request,
-    difference,
+    PolicyRequest,
+    first_mismatch,
 )
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_treatment
-from node.ledger.views.rendering import show_id, show_time_s
+from node.ledger.views.rendering import format_id, format_time_s
 
 
 def show_treatment(patient: bytes, member: str, entry: TreatmentEntry | DeclareTreatment, time_s: int) -> Treatment:
     """Show a treatment that has not ended."""
     return Treatment(
-        patient=show_id("patient", patient),
+        patient=format_id("patient", patient),
         member=member,
         status="pending" if time_s < entry.start_s else "active",
         reason=entry.reason,
-        start=show_time_s(entry.start_s),
-        end=show_time_s(entry.end_s),
+        start=format_time_s(entry.start_s),
+        end=format_time_s(entry.end_s),
     )
 
 
@@ -32,7 +32,7 @@ def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: s
     """
     shown = []
     members = (only_for,) if only_for else MEMBER_NAMES.get(state)
-    for member in (name for each in members for name in all_names(each, state)):
+    for member in (name for each in members for name in member_and_predecessors(each, state)):
         if entry := load_treatment(state, patient, member, time_s):
             moments = (max(time_s, entry.start_s), entry.end_s)
             shown.append(show_treatment(patient, member, entry, time_s))
@@ -43,10 +43,12 @@ def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: s
 
 def _is_excluded(state: StateReader, patient: bytes, member: str, moments: tuple[int, int]) -> bool:
     """Tell whether one exclusion without exceptions forbids everybody at a member everything, at both times."""
-    first, last = (Request.of_member(member, action="read", purpose=TREATMENT_PURPOSE, time_s=each) for each in moments)
+    first, last = (
+        PolicyRequest.of_member(member, action="read", purpose=TREATMENT_PURPOSE, time_s=each) for each in moments
+    )
     return any(
         entry.is_exclusion
         and not entry.provision.provisions
-        and not (difference(entry.provision, first) or difference(entry.provision, last))
-        for _, entry in standing_consents(state, patient, first)
+        and not (first_mismatch(entry.provision, first) or first_mismatch(entry.provision, last))
+        for _, entry in applicable_consents(state, patient, first)
     )

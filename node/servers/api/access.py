@@ -26,46 +26,46 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import decode_transaction
-from node.hospital.member.custodian import Chunk, WithheldError
+from node.hospital.member.custodian import CiphertextChunk, WithheldError
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.read_messages import OpenedRead, ReleasedKeys
-from node.hospital.services import Services, made_by
-from node.ledger.contracts.entries import CUSTODIANS, RECORDS, present_name
+from node.hospital.services import NodeServices, find_creating_transaction
+from node.ledger.contracts.entries import CUSTODIANS, RECORDS, current_member_name
 from node.ledger.views.access import SAME, show_access
-from node.ledger.views.access import Accesses as Lines
-from node.ledger.views.rendering import show_id, show_time_ms
-from node.ledger.views.trail import audit_for
+from node.ledger.views.access import AccessHistory as Lines
+from node.ledger.views.rendering import format_id, format_time_ms
+from node.ledger.views.trail import audit_trail_for_viewer
 from node.servers.api import authorization
-from node.servers.api.authorization import asker, not_yours
-from node.servers.api.delegates import is_hidden_thing, trail_viewer, withheld
-from node.servers.api.ledger import Transactions, all_refused
+from node.servers.api.authorization import caller_did, not_yours_error
+from node.servers.api.delegates import is_object_hidden, trail_viewer, withheld_error
+from node.servers.api.ledger import TransactionRoutes, rejection_to_problem
 from node.servers.api.responses import (
     OCTETS,
     RETRY_AFTER_S,
     AccessId,
-    Content,
-    CutShortError,
     ProblemError,
     QueryDid,
     Refusal,
+    ResponseSpec,
     StreamedResponse,
+    TruncatedResponseError,
     Write,
-    hint_of,
-    not_found,
-    person,
+    hint_for_code,
+    message_for_code,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
     read_body,
-    typed,
-    words_of,
 )
 from node.servers.api.routes import (
     OFFICER,
     OPTIONAL,
     PACKED,
     Reveals,
-    filtered,
+    filtered_view,
     route,
 )
-from node.servers.api.trail import After, AskedPeriod, NameCache, named, take_turns
+from node.servers.api.trail import ActorNameCache, After, RequestedPeriod, add_actor_names, yield_periodically
 
 log = logging.getLogger("caretrace.http")
 
@@ -83,10 +83,10 @@ LINES_MAX = 50_000
 Limit = Annotated[int, Query(ge=1, le=LINES_MAX, description="number of audit trail entries after which a page ends")]
 
 
-class Accesses:
+class AccessListRoutes:
     """The routes about requests to read records. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -96,12 +96,12 @@ class Accesses:
         reveals=Reveals.TRAIL,
         people=authorization.owner_of_trail,
         offices=[OFFICER],
-        view=filtered("patient", "practitioner"),
+        view=filtered_view("patient", "practitioner"),
     )
     async def accesses(
         self,
         request: Request,
-        period: AskedPeriod,
+        period: RequestedPeriod,
         patient: QueryDid = "",
         practitioner: QueryDid = "",
         fold: Fold = True,
@@ -115,14 +115,16 @@ class Accesses:
         """
         if bool(patient) is bool(practitioner):
             raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
-        subject = person(patient or practitioner, "patient" if patient else "practitioner")
+        subject = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
         head, unreachable = self._ledger.head.header, self._unreachable()
         lines = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
         viewer = await trail_viewer(request, self._services, subject)
         part = {"from_ms": period.from_ms, "until_ms": period.until_ms, "after": after}
         count, last, following, others = 0, 0, None, also.split(",")
-        for number, (height, entry) in enumerate(audit_for(viewer, self._ledger, subject, head.height, **part)):
-            await take_turns(number)
+        for number, (height, entry) in enumerate(
+            audit_trail_for_viewer(viewer, self._ledger, subject, head.height, **part)
+        ):
+            await yield_periodically(number)
             if entry is None:
                 continue
             if count >= limit and height > last:
@@ -133,10 +135,10 @@ class Accesses:
         state = self._ledger.state
         custodians = [
             CustodianReach(member=name, unreachable_since=unreachable.get(name))
-            for name in dict.fromkeys(present_name(each, state) for each in CUSTODIANS.get(state, subject))
+            for name in dict.fromkeys(current_member_name(each, state) for each in CUSTODIANS.get(state, subject))
             if viewer is None or name == viewer.member
         ]
-        names, folded_by = NameCache(self._services), list(SAME) if fold else []
+        names, folded_by = ActorNameCache(self._services), list(SAME) if fold else []
         for line in lines.lines:
             names.add(line)
         return AccessPage(
@@ -146,14 +148,19 @@ class Accesses:
     @route(operations.PERMIT.name, reveals=Reveals.TRAIL, people=authorization.parties_of_access)
     async def access(self, request: Request, access: AccessId) -> AccessPermit:
         """One permit and its result."""
-        if await is_hidden_thing(request, self._services, IdKind.ACCESS, typed(IdKind.ACCESS, access, "access")):
-            raise withheld()
-        raw, time_ms = typed(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
+        if await is_object_hidden(
+            request, self._services, IdKind.ACCESS, parse_id_param(IdKind.ACCESS, access, "access")
+        ):
+            raise withheld_error()
+        raw, time_ms = parse_id_param(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
         shown = show_access(self._ledger.state, raw, time_ms, self._unreachable())
         if shown is None:
-            raise not_found("permit", "access.not_found")
-        shown.actor, shown.transaction = shown.requester, await made_by(self._services, raw, shown.height)
-        return named(self._services, shown, shown.requester, shown.member)
+            raise not_found_error("permit", "access.not_found")
+        shown.actor, shown.transaction = (
+            shown.requester,
+            await find_creating_transaction(self._services, raw, shown.height),
+        )
+        return add_actor_names(self._services, shown, shown.requester, shown.member)
 
     def _unreachable(self) -> dict[str, str]:
         """Return the members that this node cannot reach, and since when."""
@@ -174,8 +181,8 @@ _STATUSES = {
 _FROM = re.compile(r"\Abytes=([0-9]{1,18})-\Z")
 
 Contents = Annotated[bool, Query(description="also the ciphertexts, at most 1 MiB together")]
-Ciphertext = Annotated[Response, Content(OCTETS, "The encrypted record, or its rest after a Range header.")]
-Rest = Annotated[str, Header(alias="range", max_length=64, description="bytes=N- for what follows the first N")]
+Ciphertext = Annotated[Response, ResponseSpec(OCTETS, "The encrypted record, or its rest after a Range header.")]
+RangeHeader = Annotated[str, Header(alias="range", max_length=64, description="bytes=N- for what follows the first N")]
 
 
 class KeyQuestion(msgspec.Struct):
@@ -184,13 +191,13 @@ class KeyQuestion(msgspec.Struct):
     builds_view: bool = False
 
 
-class Readings:
+class RecordReadRoutes:
     """The routes that fetch keys and contents from custodians: of one record, or of several with one permit."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._transactions = Transactions(services)
+        self._transactions = TransactionRoutes(services)
 
     @route(
         operations.RECORD_KEY.name,
@@ -203,11 +210,11 @@ class Readings:
 
         A custodian of 0.5.0 also gives a study the key. The node passes that on only for `{"builds_view": true}`.
         """
-        raw, asked = typed(IdKind.ACCESS, access, "access"), await read_body(request, KeyQuestion)
+        raw, asked = parse_id_param(IdKind.ACCESS, access, "access"), await read_body(request, KeyQuestion)
         try:
             released = await self._services.reader.fetch_key(raw, builds_view=asked.builds_view)
         except (WithheldError, CustodianUnreachableError) as error:
-            raise reading_problem(error) from None
+            raise read_error_to_problem(error) from None
         return RecordKey(
             sealed_key=released.sealed_key.hex(),
             served=released.served.hex(),
@@ -219,9 +226,9 @@ class Readings:
     async def view(self, access: AccessId) -> StudyView:
         """Have the custodian serve a study's access and return the de-identified record, encrypted for the reader."""
         try:
-            released = await self._services.study_data.views.fetch(typed(IdKind.ACCESS, access, "access"))
+            released = await self._services.study_data.views.fetch(parse_id_param(IdKind.ACCESS, access, "access"))
         except (WithheldError, CustodianUnreachableError) as error:
-            raise reading_problem(error) from None
+            raise read_error_to_problem(error) from None
         return StudyView(sealed=released.sealed.hex(), served=released.served.hex(), height=released.height)
 
     @route(
@@ -230,18 +237,18 @@ class Readings:
         people=authorization.reader_of_access,
         other_statuses=[206],
     )
-    async def content(self, access: AccessId, rest: Rest = "") -> Ciphertext | Refusal:
+    async def content(self, access: AccessId, rest: RangeHeader = "") -> Ciphertext | Refusal:
         """The record's ciphertext from its custodian.
 
         A client can start at any byte, so it need not fetch anything twice.
         """
-        raw, reader = typed(IdKind.ACCESS, access, "access"), self._services.reader
+        raw, reader = parse_id_param(IdKind.ACCESS, access, "access"), self._services.reader
         asked = _FROM.match(rest)
         start = int(asked[1]) if asked else 0
         try:
             first = await reader.fetch_chunk(raw, start)
         except (WithheldError, CustodianUnreachableError) as error:
-            raise reading_problem(error) from None
+            raise read_error_to_problem(error) from None
         size_bytes = first.size_bytes
         if asked and start >= size_bytes:
             problem = ProblemError(
@@ -253,13 +260,13 @@ class Readings:
         async def pull(write: Write) -> None:
             chunk, offset = first, start + len(first.data)
             while offset < size_bytes:
-                following: list[Chunk] = []
+                following: list[CiphertextChunk] = []
                 # Fetch the next chunk while the client receives the current one, because both wait for another machine.
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._follow, raw, offset, size_bytes, following)
                     await write(chunk.data)
                 if not following:
-                    raise CutShortError
+                    raise TruncatedResponseError
                 chunk = following[0]
                 offset += len(chunk.data)
             await write(chunk.data)
@@ -269,7 +276,7 @@ class Readings:
             headers["content-range"] = f"bytes {start}-{size_bytes - 1}/{size_bytes}"
         return StreamedResponse(pull, OCTETS, headers, 206 if asked else 200)
 
-    async def _follow(self, access: bytes, offset: int, size_bytes: int, following: list[Chunk]) -> None:
+    async def _follow(self, access: bytes, offset: int, size_bytes: int, following: list[CiphertextChunk]) -> None:
         """Append the next chunk of a record's ciphertext to ``following``, unless fetching fails."""
         try:
             chunk = await self._services.reader.fetch_chunk(access, offset)
@@ -285,7 +292,7 @@ class Readings:
         operations.READ_MANY.name,
         reveals=Reveals.CONTENT,
         people=authorization.signer_of_body,
-        view=filtered("patient", "practitioner"),
+        view=filtered_view("patient", "practitioner"),
         body=PACKED,
     )
     async def read(self, request: Request, contents: Contents = False) -> ServedReads:
@@ -297,34 +304,34 @@ class Readings:
         try:
             transaction = decode_transaction(envelope)
         except DecodeError as error:
-            raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
+            raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
         if transaction.method.name != METHOD:
             raise ProblemError(400, "request.invalid", f"this route requires an {METHOD} transaction", field="method")
         ledger, tx_id = self._services.ledger, transaction.id
         if not ledger.contains(tx_id):
             (answer,) = await self._services.submit((envelope,))
             if not isinstance(answer, bytes):
-                raise all_refused(answer)
-            await self._transactions.placed(request, tx_id, WAIT_S)
+                raise rejection_to_problem(answer)
+            await self._transactions.wait_until_committed(request, tx_id, WAIT_S)
         place = ledger.locate(tx_id)
         assert place is not None, "the ledger holds it"
         outcome = ledger.outcome(*place)
         if outcome.code != "ok":
-            said, hint = explain(outcome)[1], hint_of(outcome.code)
+            said, hint = explain(outcome)[1], hint_for_code(outcome.code)
             raise ProblemError(403, outcome.code, said, hint=hint, transaction=tx_id.hex())
         decided = outcome.events[0]
         assert isinstance(decided, ReadsDecided), "a successful read request emits ReadsDecided"
-        if asker(request) not in (None, decided.requester):
-            raise not_yours()
+        if caller_did(request) not in (None, decided.requester):
+            raise not_yours_error()
         try:
             answers = await self._services.reader.fetch_keys(decided.accesses, with_contents=contents)
         except (WithheldError, CustodianUnreachableError) as error:
-            raise reading_problem(error) from None
+            raise read_error_to_problem(error) from None
         return await self._shown(tx_id, decided, answers)
 
     async def _shown(self, tx_id: bytes, decided: ReadsDecided, answers: Iterable[ReleasedKeys]) -> ServedReads:
         records = {each.access: each.record for each in decided.permitted}
-        refused = [_refused(each.record, each.code, words_of(each.code)) for each in decided.refused]
+        refused = [_refused(each.record, each.code, message_for_code(each.code)) for each in decided.refused]
         reads: list[ServedRead] = []
         descriptions: list[str] = []
         for answer in answers:
@@ -337,24 +344,24 @@ class Readings:
         entry = RECORDS.get(self._services.ledger.state, record)
         assert entry is not None, "a permit is for an existing record"
         return ServedRead(
-            record=show_id("record", record),
-            access=show_id("access", read.access),
+            record=format_id("record", record),
+            access=format_id("access", read.access),
             sealed_key=read.sealed_key.hex(),
             served=read.served.hex(),
-            registered=await made_by(self._services, record, entry.height),
+            registered=await find_creating_transaction(self._services, record, entry.height),
             size=read.size_bytes,
             content=read.data,
         )
 
 
-def reading_problem(error: WithheldError | CustodianUnreachableError) -> ProblemError:
+def read_error_to_problem(error: WithheldError | CustodianUnreachableError) -> ProblemError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
-        detail = f"{error}; unreachable since {show_time_ms(error.since_ms)}"
+        detail = f"{error}; unreachable since {format_time_ms(error.since_ms)}"
         hint = "try again before the permit expires"
         return ProblemError(503, error.code, detail, hint=hint, retry_after_s=RETRY_AFTER_S)
-    return ProblemError(_STATUSES.get(error.code, 403), error.code, str(error), hint=hint_of(error.code))
+    return ProblemError(_STATUSES.get(error.code, 403), error.code, str(error), hint=hint_for_code(error.code))
 
 
 def _refused(record: bytes, code: str, message: str) -> RefusedRead:
-    return RefusedRead(record=show_id("record", record), code=code, message=message, hint=hint_of(code))
+    return RefusedRead(record=format_id("record", record), code=code, message=message, hint=hint_for_code(code))

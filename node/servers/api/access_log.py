@@ -32,9 +32,9 @@ from caretrace.keys.encryption import SealError, open_at_rest
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
-from node.config import LogSource
-from node.formats.analysis.identity_keys import EVERYWHERE, Address, Facts
-from node.hospital.access_log.days import zone_name
+from node.config import LogSourceSettings
+from node.formats.analysis.identity_keys import EVERYWHERE, IdentityKeys, ResourceOrigin
+from node.hospital.access_log.days import hospital_zone_name
 from node.hospital.access_log.entries import (
     ACTIONS_SEEN,
     AHEAD_MAX_MS,
@@ -46,73 +46,73 @@ from node.hospital.access_log.entries import (
     LogPage,
     ReaderNames,
     Sources,
-    entry_of,
+    to_access_item,
 )
-from node.hospital.access_log.formats import Delivery
+from node.hospital.access_log.formats import AuditFileReader
 from node.hospital.access_log.ingest import (
     BODY_BYTES_MAX,
     NUMBER_CHARS_MAX,
     QUEUED,
     UNPLACED,
+    AuditEventIngester,
     Batch,
     EventError,
-    FormError,
-    Found,
     GapReport,
-    Intake,
+    LocatedEvent,
     Messages,
     OwnersQuestion,
     QueueKey,
     Receipt,
     Report,
-    clean,
-    number_of,
-    unplaced_text,
+    UnreadableInputError,
+    format_unmatched_counts,
+    parse_patient_id,
+    sanitise_text,
 )
 from node.hospital.access_log.patient_queries import (
     PAGE_LINES_MAX,
-    LinesQuery,
+    CheckpointsQuery,
+    DisclosedEntry,
+    EntriesQuery,
+    EntriesResponse,
     LogUnavailableError,
-    MemberLines,
     ProofQuery,
-    SealsQuery,
-    ShownLine,
 )
-from node.hospital.access_log.store import END_MS, LogError
+from node.hospital.access_log.store import END_MS, AccessLogError
 from node.hospital.access_log.summary import summarize
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, former_hospitals, present_name
-from node.ledger.views.access import Accesses, with_export_named
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, current_member_name, former_hospitals
+from node.ledger.views.access import AccessHistory, with_export_action
 from node.ledger.views.delegates import DelegateViewer
-from node.ledger.views.rendering import show_time_ms
-from node.ledger.views.trail import Viewer, outcomes_of, seen_parts, show_outcome
+from node.ledger.views.rendering import format_time_ms
+from node.ledger.views.trail import LedgerViewer, show_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
-from node.servers.api.delegates import limited_caller, refuse_limited, trail_viewer
-from node.servers.api.people import links_of
+from node.servers.api.delegates import limited_caller, refuse_limited_delegate, trail_viewer
+from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     FHIR_MEDIA_TYPE,
     MSGPACK,
     OCTETS,
-    Content,
     PathDid,
     PatientDid,
     ProblemError,
-    not_found,
-    person,
+    ResponseSpec,
+    not_found_error,
+    parse_did_param,
     read_body,
 )
 from node.servers.api.routes import (
     JSON,
-    OWN_FILES,
-    Body,
+    OWN_DATA,
+    BodySpec,
     Reveals,
-    Scopes,
+    SmartScopes,
     route,
 )
-from node.servers.api.trail import AskedPeriod, NameCache, named, take_turns
+from node.servers.api.trail import ActorNameCache, RequestedPeriod, add_actor_names, yield_periodically
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.own_log")
@@ -131,13 +131,13 @@ class IdsToForget(msgspec.Struct, forbid_unknown_fields=True):
     numbers: tuple[str, ...] = ()
 
 
-_EVENTS = Body(OCTETS, BODY_BYTES_MAX, other_types=(FHIR_MEDIA_TYPE, "application/xml", "text/csv"))
+_EVENTS = BodySpec(OCTETS, BODY_BYTES_MAX, other_types=(FHIR_MEDIA_TYPE, "application/xml", "text/csv"))
 
 
-class LogIntake:
+class AccessLogIngestRoutes:
     """The routes by which the hospital's own systems and its operator add to its access log."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._log = services.own_log
@@ -145,16 +145,18 @@ class LogIntake:
     @route(
         "POST /v1/audit/events",
         reveals=Reveals.NOTHING,
-        programs=Scopes(named="system/AuditEvent.c"),
+        programs=SmartScopes(named="system/AuditEvent.c"),
         body=_EVENTS,
     )
     async def events(self, request: Request, source: Source = "") -> Receipt:
         """Add a source's events to this member's access log: FHIR AuditEvents, ATNA messages, or a table."""
         # Attack: a service client reports accesses in the name of another system.
         name = _checked_name(request.scope["login"].client if "login" in request.scope else source)
-        delivery = Delivery(BytesIO(await request.body()).read, self._services.log_sources.get(name, LogSource()))
+        delivery = AuditFileReader(
+            BytesIO(await request.body()).read, self._services.log_sources.get(name, LogSourceSettings())
+        )
 
-        def take() -> Intake:
+        def take() -> AuditEventIngester:
             events = list(delivery)
             return self._take(name, events, is_atomic=delivery.bundle_type == "transaction")
 
@@ -178,9 +180,9 @@ class LogIntake:
         report = await read_body(request, GapReport)
         all_clients = [name for name, each in self._services.log_sources.items() if each.client]
         sources, gap = [self._source_of(report.names)] if report.names else all_clients, report.gap
-        await _storing(lambda: self._log.note_gap(sources, gap))
+        await _storing(lambda: self._log.record_gap(sources, gap))
         for name in sources:
-            times = show_time_ms(gap.from_ms), show_time_ms(gap.to_ms)
+            times = format_time_ms(gap.from_ms), format_time_ms(gap.to_ms)
             log.warning(
                 "the access log may be missing events from %s between %s and %s: %s",
                 name,
@@ -195,7 +197,7 @@ class LogIntake:
         for name, each in self._services.log_sources.items():
             if each.client and each.client.casefold() in names:
                 return name
-        detail = f"no source in log_sources has the client {clean(' or '.join(client))}"
+        detail = f"no source in log_sources has the client {sanitise_text(' or '.join(client))}"
         raise ProblemError(403, "log.unknown_client", detail, hint="add it to config.toml, and restart the node")
 
     def _opened(self, sealed: bytes) -> bytes | None:
@@ -209,25 +211,27 @@ class LogIntake:
         """The member's public ``key`` (base64). The gateway encrypts queued ATNA messages (``sealed``) for it."""
         return QueueKey(self._services.custodian.encryption_key)
 
-    def _take(self, name: str, events: Sequence[Found], *, is_atomic: bool = False) -> Intake:
+    def _take(self, name: str, events: Sequence[LocatedEvent], *, is_atomic: bool = False) -> AuditEventIngester:
         """Store events. If they are atomic and one is refused, none is stored."""
         now_ms = self._services.wall_ms
-        intake = Intake(name, lambda accesses: [False] * len(accesses), now_ms)
-        intake.take(events if is_atomic else ())
+        intake = AuditEventIngester(name, lambda accesses: [False] * len(accesses), now_ms)
+        intake.ingest(events if is_atomic else ())
         if intake.report.refused:
             intake.report.repeated = 0
         else:
             owners = partial(self._owners, name)
-            intake = Intake(name, lambda some: self._log.take(some, now_ms()), now_ms, owners, keeps_results=True)
-            intake.take(events)
+            intake = AuditEventIngester(
+                name, lambda some: self._log.ingest(some, now_ms()), now_ms, owners, keeps_results=True
+            )
+            intake.ingest(events)
         reasons = [f"{each.element}: {each.reason}" for each in intake.report.refusals]
         if reasons:
             log.warning("%d events of %s were refused: %s", intake.report.refused, name, "; ".join(reasons))
-            self._log.note_refused(name, intake.report.refused, reasons[-1], now_ms())
+            self._log.record_rejected(name, intake.report.refused, reasons[-1], now_ms())
         if unplaced := sum(intake.report.unplaced.values()):
-            reason = f"{UNPLACED} ({unplaced_text(intake.report)})"
+            reason = f"{UNPLACED} ({format_unmatched_counts(intake.report)})"
             log.warning("%d events from %s produced no log entry: %s", unplaced, name, reason)
-            self._log.note_refused(name, unplaced, reason, now_ms())
+            self._log.record_rejected(name, unplaced, reason, now_ms())
         return intake
 
     @route("POST /v1/audit/owners", reveals=Reveals.IDENTITY, body=JSON.of(OwnersQuestion).up_to(BODY_BYTES_MAX))
@@ -248,12 +252,14 @@ class LogIntake:
         neither do those of an import that named no system.
         """
         *stated, kind, id_ = reference.split("/") if "/" in reference else ("", reference)
-        own_server = self._services.log_sources.get(source, LogSource()).server.rstrip("/")
+        own_server = self._services.log_sources.get(source, LogSourceSettings()).server.rstrip("/")
         server, known = "/".join(stated) or own_server, self._services.known
         name = known.data_keys.digest(f"{kind}/{id_}")
-        addresses = [Address(name, EVERYWHERE), Address(name, server, source)]
-        addresses += [Address(name, "", source)] if server == own_server else []
-        records = {record for each in addresses for record in known.elsewhere(Facts(content="", address=each))}
+        addresses = [ResourceOrigin(name, EVERYWHERE), ResourceOrigin(name, server, source)]
+        addresses += [ResourceOrigin(name, "", source)] if server == own_server else []
+        records = {
+            record for each in addresses for record in known.find_in_all_charts(IdentityKeys(content="", address=each))
+        }
         entries = (RECORDS.get(self._services.ledger.state, record) for record in records)
         patients = {entry.patient for entry in entries if entry}
         return patients.pop() if len(patients) == 1 else None
@@ -265,16 +271,16 @@ class LogIntake:
 
         def store() -> StoredLines:
             _check_accesses(accesses := batch.accesses, now_ms)
-            file = batch.file and replace(batch.file, name=clean(batch.file.name))
-            new = self._log.compare(accesses, file) if batch.dry_run else self._log.take(accesses, now_ms, file)
-            return StoredLines(new=new, shortened=self._log.shortened([each.patient for each in accesses]))
+            file = batch.file and replace(batch.file, name=sanitise_text(batch.file.name))
+            new = self._log.compare(accesses, file) if batch.dry_run else self._log.ingest(accesses, now_ms, file)
+            return StoredLines(new=new, shortened=self._log.find_mangled_mrns([each.patient for each in accesses]))
 
         return await _storing(store)
 
     @route("GET /v1/audit/sources", reveals=Reveals.NETWORK)
     async def sources(self) -> Sources:
         """When each source of the access log last delivered, its refused events, and its newest ``gaps``."""
-        return Sources(await _storing(self._log.sources), zone_name(self._services.log_sources))
+        return Sources(await _storing(self._log.sources), hospital_zone_name(self._services.log_sources))
 
     @route("POST /v1/audit/forget", reveals=Reveals.IDENTITY, body=JSON.of(IdsToForget))
     async def forget(self, request: Request) -> ForgottenIds:
@@ -282,15 +288,16 @@ class LogIntake:
         asked = await read_body(request, IdsToForget)
         try:
             ids = [
-                number_of(f"Patient/{each[1:]}" if each[:1] == "|" else each, LogSource(), "") for each in asked.numbers
+                parse_patient_id(f"Patient/{each[1:]}" if each[:1] == "|" else each, LogSourceSettings(), "")
+                for each in asked.numbers
             ]
         except EventError:
             raise ProblemError(400, "request.invalid", "write SYSTEM|VALUE or Patient/ID", field="numbers") from None
-        did = person(asked.patient, "patient") if asked.patient else b""
-        own = await in_thread(self._services.patient_numbers.numbers_of, did) if did else []
+        did = parse_did_param(asked.patient, "patient") if asked.patient else b""
+        own = await in_thread(self._services.patient_numbers.mrns_of, did) if did else []
         try:
             done = await self._services.forgetting.forget("log", did, ids + own)
-        except LogError as error:
+        except AccessLogError as error:
             raise _unusable(error, "fix the cause; the node then finishes this request automatically") from None
         log.warning("the access log has forgotten %d ids of a patient, at the operator's request", done.found)
         ids += [encode_did(did), *own] if did else []
@@ -301,20 +308,20 @@ async def _storing(work: Callable[[], T]) -> T:
     """Use the log in a thread. If its disk fails, the sender is told to send again."""
     try:
         return await in_thread(work)
-    except FormError as error:
+    except UnreadableInputError as error:
         detail = f"the body cannot be read: {error}. Nothing was stored"
         raise ProblemError(400, error.code, detail, hint=error.hint) from None
-    except LogError as error:
+    except AccessLogError as error:
         raise _unusable(error, "send the same events again later") from None
 
 
-def _unusable(error: LogError, hint: str) -> ProblemError:
+def _unusable(error: AccessLogError, hint: str) -> ProblemError:
     log.error("%s", error)
     detail = "this node cannot use its access log; its disk may be full"
     return ProblemError(503, error.code, detail, hint=hint, retry_after_s=DISK_AGAIN_S)
 
 
-def _events_in(messages: Iterable[bytes | None], source: LogSource) -> Iterator[Found]:
+def _events_in(messages: Iterable[bytes | None], source: LogSourceSettings) -> Iterator[LocatedEvent]:
     for message in messages:
         if message is None:
             yield (
@@ -323,13 +330,13 @@ def _events_in(messages: Iterable[bytes | None], source: LogSource) -> Iterator[
             )
             continue
         try:
-            yield from Delivery(BytesIO(message).read, msgspec.structs.replace(source, columns={}))
-        except FormError:
+            yield from AuditFileReader(BytesIO(message).read, msgspec.structs.replace(source, columns={}))
+        except UnreadableInputError:
             yield "message", EventError("AuditMessage", "the syslog message does not contain one")
 
 
 def _checked_name(source: str) -> str:
-    if not source or source == OWN_SOURCE or source.endswith(OFFICES_SOURCE) or source != clean(source):
+    if not source or source == OWN_SOURCE or source.endswith(OFFICES_SOURCE) or source != sanitise_text(source):
         detail = f"the source needs a name other than {OWN_SOURCE} and {OFFICES_SOURCE}"
         raise ProblemError(400, "request.invalid", detail, field="source")
     return source
@@ -338,11 +345,11 @@ def _checked_name(source: str) -> str:
 def _check_accesses(accesses: Sequence[Access], now_ms: int) -> None:
     texts = set[str]()
     for patient, line, role, nth in accesses:
-        is_patient = ("|" in patient or is_did(patient)) and patient == clean(patient, NUMBER_CHARS_MAX)
+        is_patient = ("|" in patient or is_did(patient)) and patient == sanitise_text(patient, NUMBER_CHARS_MAX)
         if not (is_patient and line.who and nth > 0 and line.time_ms <= now_ms + AHEAD_MAX_MS):
             raise ProblemError(400, "request.invalid", "an access has no valid patient, user or time", field="accesses")
         texts.update((line.who, line.name, line.act, line.what, line.purpose, line.outcome, role))
-    if any(text != clean(text) for text in texts):
+    if any(text != sanitise_text(text) for text in texts):
         raise ProblemError(400, "request.invalid", "a text is too long, or has control characters", field="accesses")
     for source in {each.line.source for each in accesses}:
         _checked_name(source)
@@ -350,23 +357,23 @@ def _check_accesses(accesses: Sequence[Access], now_ms: int) -> None:
 
 # --- A patient's entries in this member's log -------------------------------------------------------------------------
 
-SealNumber = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the previous page")]
+CheckpointCursor = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the previous page")]
 
 
-class LogLines:
+class AccessLogEntryRoutes:
     """The route that lists a patient's access log entries, with their Merkle proofs."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
 
-    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path, view=OWN_FILES)
-    async def log(self, request: Request, did: PathDid, seal: SealNumber = None) -> LogPage:
+    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path, view=OWN_DATA)
+    async def log(self, request: Request, did: PathDid, seal: CheckpointCursor = None) -> LogPage:
         """This member's repeated key releases for a patient's records, with proofs against its checkpoints."""
-        await refuse_limited(request, self._services, person(did, "did"))
+        await refuse_limited_delegate(request, self._services, parse_did_param(did, "did"))
         try:
-            page = await in_thread(self._services.own_log.page, encode_did(person(did, "did")), seal)
-        except LogError as error:
+            page = await in_thread(self._services.own_log.page, encode_did(parse_did_param(did, "did")), seal)
+        except AccessLogError as error:
             hint = "the node's operator can repair it: docs/operating/repair.md"
             raise ProblemError(500, error.code, "this node cannot read its access log", hint=hint) from None
         lines = (*page.waiting, *(line for part in page.sealed for line in part.lines))
@@ -377,7 +384,7 @@ class LogLines:
         found = PEOPLE.get(self._services.ledger.state, parse_did(reader))
         if found is None:
             return {}
-        names: ReaderNames = msgspec.to_builtins(named(self._services, ActorNames(), reader, found.member))
+        names: ReaderNames = msgspec.to_builtins(add_actor_names(self._services, ActorNames(), reader, found.member))
         return names | {"actor": reader, "member": found.member}
 
 
@@ -387,7 +394,7 @@ class LogLines:
 PAGE_LINES = 300
 SUMMARY_PAGES_MAX = 10
 PASSES_MAX = 16
-Number = Annotated[str, Query(max_length=512, description="instead of a DID: an MRN, as SYSTEM|VALUE")]
+MrnQuery = Annotated[str, Query(max_length=512, description="instead of a DID: an MRN, as SYSTEM|VALUE")]
 Passes = Annotated[
     tuple[str, ...], Query(alias="pass", max_length=PASSES_MAX, description="lets this node ask other members")
 ]
@@ -396,27 +403,29 @@ Limit = Annotated[int, Query(ge=1, le=PAGE_LINES_MAX, description="a page ends w
 Trails = Annotated[Literal["all", "linked", "none"], Query(description="whose audit trails to include")]
 Member = Annotated[str, Query(max_length=32, description="the member of a log")]
 Short = Annotated[str, Query(max_length=16, description="the short id from the access history")]
-LineProof = Annotated[Response, Content(MSGPACK, "The entry with its inclusion proof: docs/spec/access-log.md.")]
-_Look = LedgerLook | EhrLook | RepeatLook
+EntryProofResponse = Annotated[
+    Response, ResponseSpec(MSGPACK, "The entry with its inclusion proof: docs/spec/access-log.md.")
+]
+_AccessEvent = LedgerLook | EhrLook | RepeatLook
 Start = Annotated[int | None, Query(ge=0, le=END_MS, description="`next` from the previous page")]
 
 
 @dataclass(frozen=True, slots=True)
-class _Whose:
+class _PatientSelector:
     patient: str
     number: str
     passes: tuple[str, ...]
 
 
-async def _whose(patient: PatientDid = "", number: Number = "", passes: Passes = ()) -> _Whose:
+async def _select_patient(patient: PatientDid = "", number: MrnQuery = "", passes: Passes = ()) -> _PatientSelector:
     if bool(patient) is bool(number):
         raise ProblemError(400, "request.invalid", "give either a patient or an MRN (number)", field="patient")
     if number and ("|" not in number or is_did(number)):
         raise ProblemError(400, "request.invalid", "write the MRN as SYSTEM|VALUE", field="number")
-    return _Whose(patient, number, passes)
+    return _PatientSelector(patient, number, passes)
 
 
-Whose = Annotated[_Whose, Depends(_whose)]
+PatientSelector = Annotated[_PatientSelector, Depends(_select_patient)]
 
 
 class _Person(NamedTuple):
@@ -429,37 +438,37 @@ class _Person(NamedTuple):
 class _Part(NamedTuple):
     """The newest entries of one trail or log, each with its time."""
 
-    entries: Sequence[tuple[int, _Look]]
+    entries: Sequence[tuple[int, _AccessEvent]]
     has_more: bool = False
 
 
 class AccessHistoryRoutes:
     """The read-only routes of a patient's combined access history."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route(LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
+    @route(LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA)
     async def looks(
         self,
         request: Request,
-        whose: Whose,
-        period: AskedPeriod,
+        whose: PatientSelector,
+        period: RequestedPeriod,
         before: Before = END_MS,
         limit: Limit = PAGE_LINES,
         trails: Trails = "all",
     ) -> LookPage:
         """Who has accessed a patient's data, through CareTrace or in a hospital's own system; the newest first."""
-        head, first = self._ledger.head.header, person(whose.patient, "patient") if whose.patient else None
+        head, first = self._ledger.head.header, parse_did_param(whose.patient, "patient") if whose.patient else None
         delegate = await trail_viewer(request, self._services, first)
         # A hospital's access log has free text, and does not say which record an entry is about.
         is_withheld = isinstance(delegate, DelegateViewer)
         who = _Person([whose.patient], {}) if is_withheld else await self._person(request, whose)
         until_ms = before if period.until_ms is None else max(0, min(before, period.until_ms + 1))
-        query, parts = LinesQuery(max(0, period.from_ms), until_ms, limit), list[_Part]()
+        query, parts = EntriesQuery(max(0, period.from_ms), until_ms, limit), list[_Part]()
         dids, logs = [*filter(is_did, who.ids)], dict[tuple[str, str], LogCoverage]()
 
         async def ask(member: str, patient: str) -> None:
@@ -482,11 +491,13 @@ class AccessHistoryRoutes:
             logs=[logs[key] for key in sorted(logs)],
             withheld=is_withheld,
             history_from=self._ledger.history_from,
-            time=show_time_ms(head.time_ms),
+            time=format_time_ms(head.time_ms),
         )
 
-    @route("GET /v1/looks/summary", reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
-    async def summary(self, request: Request, whose: Whose, period: AskedPeriod) -> LookSummary:
+    @route(
+        "GET /v1/looks/summary", reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA
+    )
+    async def summary(self, request: Request, whose: PatientSelector, period: RequestedPeriod) -> LookSummary:
         """The access history grouped by person: one entry for each person and kind of access in a period."""
         pages = [await self.looks(request, whose, period, limit=PAGE_LINES_MAX)]
         while (before := pages[-1].next) is not None and len(pages) < SUMMARY_PAGES_MAX:
@@ -504,16 +515,18 @@ class AccessHistoryRoutes:
             time=first.time,
         )
 
-    @route(SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
-    async def seals(self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None) -> LogPage:
+    @route(SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA)
+    async def seals(
+        self, request: Request, whose: PatientSelector, member: Member, log: Short, seal: Start = None
+    ) -> LogPage:
         """A patient's entries in one access log, with proofs that none was changed or omitted after its checkpoint."""
-        page = await self._first(request, whose, member, SealsQuery(log, seal), LogPage)
+        page = await self._first(request, whose, member, CheckpointsQuery(log, seal), LogPage)
         if page is None:
-            raise not_found("log", "log.not_found")
+            raise not_found_error("log", "log.not_found")
         return page
 
-    @route(PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
-    async def proof(self, request: Request, whose: Whose, member: Member, line: Short) -> LineProof:
+    @route(PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.patient_or_read_delegates, view=OWN_DATA)
+    async def proof(self, request: Request, whose: PatientSelector, member: Member, line: Short) -> EntryProofResponse:
         """The inclusion proof of one access log entry in a checkpoint, as MessagePack (spec/access-log.md)."""
         proof = await self._first(request, whose, member, ProofQuery(line), bytes)
         if proof is None:
@@ -523,23 +536,23 @@ class AccessHistoryRoutes:
             )
         return Response(proof, media_type=MSGPACK)
 
-    async def _person(self, request: Request, whose: _Whose) -> _Person:
+    async def _person(self, request: Request, whose: _PatientSelector) -> _Person:
         services = self._services
         if whose.patient:
-            first = person(whose.patient, "patient")
+            first = parse_did_param(whose.patient, "patient")
         elif owner := await in_thread(services.patient_numbers.owner, whose.number):
             first = owner
         else:
             return _Person([whose.number], {})
-        await refuse_limited(request, services, first)
+        await refuse_limited_delegate(request, services, first)
         dids = [first]
         for did in dids:
-            dids += {link.other for link in links_of(services, did) if link.other and link.other not in dids}
+            dids += {link.other for link in list_patient_links(services, did) if link.other and link.other not in dids}
         dids = [did for did in dids if not await limited_caller(request, services, did)]
         passes = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
         return _Person([*map(encode_did, dids)], {encode_did(did): each for did, each in passes if did})
 
-    def _viewer(self, request: Request, who: _Person, patient: str) -> Viewer | None:
+    def _viewer(self, request: Request, who: _Person, patient: str) -> LedgerViewer | None:
         """Return the viewer if they may see only what concerns their member of this patient."""
         viewer = viewer_of(request)
         if viewer is None or patient in who.passes or not is_did(patient):
@@ -556,10 +569,15 @@ class AccessHistoryRoutes:
         state, did = self._ledger.state, parse_did(patient)
         found = PEOPLE.get(state, did)
         names = (*([found.member] if found else ()), *former_hospitals(state, did), *CUSTODIANS.get(state, did))
-        return {self._member, *(present_name(name, state) for name in names)}
+        return {self._member, *(current_member_name(name, state) for name in names)}
 
     async def _ask(
-        self, who: _Person, member: str, patient: str, query: LinesQuery | SealsQuery | ProofQuery, form: type[T]
+        self,
+        who: _Person,
+        member: str,
+        patient: str,
+        query: EntriesQuery | CheckpointsQuery | ProofQuery,
+        form: type[T],
     ) -> T | None:
         logs = self._services.patient_logs
         if member != self._member:
@@ -574,7 +592,12 @@ class AccessHistoryRoutes:
         return member == self._member or (patient in who.passes and member in self._members(patient))
 
     async def _first(
-        self, request: Request, whose: _Whose, member: str, query: SealsQuery | ProofQuery, form: type[T]
+        self,
+        request: Request,
+        whose: _PatientSelector,
+        member: str,
+        query: CheckpointsQuery | ProofQuery,
+        form: type[T],
     ) -> T | None:
         """Return a member's response for the first of a person's ids that has one."""
         who = await self._person(request, whose)
@@ -586,7 +609,7 @@ class AccessHistoryRoutes:
             raise ProblemError(502, error.code, str(error), hint="try again later") from None
         return None
 
-    async def _log(self, who: _Person, member: str, patient: str, query: LinesQuery) -> tuple[LogCoverage, _Part]:
+    async def _log(self, who: _Person, member: str, patient: str, query: EntriesQuery) -> tuple[LogCoverage, _Part]:
         """Return what the list covers of a member's log, and its entries."""
         staff = self._services.staff.of(member)
         about = LogCoverage(
@@ -599,14 +622,14 @@ class AccessHistoryRoutes:
         if not self._may_ask(who, member, patient):
             return about, _Part([])
         try:
-            found = await self._ask(who, member, patient, query, MemberLines)
+            found = await self._ask(who, member, patient, query, EntriesResponse)
         except LogUnavailableError:
             found = None
         if found is None:
             about.state = "no-answer"
             return about, _Part([])
         if found.period:
-            about.since, about.until = map(show_time_ms, found.period)
+            about.since, about.until = map(format_time_ms, found.period)
         about.state = "no-log" if not found.period else "listed" if found.knows_number else "no-number"
         about.sources = found.sources
         about.names, about.reason, about.logs = found.names, found.reason or None, list(found.logs)
@@ -615,41 +638,41 @@ class AccessHistoryRoutes:
         entries = [(each.line.time_ms, self._entry(about, each)) for each in lines]
         return about, _Part(entries, found.has_more and bool(lines))
 
-    def _entry(self, about: LogCoverage, shown: ShownLine) -> EhrLook | RepeatLook:
+    def _entry(self, about: LogCoverage, shown: DisclosedEntry) -> EhrLook | RepeatLook:
         # Commands derive the same fields from a proof.
-        fields = entry_of(shown.line, shown.seal, shown.name, shown.role)
+        fields = to_access_item(shown.line, shown.seal, shown.name, shown.role)
         form = RepeatLook if fields.pop("origin") == REPEAT else EhrLook
         return form(
             member=about.member, hospital=about.hospital, ask=about.ask, patient=about.patient, log=shown.log, **fields
         )
 
-    async def _trail(self, viewer: Viewer | None, did: bytes, query: LinesQuery) -> _Part:
+    async def _trail(self, viewer: LedgerViewer | None, did: bytes, query: EntriesQuery) -> _Part:
         """Return the newest access entries in a DID's trail, as far as the viewer may see them."""
         ledger, head, text = self._ledger, self._ledger.head.header, encode_did(did)
-        lines, times = Accesses(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
+        lines, times = AccessHistory(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
         part = {"from_ms": query.from_ms, "until_ms": query.until_ms - 1, "after": after}
         has_more = False
         for number, (height, index, time_ms, outcome) in enumerate(
-            outcomes_of(ledger, did, head.height, is_newest_first=True, **part)
+            trail_outcomes(ledger, did, head.height, is_newest_first=True, **part)
         ):
-            await take_turns(number)
+            await yield_periodically(number)
             if has_more := len(times) >= query.limit and time_ms < times[-1]:
                 break
-            for seen in seen_parts(viewer, ledger, height, index, outcome):
+            for seen in visible_outcomes(viewer, ledger, height, index, outcome):
                 # A patient's trail also has what they have read for somebody else.
                 for line in show_outcome(ledger, height, index, time_ms, seen, did):
-                    if with_export_named(line, text).patient == text:
-                        lines.add(with_export_named(line, text), ACTIONS_SEEN)
+                    if with_export_action(line, text).patient == text:
+                        lines.add(with_export_action(line, text), ACTIONS_SEEN)
             times += [time_ms] * (len(lines.lines) - len(times))
         return _Part(
             [*zip(times, (LedgerLook(**asdict(line)) for line in lines.lines), strict=True)],
             has_more,
         )
 
-    def _add_names(self, entries: Iterable[_Look]) -> None:
+    def _add_names(self, entries: Iterable[_AccessEvent]) -> None:
         """Add the names of those who have a DID."""
-        names, reader = NameCache(self._services), cache(self._reader)
+        names, reader = ActorNameCache(self._services), cache(self._reader)
         for entry in entries:
             if isinstance(entry, LedgerLook):
                 names.add(entry)
@@ -660,12 +683,12 @@ class AccessHistoryRoutes:
     def _reader(self, reader: str) -> tuple[str | None, str | None, str | None]:
         """Return the name, the role and the member of somebody who has opened a record again."""
         try:
-            found = PEOPLE.get(self._ledger.state, person(reader, "actor"))
+            found = PEOPLE.get(self._ledger.state, parse_did_param(reader, "actor"))
         except ProblemError:
             found = None
         if found is None:
             return None, None, None
-        names = named(self._services, ActorNames(), reader, found.member)
+        names = add_actor_names(self._services, ActorNames(), reader, found.member)
         return names.actor_name or None, names.actor_role or None, found.member
 
     def _category(self, record: str) -> str | None:
@@ -676,7 +699,7 @@ class AccessHistoryRoutes:
         return found.category if found else None
 
 
-def _merged(parts: list[_Part], limit: int) -> tuple[list[_Look], int | None]:
+def _merged(parts: list[_Part], limit: int) -> tuple[list[_AccessEvent], int | None]:
     """Return the newest entries of all parts, and the time before which the next page begins.
 
     The page ends where the first part ends that has more entries, so that it has no gap.

@@ -23,59 +23,59 @@ from caretrace.answers.status import (
 )
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
 from caretrace.operations.node import STATUS
-from node.hospital.access_log.days import zone_name
-from node.hospital.records.filing_plan import FilingError
-from node.hospital.services import Services
+from node.hospital.access_log.days import hospital_zone_name
+from node.hospital.records.ingest_planner import IngestError
+from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import MEMBER_NAMES
 from node.servers.api import authorization
-from node.servers.api.access import Accesses, Readings
-from node.servers.api.access_log import AccessHistoryRoutes, LogIntake, LogLines
-from node.servers.api.authentication import OperatorEntrance, PeoplesEntrance
-from node.servers.api.authorization import asker
-from node.servers.api.chart_holds import FileClosures
+from node.servers.api.access import AccessListRoutes, RecordReadRoutes
+from node.servers.api.access_log import AccessHistoryRoutes, AccessLogEntryRoutes, AccessLogIngestRoutes
+from node.servers.api.authentication import OperatorAuthenticator, SignatureAuthenticator
+from node.servers.api.authorization import caller_did
+from node.servers.api.chart_holds import ChartHoldRoutes
 from node.servers.api.client_versions import record_client_version
-from node.servers.api.consent import ConsentRequests, Consents, LabelRules
-from node.servers.api.ehr import SourceRoutes
-from node.servers.api.emergency import Emergencies
-from node.servers.api.epcis import Epcis
-from node.servers.api.fhir import Fhir
-from node.servers.api.ledger import Events, Lookups, Transactions, Verification
-from node.servers.api.logins import LoginProofs
+from node.servers.api.consent import ConsentRequestRoutes, ConsentRoutes, LabelRuleRoutes
+from node.servers.api.ehr import EhrRoutes
+from node.servers.api.emergency import EmergencyRoutes
+from node.servers.api.epcis import EpcisRoutes
+from node.servers.api.fhir import FhirRoutes
+from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
+from node.servers.api.logins import LoginProofRoutes
 from node.servers.api.mail import MailRoutes
-from node.servers.api.members import Members
+from node.servers.api.members import MemberRoutes
 from node.servers.api.messages import OfficerMessageRoutes, PatientMessageRoutes
-from node.servers.api.middleware import Entrance, ErrorHandlers, Gate, NoBodies
-from node.servers.api.network import NetworkWatch
+from node.servers.api.middleware import AccessControlMiddleware, Authenticator, ErrorHandlers, RejectBodyMiddleware
+from node.servers.api.network import NetworkMonitorRoutes
 from node.servers.api.officer import OfficerRoutes
-from node.servers.api.patient_index import NumberMoves, PatientNameRoutes, PatientNumberRoutes
-from node.servers.api.people import Guardians, KeyBoxLists, People, StaffLists, WithoutKey
-from node.servers.api.pharmacy import PharmacyArrivals, PharmacyCounter, PharmacyNotices
-from node.servers.api.product import ACTS, Implants, Products
-from node.servers.api.record import Records
-from node.servers.api.record_corrections import Corrections
-from node.servers.api.record_erasure import Holders
-from node.servers.api.record_ingest import NewRecords, answer_filing_error
-from node.servers.api.record_review import FilingReview, Mixups
+from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
+from node.servers.api.people import AttestationRoutes, KeyBoxRoutes, KeyRecoveryRoutes, PeopleRoutes, StaffListRoutes
+from node.servers.api.pharmacy import DispensingRoutes, GoodsReceivingRoutes, PharmacyNoticeRoutes
+from node.servers.api.product import ACTS, ImplantRoutes, ProductRoutes
+from node.servers.api.record import RecordRoutes
+from node.servers.api.record_corrections import CorrectionRoutes
+from node.servers.api.record_erasure import CopyAndErasureRoutes
+from node.servers.api.record_ingest import IngestRoutes, handle_ingest_error
+from node.servers.api.record_review import ClassificationReviewRoutes, RecordMixupRoutes
 from node.servers.api.responses import (
     JSON_TYPE,
     OCTETS,
-    Content,
+    JsonResponse,
     ProblemError,
-    Reply,
-    answer_bug,
-    answer_disk_error,
-    answer_history_missing,
-    answer_http_error,
-    answer_invalid,
-    answer_problem,
-    reply,
+    ResponseSpec,
+    handle_disk_error,
+    handle_http_error,
+    handle_internal_error,
+    handle_missing_history,
+    handle_problem,
+    handle_validation_error,
+    json_response,
 )
 from node.servers.api.routes import (
     DESK,
     OFFICER,
-    OWN_FILES,
-    DescribedApp,
+    OWN_DATA,
+    OpenApiApp,
     Reveals,
     Route,
     RouteTable,
@@ -83,48 +83,48 @@ from node.servers.api.routes import (
     route,
     routes_of,
 )
-from node.servers.api.server import Limits
-from node.servers.api.study import Studies
-from node.servers.api.trail import Audits
-from node.servers.api.treatment import Treatments
-from node.servers.api.unclaimed import UnclaimedFiles
-from node.servers.api.vault import RefusedRecords
-from node.servers.api.web_pages import CompressedLists, WebPages
-from storage.database import DatabaseError, HistoryError
+from node.servers.api.server import RequestLimitMiddleware
+from node.servers.api.study import StudyRoutes
+from node.servers.api.trail import AuditTrailRoutes
+from node.servers.api.treatment import TreatmentRoutes
+from node.servers.api.unclaimed import UnclaimedChartRoutes
+from node.servers.api.vault import RefusedRecordRoutes
+from node.servers.api.web_pages import ListCompressionMiddleware, WebPagesMiddleware
+from storage.database import DatabaseError, HistoryIncompleteError
 
 REQUESTS_MAX = 128
 PEOPLES_REQUESTS_MAX = 64
 # Clients verify a receipt after these writes. A recall is urgent, and /v1/transactions checks each transaction itself.
 _PROVEN_WRITES = re.compile(rf"/v1/(records(/[^/]+/refile)?|accesses|mixed-up-records)|{ACTS}/(?!recall$)[^/]+")
-_OF_GOODS = (Products, PharmacyCounter, PharmacyArrivals, PharmacyNotices, Implants)
-PARTS = (
-    *(Transactions, Lookups, Events, Verification),
-    *(NewRecords, FilingReview, Mixups),
-    RefusedRecords,
-    SourceRoutes,
-    *(Records, Holders, Corrections),
-    *(People, WithoutKey, Guardians, KeyBoxLists, MailRoutes, StaffLists),
-    *(PatientNumberRoutes, PatientNameRoutes, NumberMoves),
-    UnclaimedFiles,
-    FileClosures,
-    *(Consents, LabelRules, ConsentRequests),
-    Treatments,
-    *(Accesses, Readings),
-    Emergencies,
-    Members,
-    NetworkWatch,
-    Studies,
-    Audits,
-    *(LogLines, LogIntake, AccessHistoryRoutes),
-    LoginProofs,
+_OF_GOODS = (ProductRoutes, DispensingRoutes, GoodsReceivingRoutes, PharmacyNoticeRoutes, ImplantRoutes)
+ROUTE_GROUPS = (
+    *(TransactionRoutes, LedgerLookupRoutes, BlockStreamRoutes, VerificationRoutes),
+    *(IngestRoutes, ClassificationReviewRoutes, RecordMixupRoutes),
+    RefusedRecordRoutes,
+    EhrRoutes,
+    *(RecordRoutes, CopyAndErasureRoutes, CorrectionRoutes),
+    *(PeopleRoutes, KeyRecoveryRoutes, AttestationRoutes, KeyBoxRoutes, MailRoutes, StaffListRoutes),
+    *(MrnRoutes, PatientNameRoutes, MrnMoveRoutes),
+    UnclaimedChartRoutes,
+    ChartHoldRoutes,
+    *(ConsentRoutes, LabelRuleRoutes, ConsentRequestRoutes),
+    TreatmentRoutes,
+    *(AccessListRoutes, RecordReadRoutes),
+    EmergencyRoutes,
+    MemberRoutes,
+    NetworkMonitorRoutes,
+    StudyRoutes,
+    AuditTrailRoutes,
+    *(AccessLogEntryRoutes, AccessLogIngestRoutes, AccessHistoryRoutes),
+    LoginProofRoutes,
     OfficerRoutes,
     *(PatientMessageRoutes, OfficerMessageRoutes),
     *_OF_GOODS,
-    Epcis,
+    EpcisRoutes,
 )
 """All routes except those of the node itself and of FHIR, with one line for each file."""
 DOCUMENTATION = [
-    Route(f"GET {path}", reveals=Reveals.NETWORK, people=authorization.anyone, view=OWN_FILES)
+    Route(f"GET {path}", reveals=Reveals.NETWORK, people=authorization.anyone, view=OWN_DATA)
     for path in ("/openapi.json", "/docs", "/docs/oauth2-redirect", "/redoc")
 ]
 """The routes that FastAPI adds."""
@@ -139,15 +139,15 @@ _GENESIS = {
         "readable": {"type": "object", "description": "a copy of the body for people to read"},
     },
 }
-GenesisFile = Annotated[Response, Content(JSON_TYPE, "The signed file that founds the network.", _GENESIS)]
-EpochsFile = Annotated[Response, Content(OCTETS, "The proofs of all validator sets after the first.")]
-Metrics = Annotated[Response, Content("text/plain", "The text format 0.0.4 of Prometheus.")]
+GenesisFile = Annotated[Response, ResponseSpec(JSON_TYPE, "The signed file that founds the network.", _GENESIS)]
+EpochsFile = Annotated[Response, ResponseSpec(OCTETS, "The proofs of all validator sets after the first.")]
+Metrics = Annotated[Response, ResponseSpec("text/plain", "The text format 0.0.4 of Prometheus.")]
 
 
-class Node:
+class NodeRoutes:
     """The routes about the node itself."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
 
@@ -155,12 +155,12 @@ class Node:
     async def status(self, request: Request) -> Status:
         """The node's status."""
         status = self._services.status()
-        status.zone = zone_name(self._services.log_sources) or UNSET
-        if asker(request) is not None:
+        status.zone = hospital_zone_name(self._services.log_sources) or UNSET
+        if caller_did(request) is not None:
             status.duties = status.older_programs = UNSET
         return status
 
-    async def count_program(self, request: Request) -> None:
+    async def count_client_version(self, request: Request) -> None:
         """Record the protocol version of the client that sends a write."""
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
             record_client_version(self._services.older_programs, request, self._services.wall_ms())
@@ -212,68 +212,73 @@ class Node:
         return _metrics_reply(self._services.metrics())
 
 
-def create_app(services: Services, people_url: str = "", *, other_urls: Sequence[str] = ()) -> FastAPI:
+def create_app(services: NodeServices, people_url: str = "", *, other_urls: Sequence[str] = ()) -> FastAPI:
     """Return a node's API for its operator. With ``people_url``, return the API for people, who use this address.
 
     People may also use the addresses ``other_urls``.
     """
     app, table = create_routes(services, people_url)
-    entrance: Entrance
+    entrance: Authenticator
     if people_url:
-        entrance = PeoplesEntrance(table, services, (people_url, *other_urls))
-        app.add_middleware(CompressedLists)
+        entrance = SignatureAuthenticator(table, services, (people_url, *other_urls))
+        app.add_middleware(ListCompressionMiddleware)
     else:
-        entrance = OperatorEntrance(table, services)
-    app.add_middleware(Gate, entrance, error_handlers(services))
-    app.add_middleware(WebPages)
-    app.add_middleware(Limits, requests_max=PEOPLES_REQUESTS_MAX if people_url else REQUESTS_MAX)
+        entrance = OperatorAuthenticator(table, services)
+    app.add_middleware(AccessControlMiddleware, entrance, error_handlers(services))
+    app.add_middleware(WebPagesMiddleware)
+    app.add_middleware(RequestLimitMiddleware, requests_max=PEOPLES_REQUESTS_MAX if people_url else REQUESTS_MAX)
     return app
 
 
-def error_handlers(services: Services) -> ErrorHandlers:
+def error_handlers(services: NodeServices) -> ErrorHandlers:
     """Return the handlers for the errors that a node's middleware and routes expect."""
     return {
-        ProblemError: answer_problem,
-        FilingError: answer_filing_error,
-        HTTPException: answer_http_error,
-        RequestValidationError: answer_invalid,
-        DatabaseError: partial(answer_disk_error, on_damage=services.on_damage),
-        HistoryError: answer_history_missing,
-        VaultError: partial(answer_disk_error, on_damage=services.on_damage),
+        ProblemError: handle_problem,
+        IngestError: handle_ingest_error,
+        HTTPException: handle_http_error,
+        RequestValidationError: handle_validation_error,
+        DatabaseError: partial(handle_disk_error, on_damage=services.on_damage),
+        HistoryIncompleteError: handle_missing_history,
+        VaultError: partial(handle_disk_error, on_damage=services.on_damage),
     }
 
 
-def create_routes(services: Services, people_url: str) -> tuple[FastAPI, RouteTable]:
+def create_routes(services: NodeServices, people_url: str) -> tuple[FastAPI, RouteTable]:
     """Return a node's routes and their declarations. The caller adds the access control middleware.
 
     Raises:
-        DeclarationError: a route has no declaration.
+        RouteDeclarationError: a route has no declaration.
     """
-    app = DescribedApp(
+    app = OpenApiApp(
         title="CareTrace",
         version="1",
         summary="One hospital's node of a permissioned ledger.",
-        exception_handlers={**error_handlers(services), Exception: answer_bug},
+        exception_handlers={**error_handlers(services), Exception: handle_internal_error},
     )
     app.login = "signature" if people_url else ""
-    node = Node(services)
+    node = NodeRoutes(services)
     health = _Health(services.why_not_ready, services.is_live)
     routes = [*DOCUMENTATION, *add_routes(app, health), *add_routes(app, node)]
-    for part in PARTS:
-        needs_trade = services.trade_problem and part in (*_OF_GOODS, Epcis)
+    for part in ROUTE_GROUPS:
+        needs_trade = services.trade_problem and part in (*_OF_GOODS, EpcisRoutes)
         guards = [Depends(partial(_refuse_trade, services.trade_problem))] if needs_trade else []
         guards += (
-            [Depends(node.count_program)] if part in (NewRecords, Readings, Products, FilingReview, Mixups) else []
+            [Depends(node.count_client_version)]
+            if part in (IngestRoutes, RecordReadRoutes, ProductRoutes, ClassificationReviewRoutes, RecordMixupRoutes)
+            else []
         )
         routes += add_routes(app, part(services), guards)
-    table = RouteTable([*routes, *add_routes(app, Fhir(services, people_url))])
-    table.require_all_of(app)
+    table = RouteTable([*routes, *add_routes(app, FhirRoutes(services, people_url))])
+    table.require_all_declared(app)
     return app, table
 
 
 def declared_routes() -> list[Route]:
     """Return the declarations of a node's routes, without building them."""
-    return [*DOCUMENTATION, *(each for part in (_Health, Node, *PARTS, Fhir) for each, _ in routes_of(part))]
+    return [
+        *DOCUMENTATION,
+        *(each for part in (_Health, NodeRoutes, *ROUTE_GROUPS, FhirRoutes) for each, _ in routes_of(part)),
+    ]
 
 
 def _refuse_trade(problem: str) -> None:
@@ -295,17 +300,17 @@ class _Health:
         self._is_live = is_live
 
     @route("GET /livez", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
-    async def live(self, _: Request) -> Reply[Liveness]:
+    async def live(self, _: Request) -> JsonResponse[Liveness]:
         """200 while the process and its disk respond; else 503, and the node should move to another machine."""
-        return reply(Liveness(live=True)) if self._is_live() else reply(Liveness(live=False), 503)
+        return json_response(Liveness(live=True)) if self._is_live() else json_response(Liveness(live=False), 503)
 
     @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
-    async def ready(self, _: Request) -> Reply[Readiness]:
+    async def ready(self, _: Request) -> JsonResponse[Readiness]:
         """200 if the node can do its work; else 503 with the reasons."""
         reasons = list(self._why_not_ready())
         if reasons:
-            return reply(Readiness(ready=False, why_not=reasons), 503)
-        return reply(Readiness(ready=True))
+            return json_response(Readiness(ready=False, why_not=reasons), 503)
+        return json_response(Readiness(ready=True))
 
 
 def _metrics_reply(text: bytes) -> Response:
@@ -317,7 +322,7 @@ def create_health_app(
     why_not_ready: Callable[[], Sequence[str]],
     metrics: Callable[[], bytes] | None = None,
     is_live: Callable[[], bool] = lambda: True,
-) -> Limits:
+) -> RequestLimitMiddleware:
     """Return the app for everybody on TCP. With ``metrics``, it also serves these. It takes no body."""
     handlers = {each.path: handler for each, handler in routes_of(_Health(why_not_ready, is_live))}
     if metrics:
@@ -328,6 +333,6 @@ def create_health_app(
         handlers["/metrics"] = answer_metrics
     app = Starlette(
         routes=[routing.Route(*each) for each in handlers.items()],
-        exception_handlers={404: answer_http_error, 405: answer_http_error, 500: answer_bug},
+        exception_handlers={404: handle_http_error, 405: handle_http_error, 500: handle_internal_error},
     )
-    return Limits(NoBodies(app), requests_max=HEALTH_REQUESTS_MAX)
+    return RequestLimitMiddleware(RejectBodyMiddleware(app), requests_max=HEALTH_REQUESTS_MAX)

@@ -9,34 +9,40 @@ from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
-from node.hospital.access_log.officer import Officer
-from node.hospital.services import Services
+from node.hospital.access_log.officer import OfficerIdentity
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Practitioner
-from node.servers.api.authorization import Caller, Inquiry, limit_to_member, not_yours, viewer_in_header
-from node.servers.api.middleware import Entrance, whole
+from node.servers.api.authorization import (
+    AuthorizationContext,
+    Caller,
+    limit_to_member,
+    not_yours_error,
+    viewer_in_header,
+)
+from node.servers.api.middleware import Authenticator, read_whole_body
 from node.servers.api.responses import ProblemError
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
 from node.servers.api.security_log import SecurityLog
 from node.servers.api.server import require_in_service
-from node.servers.api.signatures import Places, Signatures
-from node.servers.api.staff_access_events import OfficeHolder, OfficeLooks
+from node.servers.api.signatures import CallerConcurrencyLimiter, RequestSignatureVerifier
+from node.servers.api.staff_access_events import StaffAccessLogger, StaffRoleUser
 
 
-class NodeEntrance(Entrance):
+class NodeAuthenticator(Authenticator):
     """Base class of a node's authenticators."""
 
-    def __init__(self, name: str, table: RouteTable, services: Services) -> None:
+    def __init__(self, name: str, table: RouteTable, services: NodeServices) -> None:
         """Guard the routes in ``table``. ``name`` identifies this authenticator in the security log."""
         super().__init__(table, SecurityLog(name, services.wall_ms), services.record_bytes_max)
         self._services = services
-        self._looks = OfficeLooks(services)
-        self._places = Places()
+        self._looks = StaffAccessLogger(services)
+        self._places = CallerConcurrencyLimiter()
 
     @override
-    async def note(self, route: Route, request: Request, answer: bytes) -> None:
+    async def log_staff_access(self, route: Route, request: Request, answer: bytes) -> None:
         """Log which patients a user with a staff role is about to see."""
         parameters = {**request.query_params, **request.path_params}
-        await self._looks.note(request.scope["office"], route, parameters, answer)
+        await self._looks.log_access(request.scope["office"], route, parameters, answer)
 
     def _require_in_service(self, request: Request) -> None:
         require_in_service(self._services.why_out_of_service(), request.scope["path"])
@@ -45,7 +51,7 @@ class NodeEntrance(Entrance):
         """Check the route's rule for a patient or practitioner, whose body was read."""
         scope, services = request.scope, self._services
         scope["caller"] = caller
-        scope["asked"] = asked = Inquiry(
+        scope["asked"] = asked = AuthorizationContext(
             caller=caller,
             path=request.path_params,
             query=request.query_params,
@@ -55,19 +61,19 @@ class NodeEntrance(Entrance):
             member=services.custodian.member,
         )
         if route.people is None or not route.people(asked):
-            raise not_yours()
+            raise not_yours_error()
 
 
-def operator_only() -> ProblemError:
+def operator_only_error() -> ProblemError:
     """Return the refusal of a route that no person may use."""
     hint = "on the node's machine, with --node and the node's home folder"
     return ProblemError(403, "http.operator_only", "only the node's operator can request this", hint=hint)
 
 
-class OperatorEntrance(NodeEntrance):
+class OperatorAuthenticator(NodeAuthenticator):
     """The Unix socket. Its owner can read the database anyway, and may use every route."""
 
-    def __init__(self, table: RouteTable, services: Services) -> None:
+    def __init__(self, table: RouteTable, services: NodeServices) -> None:
         """Guard the routes in ``table``."""
         super().__init__("operator", table, services)
 
@@ -80,20 +86,20 @@ class OperatorEntrance(NodeEntrance):
         office = request.headers.get(OFFICE_HEADER, "")
         if route and office in route.offices and not route.path.startswith(OFFICERS_PATH):
             # The log keeps one role for each id.
-            operator = Officer(f"operator as {office}", "operator", logged_in=False)
-            request.scope["who"], request.scope["office"] = {"user": operator.name}, OfficeHolder(office, operator)
+            operator = OfficerIdentity(f"operator as {office}", "operator", logged_in=False)
+            request.scope["who"], request.scope["office"] = {"user": operator.name}, StaffRoleUser(office, operator)
         if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
             limit_to_member(route.view, request, viewer, self._services.ledger.state)
         yield
 
 
-class PeoplesEntrance(NodeEntrance):
+class SignatureAuthenticator(NodeAuthenticator):
     """Authenticates patients and practitioners on the network, who sign each request."""
 
-    def __init__(self, table: RouteTable, services: Services, urls: Sequence[str]) -> None:
+    def __init__(self, table: RouteTable, services: NodeServices, urls: Sequence[str]) -> None:
         """Accept requests that were signed for one of ``urls``."""
         super().__init__("people", table, services)
-        self._signatures = Signatures(urls, lambda: services.ledger.state, services.wall_ms)
+        self._signatures = RequestSignatureVerifier(urls, lambda: services.ledger.state, services.wall_ms)
 
     @asynccontextmanager
     @override
@@ -108,9 +114,9 @@ class PeoplesEntrance(NodeEntrance):
         request.scope["who"] = {"user": _logged_as(caller)}
         self._signatures.require_valid(signed, caller)
         if route and route.people is None:
-            raise operator_only()
-        with self._places.one_more(caller.did):
-            request.scope["body"] = body = await whole(request.receive)
+            raise operator_only_error()
+        with self._places.slot(caller.did):
+            request.scope["body"] = body = await read_whole_body(request.receive)
             self._signatures.check_body(signed, body)
             if route:
                 self._require_right(route, request, caller)

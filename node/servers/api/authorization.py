@@ -1,7 +1,7 @@
 """Decides who may request what. Each route names its rule and its view in its declaration (``routes``).
 
 * The rules limit patients and practitioners to data that concerns them. The first line of a rule's docstring goes into
-  docs/security/access.md. ``StaffNames`` says whose names they may learn.
+  docs/security/access.md. ``StaffNameLookupPolicy`` says whose names they may learn.
 * ``limit_to_member`` limits a member's service clients and staff to what concerns that member.
 """
 
@@ -21,9 +21,9 @@ from caretrace.protocol.declaring import StateReader, Table
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.ids import IdKind, consent_or_exclusion, kind_of_id
 from caretrace.protocol.product_state import HOLDINGS, QUARANTINES
-from node.formats.fhir.search import read_person, spelt
+from node.formats.fhir.search import format_search_parameter, parse_person_did
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS, REQUESTS
 from node.ledger.contracts.emergency import CASES
 from node.ledger.contracts.entries import (
@@ -39,17 +39,24 @@ from node.ledger.contracts.entries import (
     Patient,
     Practitioner,
     acts_for,
-    are_one,
+    are_same_member,
 )
 from node.ledger.contracts.members import EVIDENCE
-from node.ledger.contracts.people import has_enrolled
-from node.ledger.contracts.record_state import claim_ends_s
-from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_speaker, may_act
+from node.ledger.contracts.people import has_enrolled_practitioners
+from node.ledger.contracts.record_state import legal_claim_ends_s
+from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner, may_act_for_patient
 from node.ledger.contracts.study import OPEN_STUDIES
-from node.ledger.views.access import Treatment
-from node.ledger.views.trail import Viewer
-from node.servers.api.responses import ProblemError, decode_json, hex_id, not_found, person, typed
-from node.servers.api.routes import OWN_FILES, WHOLE_LEDGER, View
+from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.trail import LedgerViewer
+from node.servers.api.responses import (
+    ProblemError,
+    decode_json,
+    not_found_error,
+    parse_did_param,
+    parse_hex_id,
+    parse_id_param,
+)
+from node.servers.api.routes import OWN_DATA, WHOLE_LEDGER, ViewPolicy
 from storage.ledger import Ledger
 
 # --- What a rule knows of a request -----------------------------------------------------------------------------------
@@ -64,7 +71,7 @@ class Caller:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Inquiry:
+class AuthorizationContext:
     """The input of an authorization rule: the request's caller, parameters and time."""
 
     caller: Caller
@@ -87,171 +94,171 @@ class Inquiry:
         who = self.caller.person
         return isinstance(who, Practitioner) and acts_for(self.member, who.member, self.state)
 
-    def is_patients(self, patient: bytes, scope: str = "read") -> bool:
+    def acts_for_patient(self, patient: bytes, scope: str = "read") -> bool:
         """Whether the caller is this patient, or may act for them within ``scope``."""
         did = self.caller.did
-        return did == patient or may_act(self.state, patient, did, scope, self.time_ms // 1000)
+        return did == patient or may_act_for_patient(self.state, patient, did, scope, self.time_ms // 1000)
 
-    def is_close(self, patient: bytes) -> bool:
+    def is_trusted_by(self, patient: bytes) -> bool:
         """Whether the caller is this patient, may act for them in everything, or may recover their key."""
         recovery = RECOVERIES.get(self.state, patient)
         is_party = recovery is not None and self.caller.did in recovery.parties
-        return is_party or any(self.is_patients(patient, scope) for scope in DELEGATED)
+        return is_party or any(self.acts_for_patient(patient, scope) for scope in DELEGATED)
 
-    def treatment(self, patient: bytes) -> Treatment | None:
+    def treatment(self, patient: bytes) -> PractitionerAccess | None:
         """Return what the caller may read of the patient, if they are a practitioner with a consent or an emergency."""
         did, who = self.caller.did, self.caller.person
         if not isinstance(who, Practitioner):
             return None
-        found = Treatment(self.state, did, who, patient, self.time_ms)
+        found = PractitionerAccess(self.state, did, who, patient, self.time_ms)
         return found if found.is_under_way else None
 
 
 # --- The rule of each route -------------------------------------------------------------------------------------------
 
-Right = Callable[[Inquiry], bool]
+AuthorizationRule = Callable[[AuthorizationContext], bool]
 
 
-def anyone(_: Inquiry) -> bool:
+def anyone(_: AuthorizationContext) -> bool:
     """Any patient or practitioner."""
     return True
 
 
-def signer_of_body(_: Inquiry) -> bool:
+def signer_of_body(_: AuthorizationContext) -> bool:
     """Anyone who sends a signed transaction or statement; the route checks that signature."""
     return True
 
 
-def knowers_of_id(_: Inquiry) -> bool:
+def anyone_with_id(_: AuthorizationContext) -> bool:
     """Anyone who knows the id, which only the trails of the people concerned show."""
     return True
 
 
-def anyone_for_their_part(_: Inquiry) -> bool:
+def anyone_for_their_part(_: AuthorizationContext) -> bool:
     """Anyone, who can read only the part that concerns them."""
     return True
 
 
-def _nobody(_: Inquiry) -> bool:
+def _nobody(_: AuthorizationContext) -> bool:
     return False
 
 
-def own_pharmacists(asked: Inquiry) -> bool:
+def own_pharmacists(asked: AuthorizationContext) -> bool:
     """The pharmacists of this node's member."""
     who = asked.caller.person
     return isinstance(who, Practitioner) and who.role == "pharmacist" and asked.is_own_staff
 
 
-def _is_named(asked: Inquiry, scope: str) -> bool:
-    return asked.is_patients(person(asked.query.get("patient", ""), "patient"), scope)
+def _is_named(asked: AuthorizationContext, scope: str) -> bool:
+    return asked.acts_for_patient(parse_did_param(asked.query.get("patient", ""), "patient"), scope)
 
 
-def practitioners(asked: Inquiry) -> bool:
+def practitioners(asked: AuthorizationContext) -> bool:
     """Any practitioner."""
     return isinstance(asked.caller.person, Practitioner)
 
 
-def patient_or_readers(asked: Inquiry) -> bool:
+def patient_or_read_delegates(asked: AuthorizationContext) -> bool:
     """The patient in the query, and delegates who read for them."""
     return _is_named(asked, "read")
 
 
-def patient_or_deciders(asked: Inquiry) -> bool:
+def patient_or_consent_delegates(asked: AuthorizationContext) -> bool:
     """The patient in the query, and delegates for their consents."""
     return _is_named(asked, "consent")
 
 
-def patient_or_delegates(asked: Inquiry) -> bool:
+def patient_or_delegates(asked: AuthorizationContext) -> bool:
     """The patient in the query, and delegates who read for them or decide their consents."""
     return _is_named(asked, "consent") or _is_named(asked, "read")
 
 
-def patient_or_team_keepers(asked: Inquiry) -> bool:
+def patient_or_care_team_delegates(asked: AuthorizationContext) -> bool:
     """The patient in the query, and delegates for their care teams."""
     return _is_named(asked, "care-team")
 
 
-def patient_in_path(asked: Inquiry) -> bool:
+def patient_in_path(asked: AuthorizationContext) -> bool:
     """The patient in the path, and delegates who read for them."""
-    return asked.is_patients(person(asked.path["did"], "did"))
+    return asked.acts_for_patient(parse_did_param(asked.path["did"], "did"))
 
 
-def person_in_path(asked: Inquiry) -> bool:
+def person_in_path(asked: AuthorizationContext) -> bool:
     """Only the person in the path."""
-    return asked.caller.did == person(asked.path["did"], "did")
+    return asked.caller.did == parse_did_param(asked.path["did"], "did")
 
 
-def owner_of_trail(asked: Inquiry) -> bool:
+def owner_of_trail(asked: AuthorizationContext) -> bool:
     """The practitioner in the query; or the patient, and delegates who read for them."""
     if practitioner := asked.query.get("practitioner", ""):
-        return asked.caller.did == person(practitioner, "practitioner")
-    return bool(asked.query.get("patient")) and patient_or_readers(asked)
+        return asked.caller.did == parse_did_param(practitioner, "practitioner")
+    return bool(asked.query.get("patient")) and patient_or_read_delegates(asked)
 
 
-def owner_of_events(asked: Inquiry) -> bool:
+def owner_of_events(asked: AuthorizationContext) -> bool:
     """The patient in the search, and delegates who read for them; without a patient, the agent."""
-    patient = whom(asked.query, "patient", asked.state)
+    patient = person_in_search(asked.query, "patient", asked.state)
     if patient is None:
-        return asked.caller.did == whom(asked.query, "agent", asked.state)
-    return asked.is_patients(patient)
+        return asked.caller.did == person_in_search(asked.query, "agent", asked.state)
+    return asked.acts_for_patient(patient)
 
 
-def owner_of_consents(asked: Inquiry) -> bool:
+def owner_of_consents(asked: AuthorizationContext) -> bool:
     """The patient in the search, and delegates for their consents."""
-    patient = whom(asked.query, "patient", asked.state)
-    return patient is not None and asked.is_patients(patient, "consent")
+    patient = person_in_search(asked.query, "patient", asked.state)
+    return patient is not None and asked.acts_for_patient(patient, "consent")
 
 
-def by_form(right: Right) -> Right:
+def rule_for_post_search(right: AuthorizationRule) -> AuthorizationRule:
     """Return the rule of a search by GET for the same search by POST."""
-    return wraps(right)(lambda asked: right(replace(asked, query=searched(asked.query, asked.body))))
+    return wraps(right)(lambda asked: right(replace(asked, query=parse_post_search(asked.query, asked.body))))
 
 
-def acquaintances(asked: Inquiry) -> bool:
+def may_look_up_person(asked: AuthorizationContext) -> bool:
     """Anyone about a practitioner. About a patient: practitioners, and people close to the patient."""
     # A later key of the person also finds them.
-    speaker = load_speaker(asked.state, person(asked.path["did"], "did"))
-    if speaker is None or isinstance(speaker[1], Practitioner) or asked.is_close(speaker[0]):
+    speaker = load_key_owner(asked.state, parse_did_param(asked.path["did"], "did"))
+    if speaker is None or isinstance(speaker[1], Practitioner) or asked.is_trusted_by(speaker[0]):
         return True
     # Practitioners encrypt a break-glass justification for the patient and the patient's hospitals. Patients encrypt
     # links for their delegates.
     return isinstance(asked.caller.person, Practitioner) or speaker[0] in DELEGATES.get(asked.state, asked.caller.did)
 
 
-def readers_of_records(asked: Inquiry) -> bool:
+def readers_of_records(asked: AuthorizationContext) -> bool:
     """The patient, delegates who read for them, and practitioners with a consent or an emergency."""
-    patient = person(asked.query.get("patient", ""), "patient")
+    patient = parse_did_param(asked.query.get("patient", ""), "patient")
     # The patient has told the hospital which other DIDs are theirs, but not the people who work there.
     is_linked = asked.query.get("linked", "false") not in ("false", "0", "")
-    return asked.is_patients(patient) or (not is_linked and asked.treatment(patient) is not None)
+    return asked.acts_for_patient(patient) or (not is_linked and asked.treatment(patient) is not None)
 
 
-def readers_of_record(asked: Inquiry) -> bool:
+def readers_of_record(asked: AuthorizationContext) -> bool:
     """The record's patient, delegates who read for them, and practitioners who may read it."""
-    raw = typed(IdKind.RECORD, asked.path["record"], "record")
+    raw = parse_id_param(IdKind.RECORD, asked.path["record"], "record")
     record = RECORDS.get(asked.state, raw)
-    if record is None or asked.is_patients(record.patient):
+    if record is None or asked.acts_for_patient(record.patient):
         return True
-    if claim_ends_s(asked.state, raw, asked.caller.person, CLAIM_PURPOSE, asked.time_ms // 1000) is not None:
+    if legal_claim_ends_s(asked.state, raw, asked.caller.person, CLAIM_PURPOSE, asked.time_ms // 1000) is not None:
         return True
     treatment = asked.treatment(record.patient)
     return treatment is not None and treatment.covers(raw)
 
 
-def patient_of_record(asked: Inquiry) -> bool:
+def patient_of_record(asked: AuthorizationContext) -> bool:
     """The record's patient, and delegates who read for them."""
-    record = RECORDS.get(asked.state, typed(IdKind.RECORD, asked.path["record"], "record"))
-    return record is None or asked.is_patients(record.patient)
+    record = RECORDS.get(asked.state, parse_id_param(IdKind.RECORD, asked.path["record"], "record"))
+    return record is None or asked.acts_for_patient(record.patient)
 
 
-def _holders(asked: Inquiry) -> bool:
+def _holders(asked: AuthorizationContext) -> bool:
     """Allow the patient, who needs this list for the certificate of an erasure."""
     before, _, record = asked.path["key"].partition(HOLDERS.key.word.hex())
-    found = None if before or not record else RECORDS.get(asked.state, hex_id(record, "key"))
-    return found is not None and asked.is_patients(found.patient)
+    found = None if before or not record else RECORDS.get(asked.state, parse_hex_id(record, "key"))
+    return found is not None and asked.acts_for_patient(found.patient)
 
 
-def provers_of_entry(asked: Inquiry) -> bool:
+def may_get_state_proof(asked: AuthorizationContext) -> bool:
     """Anyone for members and open studies; patients for their own entry, and the holders of their records."""
     key = asked.path["key"]
     if key.startswith((MEMBERS.key.word.hex(), SUCCESSORS.key.word.hex(), OPEN_STUDIES.key.word.hex())):
@@ -261,69 +268,71 @@ def provers_of_entry(asked: Inquiry) -> bool:
     return isinstance(asked.caller.person, Patient) and asked.caller.did.hex() == key.removeprefix(word)
 
 
-def patient_of_consent(asked: Inquiry) -> bool:
+def patient_of_consent(asked: AuthorizationContext) -> bool:
     """The consent's patient, and delegates who read for them or decide their consents."""
     text = asked.path["consent"]
-    consent = CONSENTS.get(asked.state, typed(consent_or_exclusion(text), text, "consent"))
-    return consent is None or asked.is_patients(consent.patient, "consent") or asked.is_patients(consent.patient)
-
-
-def parties_of_requests(asked: Inquiry) -> bool:
-    """The practitioner in the query; or the patient, and delegates for their consents."""
-    if practitioner := asked.query.get("practitioner", ""):
-        return asked.caller.did == person(practitioner, "practitioner")
-    return bool(asked.query.get("patient")) and patient_or_deciders(asked)
-
-
-def parties_of_request(asked: Inquiry) -> bool:
-    """The practitioner who asks, the patient, and their delegates."""
-    request = REQUESTS.get(asked.state, typed(IdKind.REQUEST, asked.path["request"], "request"))
+    consent = CONSENTS.get(asked.state, parse_id_param(consent_or_exclusion(text), text, "consent"))
     return (
-        request is None
-        or asked.caller.did == request.practitioner
-        or asked.is_patients(request.patient, "consent")
-        or asked.is_patients(request.patient)
+        consent is None or asked.acts_for_patient(consent.patient, "consent") or asked.acts_for_patient(consent.patient)
     )
 
 
-def parties_of_team(asked: Inquiry) -> bool:
+def parties_of_requests(asked: AuthorizationContext) -> bool:
+    """The practitioner in the query; or the patient, and delegates for their consents."""
+    if practitioner := asked.query.get("practitioner", ""):
+        return asked.caller.did == parse_did_param(practitioner, "practitioner")
+    return bool(asked.query.get("patient")) and patient_or_consent_delegates(asked)
+
+
+def parties_of_request(asked: AuthorizationContext) -> bool:
+    """The practitioner who asks, the patient, and their delegates."""
+    request = REQUESTS.get(asked.state, parse_id_param(IdKind.REQUEST, asked.path["request"], "request"))
+    return (
+        request is None
+        or asked.caller.did == request.practitioner
+        or asked.acts_for_patient(request.patient, "consent")
+        or asked.acts_for_patient(request.patient)
+    )
+
+
+def parties_of_team(asked: AuthorizationContext) -> bool:
     """The team's practitioners, its patient, and delegates for care teams."""
-    team = CARE_TEAMS.get(asked.state, typed(IdKind.TEAM, asked.path["team"], "team"))
-    return team is None or asked.caller.did in team.practitioners or asked.is_patients(team.patient, "care-team")
+    team = CARE_TEAMS.get(asked.state, parse_id_param(IdKind.TEAM, asked.path["team"], "team"))
+    return team is None or asked.caller.did in team.practitioners or asked.acts_for_patient(team.patient, "care-team")
 
 
-def reader_of_access(asked: Inquiry) -> bool:
+def reader_of_access(asked: AuthorizationContext) -> bool:
     """Only the reader who has this permit."""
-    access = ACCESSES.get(asked.state, typed(IdKind.ACCESS, asked.path["access"], "access"))
+    access = ACCESSES.get(asked.state, parse_id_param(IdKind.ACCESS, asked.path["access"], "access"))
     return access is None or access.requester == asked.caller.did
 
 
-def parties_of_access(asked: Inquiry) -> bool:
+def parties_of_access(asked: AuthorizationContext) -> bool:
     """The reader, the record's patient, and delegates who read for them."""
-    access = ACCESSES.get(asked.state, typed(IdKind.ACCESS, asked.path["access"], "access"))
+    access = ACCESSES.get(asked.state, parse_id_param(IdKind.ACCESS, asked.path["access"], "access"))
     record = None if access is None else RECORDS.get(asked.state, access.record)
-    return reader_of_access(asked) or (record is not None and asked.is_patients(record.patient))
+    return reader_of_access(asked) or (record is not None and asked.acts_for_patient(record.patient))
 
 
-def researcher_of_study(asked: Inquiry) -> bool:
+def researcher_of_study(asked: AuthorizationContext) -> bool:
     """Only the study's researcher."""
-    study = STUDIES.get(asked.state, typed(IdKind.STUDY, asked.path["study"], "study"))
+    study = STUDIES.get(asked.state, parse_id_param(IdKind.STUDY, asked.path["study"], "study"))
     return study is None or study.researcher == asked.caller.did
 
 
-def physicians_of_case(asked: Inquiry) -> bool:
+def practitioners_of_emergency(asked: AuthorizationContext) -> bool:
     """The practitioner who opened the emergency, and the one who agreed to it."""
-    case = CASES.get(asked.state, typed(IdKind.CASE, asked.path["case"], "case"))
+    case = CASES.get(asked.state, parse_id_param(IdKind.CASE, asked.path["case"], "case"))
     return case is None or asked.caller.did in (case.practitioner, case.second)
 
 
-def parties_of_case(asked: Inquiry) -> bool:
+def parties_of_emergency(asked: AuthorizationContext) -> bool:
     """The emergency's practitioners, its patient, and delegates who read for them."""
-    case = CASES.get(asked.state, typed(IdKind.CASE, asked.path["case"], "case"))
-    return physicians_of_case(asked) or (case is not None and asked.is_patients(case.patient))
+    case = CASES.get(asked.state, parse_id_param(IdKind.CASE, asked.path["case"], "case"))
+    return practitioners_of_emergency(asked) or (case is not None and asked.acts_for_patient(case.patient))
 
 
-def _transaction(asked: Inquiry) -> bool:
+def _transaction(asked: AuthorizationContext) -> bool:
     """Allow a transaction that is in the caller's own trail."""
     place = asked.ledger.locate(bytes.fromhex(asked.path["tx_id"]))
     if place is None:
@@ -339,16 +348,18 @@ class _Check(msgspec.Struct):
     asker: str = msgspec.field(default="", name="as")
 
 
-def askers_of_check(asked: Inquiry) -> bool:
+def may_check_consent(asked: AuthorizationContext) -> bool:
     """People about themselves; patients and their delegates about anybody, for their own records."""
     about = decode_json(asked.body, _Check)
     # Only the patient and people who act for them may ask in the patient's name, which also returns the reasons.
-    if not about.asker and person(about.requester, "requester") == asked.caller.did:
+    if not about.asker and parse_did_param(about.requester, "requester") == asked.caller.did:
         return True
     if about.records:
         return False
-    record = RECORDS.get(asked.state, typed(IdKind.RECORD, about.record, "record"))
-    return record is not None and (asked.is_patients(record.patient, "consent") or asked.is_patients(record.patient))
+    record = RECORDS.get(asked.state, parse_id_param(IdKind.RECORD, about.record, "record"))
+    return record is not None and (
+        asked.acts_for_patient(record.patient, "consent") or asked.acts_for_patient(record.patient)
+    )
 
 
 # --- Applying the rules to the objects in a response ------------------------------------------------------------------
@@ -358,12 +369,12 @@ class GuardedTable(NamedTuple):
     """The state table that holds a kind of object, and the rule for who may see one."""
 
     table: Table[Any, None, bytes]
-    right: Right
+    right: AuthorizationRule
 
 
-THINGS = {
+GUARDED_TABLES = {
     IdKind.ACCESS: GuardedTable(ACCESSES, parties_of_access),
-    IdKind.CASE: GuardedTable(CASES, parties_of_case),
+    IdKind.CASE: GuardedTable(CASES, parties_of_emergency),
     IdKind.CONSENT: GuardedTable(CONSENTS, patient_of_consent),
     IdKind.EVIDENCE: GuardedTable(EVIDENCE, _nobody),
     IdKind.EXCLUSION: GuardedTable(CONSENTS, patient_of_consent),
@@ -378,49 +389,51 @@ THINGS = {
 """The objects that the node finds by id. Links are not among them: the state keeps them under their patient."""
 
 
-def exists(state: StateReader, thing: IdKind, raw: bytes) -> bool:
+def id_exists(state: StateReader, thing: IdKind, raw: bytes) -> bool:
     """Tell whether the state has an object of this kind with this id."""
-    entry = THINGS[thing].table.get(state, raw)
+    entry = GUARDED_TABLES[thing].table.get(state, raw)
     return entry is not None and (not isinstance(entry, ConsentEntry) or entry.kind is thing)
 
 
-def sees(request: Request, text: str) -> bool:
+def caller_may_see_id(request: Request, text: str) -> bool:
     """Tell whether the caller may know of a typed id or a transaction. The operator may know all."""
-    asked: Inquiry | None = request.scope.get("asked")
+    asked: AuthorizationContext | None = request.scope.get("asked")
     if asked is None:
         return True
     thing = kind_of_id(text)
     if thing is None:
         return _transaction(replace(asked, path={"tx_id": text}))
-    return THINGS[thing].right(replace(asked, path={thing.parameter: text}))
+    return GUARDED_TABLES[thing].right(replace(asked, path={thing.parameter: text}))
 
 
-def is_close(request: Request, patient: bytes) -> bool:
+def caller_is_trusted_by(request: Request, patient: bytes) -> bool:
     """Tell whether the caller may see who acts for a patient, and who can recover their key. The operator may."""
-    asked: Inquiry | None = request.scope.get("asked")
-    return asked is None or asked.is_close(patient)
+    asked: AuthorizationContext | None = request.scope.get("asked")
+    return asked is None or asked.is_trusted_by(patient)
 
 
-def asker(request: Request) -> bytes | None:
+def caller_did(request: Request) -> bytes | None:
     """Return the DID of the caller over the network. None means the operator."""
-    asked: Inquiry | None = request.scope.get("asked")
+    asked: AuthorizationContext | None = request.scope.get("asked")
     return None if asked is None else asked.caller.did
 
 
-def is_patients(request: Request, patient: bytes) -> bool:
+def caller_acts_for_patient(request: Request, patient: bytes) -> bool:
     """Tell whether the caller is the patient, or somebody who may read for them."""
-    asked: Inquiry | None = request.scope.get("asked")
-    return asked is not None and asked.is_patients(patient)
+    asked: AuthorizationContext | None = request.scope.get("asked")
+    return asked is not None and asked.acts_for_patient(patient)
 
 
-def seen_records(request: Request, patient: bytes, services: Services) -> Callable[[bytes], Awaitable[bool]]:
+def record_visibility_filter(
+    request: Request, patient: bytes, services: NodeServices
+) -> Callable[[bytes], Awaitable[bool]]:
     """Return a function that tells whether the caller may know of one of a patient's records.
 
     Practitioners see the records that they may read, as far as this member knows what their holders would decide.
     A record that is denied only as a precaution is listed too, so that reading it reports the gap.
     """
-    asked: Inquiry | None = request.scope.get("asked")
-    is_patients = asked is None or asked.is_patients(patient)
+    asked: AuthorizationContext | None = request.scope.get("asked")
+    is_patients = asked is None or asked.acts_for_patient(patient)
     treatment = None if asked is None or is_patients else asked.treatment(patient)
     is_fresh = False
 
@@ -432,12 +445,12 @@ def seen_records(request: Request, patient: bytes, services: Services) -> Callab
             await services.wholes.refresh(patient)
             is_fresh = True
         known = await in_thread(services.held.known, record, reads_only=True)
-        return treatment.covers(record, known and known.without_doubts())
+        return treatment.covers(record, known and known.without_uncertain_links())
 
     return is_seen
 
 
-def not_yours() -> ProblemError:
+def not_yours_error() -> ProblemError:
     """Return the error for data that concerns other people."""
     return ProblemError(403, "http.not_yours", "only the people concerned and the node's operator can request this")
 
@@ -445,20 +458,20 @@ def not_yours() -> ProblemError:
 # --- Whom a FHIR search names -----------------------------------------------------------------------------------------
 
 
-def whom(query: Mapping[str, str], role: str, state: StateReader) -> bytes | None:
+def person_in_search(query: Mapping[str, str], role: str, state: StateReader) -> bytes | None:
     """Return the person whom a search names as its ``patient`` or ``agent``, or None.
 
     A later key of the person works too.
     """
-    named = read_person(query, role)
+    named = parse_person_did(query, role)
     if named is None:
         return None
-    did = person(named, spelt(role))
-    speaker = load_speaker(state, did)
+    did = parse_did_param(named, format_search_parameter(role))
+    speaker = load_key_owner(state, did)
     return did if speaker is None else speaker[0]
 
 
-def searched(query: Mapping[str, str], body: bytes) -> QueryParams:
+def parse_post_search(query: Mapping[str, str], body: bytes) -> QueryParams:
     """Return the parameters of a search by POST, from the address and the form.
 
     Raises:
@@ -478,16 +491,16 @@ CHOICES_PER_DAY = 20
 _DAY_MS = 24 * 3600 * 1000
 
 
-class StaffNames:
+class StaffNameLookupPolicy:
     """Knows whose names a caller may learn, and counts the strangers whom patients have looked up today."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._named = services.named
         self._day = 0
         self._choices: dict[bytes, set[bytes]] = {}
 
-    async def may_learn(self, asked: Inquiry, did: bytes, member: str, *, is_choosing: bool) -> bool:
+    async def may_learn(self, asked: AuthorizationContext, did: bytes, member: str, *, is_choosing: bool) -> bool:
         """Tell whether the caller may learn the name of a practitioner of ``member``.
 
         People know their colleagues, and those who are named in a trail or a consent that they may see. Patients and
@@ -495,17 +508,17 @@ class StaffNames:
         """
         me, who = asked.caller.did, asked.caller.person
         is_patient = isinstance(who, Patient)
-        if not is_patient and are_one(who.member, member, asked.ledger.state):
+        if not is_patient and are_same_member(who.member, member, asked.ledger.state):
             return True
         if await in_thread(lambda: _has_met(asked.ledger, me, did), reads_only=True):
             return True
         naming_me = await self._named.patients_of(me)
-        represented = await in_thread(lambda: list(filter(asked.is_close, naming_me)), reads_only=True)
+        represented = await in_thread(lambda: list(filter(asked.is_trusted_by, naming_me)), reads_only=True)
         if await in_thread(lambda: _knows_through(asked, did, represented, naming_me), reads_only=True):
             return True
         return is_choosing and (is_patient or bool(represented)) and self._choose(me, did, asked.time_ms)
 
-    def is_limit_reached(self, asked: Inquiry) -> bool:
+    def is_limit_reached(self, asked: AuthorizationContext) -> bool:
         """Tell whether the caller gets no more names of strangers today."""
         return len(self._chosen_by(asked.caller.did, asked.time_ms)) >= CHOICES_PER_DAY
 
@@ -522,7 +535,9 @@ class StaffNames:
         return did in chosen
 
 
-def _knows_through(asked: Inquiry, did: bytes, represented: Iterable[bytes], naming_me: Iterable[bytes]) -> bool:
+def _knows_through(
+    asked: AuthorizationContext, did: bytes, represented: Iterable[bytes], naming_me: Iterable[bytes]
+) -> bool:
     """Tell whether a patient for whom the caller acts has met a practitioner, or both are in one care team."""
     both = {asked.caller.did, did}
     return any(_has_met(asked.ledger, patient, did) for patient in represented) or any(
@@ -593,30 +608,30 @@ _PERSONAL = {
 _PARAMETERS = {thing.parameter: thing for thing in _PERSONAL}
 
 
-def viewer_of(request: Request) -> Viewer | None:
+def viewer_of(request: Request) -> LedgerViewer | None:
     """Return the viewer for whom a route must filter its response; None if it need not filter."""
-    viewer: Viewer | None = request.scope.get("viewer")
+    viewer: LedgerViewer | None = request.scope.get("viewer")
     return viewer
 
 
-def seen(request: Request, state: StateReader, kind: str) -> Callable[[bytes], bool] | None:
+def visibility_filter(request: Request, state: StateReader, kind: str) -> Callable[[bytes], bool] | None:
     """Return a function that tells whether the viewer may see a thing of this kind; None if they may see all."""
     viewer = viewer_of(request)
     return None if viewer is None else partial(viewer.sees, state, kind)
 
 
-def may_resolve(request: Request, ledger: Ledger, text: str) -> bool:
+def viewer_may_see_id(request: Request, ledger: Ledger, text: str) -> bool:
     """Tell whether the viewer, if there is one, may know of a typed id or a transaction."""
     viewer = viewer_of(request)
     if viewer is None:
         return True
     thing = kind_of_id(text)
     if thing is None:
-        return has_transaction(request, ledger, bytes.fromhex(text))
+        return is_transaction_visible(request, ledger, bytes.fromhex(text))
     return thing.parameter not in _PARAMETERS or _is_own(viewer, ledger.state, thing.parameter, text)
 
 
-def has_transaction(request: Request, ledger: Ledger, tx_id: bytes) -> bool:
+def is_transaction_visible(request: Request, ledger: Ledger, tx_id: bytes) -> bool:
     """Tell whether a transaction is committed, and the viewer, if there is one, may see it."""
     viewer = viewer_of(request)
     if viewer is None:
@@ -625,7 +640,7 @@ def has_transaction(request: Request, ledger: Ledger, tx_id: bytes) -> bool:
     return place is not None and viewer.sees_outcome(ledger, *place, ledger.outcome(*place))
 
 
-def viewer_in_header(request: Request, services: Services) -> Viewer | None:
+def viewer_in_header(request: Request, services: NodeServices) -> LedgerViewer | None:
     """Return the viewer to whom a client of the operator's socket wants to be limited, if any.
 
     Raises:
@@ -640,11 +655,11 @@ def viewer_in_header(request: Request, services: Services) -> Viewer | None:
         raise ProblemError(400, "request.invalid", detail, field=VIEWER_HEADER)
     if _only_oversees(state, member):
         return None
-    speakers = (load_speaker(state, person(did, VIEWER_HEADER)) for did in words[1:])
-    return Viewer(member, frozenset(each[0] for each in speakers if each), services.wall_ms() // 1000)
+    speakers = (load_key_owner(state, parse_did_param(did, VIEWER_HEADER)) for did in words[1:])
+    return LedgerViewer(member, frozenset(each[0] for each in speakers if each), services.wall_ms() // 1000)
 
 
-def limit_to_member(view: View, request: Request, viewer: Viewer, state: StateReader) -> None:
+def limit_to_member(view: ViewPolicy, request: Request, viewer: LedgerViewer, state: StateReader) -> None:
     """Check the parameters of a viewer's request, and tell the route if it must filter its response.
 
     Raises:
@@ -658,31 +673,31 @@ def limit_to_member(view: View, request: Request, viewer: Viewer, state: StateRe
             request.scope["viewer"], request.scope["only_for"] = viewer, viewer.member
         return
     request.scope["viewer"] = viewer
-    if view is not OWN_FILES:
+    if view is not OWN_DATA:
         _require_concerned(viewer, state, view, given)
 
 
 def _only_oversees(state: StateReader, member: str) -> bool:
     """Tell whether a member is an auditor or a regulator: it does not vote, and has never enrolled a practitioner."""
     entry = MEMBERS.get(state, member)
-    return entry is not None and entry.roles == ("observer",) and not has_enrolled(member, state)
+    return entry is not None and entry.roles == ("observer",) and not has_enrolled_practitioners(member, state)
 
 
-def _is_own(viewer: Viewer, state: StateReader, name: str, text: str) -> bool:
+def _is_own(viewer: LedgerViewer, state: StateReader, name: str, text: str) -> bool:
     """Tell whether a parameter names the viewer's member, one of its people, or a thing that concerns it."""
     if name in _PEOPLE:
-        speaker = load_speaker(state, person(text, name))
+        speaker = load_key_owner(state, parse_did_param(text, name))
         return speaker is not None and viewer.sees(state, "person", speaker[0])
     if thing := _PARAMETERS.get(name):
         kind = consent_or_exclusion(text) if thing is IdKind.CONSENT else thing
-        return viewer.sees(state, name, typed(kind, text, name))
+        return viewer.sees(state, name, parse_id_param(kind, text, name))
     return acts_for(viewer.member, text, state)
 
 
-def _require_concerned(viewer: Viewer, state: StateReader, view: View, given: Mapping[str, str]) -> None:
+def _require_concerned(viewer: LedgerViewer, state: StateReader, view: ViewPolicy, given: Mapping[str, str]) -> None:
     for name, thing in _PARAMETERS.items():
         if given.get(name) and not _is_own(viewer, state, name, given[name]):
-            raise not_found(_PERSONAL[thing], f"{name}.not_found")
+            raise not_found_error(_PERSONAL[thing], f"{name}.not_found")
     people = [name for name in _PEOPLE if given.get(name)]
     if view is WHOLE_LEDGER or not all(_is_own(viewer, state, name, given[name]) for name in people):
         raise ProblemError(403, "http.not_yours", f"this is not about a patient or a practitioner of {viewer.member}")

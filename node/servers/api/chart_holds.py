@@ -10,26 +10,26 @@ from caretrace.answers.patient_names import Freeze, Freezes, OtherFile, OtherFil
 from caretrace.keys.did import encode_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.patient_names import FreezeChange, Separation, WrongClaim
-from node.formats.fhir.patient_matching import one_line
+from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import RegistrationError
-from node.hospital.records.chart_holds import StoredClosure
-from node.hospital.services import Services
-from node.ledger.contracts.entries import PEOPLE, present_name
+from node.hospital.records.chart_holds import StoredHold
+from node.hospital.services import NodeServices
+from node.ledger.contracts.entries import PEOPLE, current_member_name
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import is_unclaimed
-from node.ledger.views.rendering import show_time_ms
-from node.servers.api.patient_index import cause_of, known_patient
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.patient_index import attribute_change, require_patient_did
 from node.servers.api.responses import PatientDid, ProblemError, read_body
 from node.servers.api.routes import JSON, Reveals, route
 
 log = logging.getLogger("caretrace.custody")
 
 
-class FileClosures:
+class ChartHoldRoutes:
     """The routes by which the operator corrects who can read a chart."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._closures, self._files = services.clearance.closures, services.clearance.other_files
@@ -39,8 +39,8 @@ class FileClosures:
         """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes."""
         wish = await read_body(request, FreezeChange)
         did, cause = (
-            known_patient(self._services, wish.patient),
-            cause_of(self._services, request, wish.by, wish.reason),
+            require_patient_did(self._services, wish.patient),
+            attribute_change(self._services, request, wish.by, wish.reason),
         )
         await self._closures.freeze(did, cause, is_frozen=wish.frozen)
         log.warning("%s has %s the chart %s", cause.by, "frozen" if wish.frozen else "unfrozen", wish.patient)
@@ -49,15 +49,15 @@ class FileClosures:
     @route(operations.FREEZES.name, reveals=Reveals.REGISTRATION)
     async def freezes(self) -> Freezes:
         """The charts that any member has frozen, the newest first."""
-        return self._shown(await in_thread(self._closures.frozen_files, reads_only=True))
+        return self._shown(await in_thread(self._closures.frozen_charts, reads_only=True))
 
-    def _shown(self, found: list[StoredClosure]) -> Freezes:
+    def _shown(self, found: list[StoredHold]) -> Freezes:
         return Freezes(
             freezes=[
                 Freeze(
                     patient=encode_did(each.signed.closure.subject),
-                    member=present_name(each.signed.closure.member, self._services.ledger.state),
-                    time=show_time_ms(each.signed.closure.time_ms),
+                    member=current_member_name(each.signed.closure.member, self._services.ledger.state),
+                    time=format_time_ms(each.signed.closure.time_ms),
                     by=each.cause.by if each.cause else None,
                     reason=each.cause.reason if each.cause else None,
                     not_told=sorted(each.owed_to),
@@ -73,10 +73,10 @@ class FileClosures:
         Then give it the MRN and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
         """
         services, wish = self._services, await read_body(request, WrongClaim)
-        right = known_patient(services, wish.patient) if wish.patient else None
-        number = await in_thread(services.patient_search.names.whole_number, one_line(wish.number))
+        right = require_patient_did(services, wish.patient) if wish.patient else None
+        number = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(wish.number))
         wrong, moved_to = await in_thread(self._wrongly_claimed, number, right)
-        await self._closures.freeze(wrong, cause_of(services, request, wish.by, wish.reason))
+        await self._closures.freeze(wrong, attribute_change(services, request, wish.by, wish.reason))
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
         except RegistrationError as error:
@@ -103,12 +103,12 @@ class FileClosures:
     async def other_files(self, patient: PatientDid) -> OtherFileList:
         """The charts that may belong to the same person as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
-        known = await in_thread(self._files.relations, known_patient(self._services, patient), reads_only=True)
+        known = await in_thread(self._files.relations, require_patient_did(self._services, patient), reads_only=True)
         separated = dict(known.separated)
         files = [
             OtherFile(
                 patient=encode_did(did),
-                member=present_name(person.member, state),
+                member=current_member_name(person.member, state),
                 separated_by=separated[did].by if did in separated else None,
             )
             for did in known.namesakes
@@ -120,7 +120,7 @@ class FileClosures:
     async def separate(self, request: Request) -> OtherFileList:
         """Mark a possible match as another person's chart. Its exclusions then stop applying, permanently."""
         wish = await read_body(request, Separation)
-        did, other = (known_patient(self._services, each) for each in (wish.patient, wish.other))
+        did, other = (require_patient_did(self._services, each) for each in (wish.patient, wish.other))
         known = await in_thread(self._files.relations, did, reads_only=True)
         if other not in known.namesakes:
             detail, hint = (
@@ -128,8 +128,8 @@ class FileClosures:
                 "list them: caretrace patient other-files",
             )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
-        if other in known.possible_files:
-            new = other, cause_of(self._services, request, wish.by, wish.reason)
+        if other in known.possible_charts:
+            new = other, attribute_change(self._services, request, wish.by, wish.reason)
             await in_thread(self._files.change, did, lambda now: replace(now, separated=(*now.separated, new)))
             log.warning("%s says that %s and %s are different people", new[1].by, wish.patient, wish.other)
         return await self.other_files(wish.patient)

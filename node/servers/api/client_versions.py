@@ -5,10 +5,10 @@ from hashlib import sha256
 from fastapi import Request
 
 from caretrace.protocol.versions import PROTOCOL_HEADER, named_version
-from node.hospital.member.older_programs import OlderPrograms
+from node.hospital.member.older_clients import OlderClientCounter
 
 
-def record_client_version(programs: OlderPrograms, request: Request, now_ms: int) -> None:
+def record_client_version(programs: OlderClientCounter, request: Request, now_ms: int) -> None:
     """Count a write under the protocol version that its request names."""
     if not _is_other_software(request):
         programs.record_write(_caller(request), named_version(request.headers.get(PROTOCOL_HEADER, "")), now_ms)

@@ -33,38 +33,38 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import METHODS
-from node.hospital.ehr.gap_messages import Question
+from node.hospital.ehr.gap_messages import CoverageQuery
 from node.hospital.member.threads import in_thread
-from node.hospital.records.delayed_release import WAITS, why_waits
+from node.hospital.records.delayed_release import WAITS, format_delay_message
 from node.hospital.records.labels import SEALED_RULE
-from node.hospital.records.sensitive import current_records, find_topics
-from node.hospital.services import Services, words_in
-from node.ledger.contracts.entries import CONSENTS, RECORDS, present_name
+from node.hospital.records.sensitive import current_records, find_sensitive_topics
+from node.hospital.services import NodeServices, decrypt_justification
+from node.ledger.contracts.entries import CONSENTS, RECORDS, current_member_name
 from node.ledger.contracts.rule import ContractError
-from node.ledger.views.access import check_consent, check_for_study, check_reads
+from node.ledger.views.access import check_consent, check_for_study, find_refused_reads
 from node.ledger.views.consent import (
-    draft,
+    apply_draft_consent,
     list_care_teams,
+    list_consent_requests,
     list_consents,
-    list_requests,
+    replay_reads_under_draft,
     show_care_team,
     show_consent,
-    show_request,
-    try_draft,
+    show_consent_request,
 )
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from node.servers.api import authorization
-from node.servers.api.authorization import seen
+from node.servers.api.authorization import visibility_filter
 from node.servers.api.delegates import (
     consent_viewer,
+    consent_visibility_filter,
     excluded_caller,
-    is_hidden,
-    refuse_excluded,
-    refuse_limited,
-    seen_consents,
-    withheld,
+    is_record_hidden,
+    refuse_excluded_delegate,
+    refuse_limited_delegate,
+    withheld_error,
 )
-from node.servers.api.record_ingest import custody_problems
+from node.servers.api.record_ingest import translate_custody_errors
 from node.servers.api.responses import (
     Before,
     BeforeNumber,
@@ -75,13 +75,13 @@ from node.servers.api.responses import (
     ShortLimit,
     TypedId,
     decode_json,
-    found,
-    hint_of,
-    next_after,
-    not_found,
-    person,
-    typed,
-    words_of,
+    hint_for_code,
+    message_for_code,
+    next_page_cursor,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+    require_found,
 )
 from node.servers.api.routes import (
     JSON,
@@ -89,11 +89,11 @@ from node.servers.api.routes import (
     PACKED,
     WHOLE_LEDGER,
     Reveals,
-    filtered,
+    filtered_view,
     route,
 )
 from node.servers.api.study import check_with_sealed_rule
-from node.servers.api.trail import named
+from node.servers.api.trail import add_actor_names
 
 # --- Consents and care teams ------------------------------------------------------------------------------------------
 
@@ -101,10 +101,10 @@ TRIED_PER_TURN = 20
 _DRAFTED = {kind: METHODS[f"consent.{kind}"].form for kind in ("grant", "exclude")}
 
 
-class Consents:
+class ConsentRoutes:
     """The routes about consents. None of them writes."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -122,34 +122,34 @@ class Consents:
     @route(
         operations.CONSENTS.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_deciders,
-        view=filtered("patient"),
+        people=authorization.patient_or_consent_delegates,
+        view=filtered_view("patient"),
     )
     async def consents(
         self, request: Request, patient: PatientDid, before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> ConsentPage:
         """A patient's consents and exclusions, the newest first, a page at a time."""
-        state, did = self._ledger.state, person(patient, "patient")
-        last = known_consent(state, before) if before else None
-        keep = seen_consents(request, self._services, did)
+        state, did = self._ledger.state, parse_did_param(patient, "patient")
+        last = require_consent_id(state, before) if before else None
+        keep = consent_visibility_filter(request, self._services, did)
         entry = None if last is None else CONSENTS.get(state, last)
         # Attack: ``before`` names another patient's consent, to list theirs.
         if last and entry and (entry.patient != did or (keep and not keep(last))):
-            raise not_found("consent", "consent.not_found")
+            raise not_found_error("consent", "consent.not_found")
         listed = list_consents(
             state, did, self._time_s, limit + 1, last, keep, excluded_caller(request, self._services, did)
         )
         await self._name_labels(did, listed)
-        return ConsentPage(consents=listed[:limit], next=next_after(listed, limit, lambda each: each.consent))
+        return ConsentPage(consents=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.consent))
 
     @route(operations.CONSENT.name, reveals=Reveals.CONSENTS, people=authorization.patient_of_consent)
     async def consent(self, request: Request, consent: TypedId) -> Consent:
         """A consent (c-…) or an exclusion (x-…)."""
         state = self._ledger.state
-        raw = known_consent(state, consent)
+        raw = require_consent_id(state, consent)
         shown = show_consent(state, raw, self._time_s, consent_viewer(request, self._services, raw))
         assert shown is not None, "it is known"
-        await self._name_labels(person(shown.patient, "patient"), [shown])
+        await self._name_labels(parse_did_param(shown.patient, "patient"), [shown])
         return shown
 
     async def _name_labels(self, patient: bytes, consents: list[Consent]) -> None:
@@ -165,26 +165,26 @@ class Consents:
     @route(
         operations.CARE_TEAMS.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.patient_or_team_keepers,
+        people=authorization.patient_or_care_team_delegates,
         offices=[OFFICER],
-        view=filtered("patient"),
+        view=filtered_view("patient"),
     )
     async def care_teams(self, request: Request, patient: PatientDid) -> CareTeams:
         """A patient's care teams that are not empty."""
         state = self._ledger.state
-        teams = list_care_teams(state, person(patient, "patient"), seen(request, state, "team"))
+        teams = list_care_teams(state, parse_did_param(patient, "patient"), visibility_filter(request, state, "team"))
         return CareTeams(care_teams=teams)
 
     @route(operations.CARE_TEAM.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_team)
     async def care_team(self, team: TypedId) -> CareTeam:
         """The members of a care team (t-…)."""
-        raw = typed(IdKind.TEAM, team, "team")
-        return found(show_care_team(self._ledger.state, raw), "care team", "team.not_found")
+        raw = parse_id_param(IdKind.TEAM, team, "team")
+        return require_found(show_care_team(self._ledger.state, raw), "care team", "team.not_found")
 
     @route(
         operations.CHECK_READ.name,
         reveals=Reveals.CONSENTS,
-        people=authorization.askers_of_check,
+        people=authorization.may_check_consent,
         with_login="any app",
         view=WHOLE_LEDGER,
         body=JSON.of(Check),
@@ -197,22 +197,22 @@ class Consents:
         asked = decode_json(await request.body(), Check)
         if asked.records or asked.case or not asked.record:
             return await self._check_reads(asked)
-        raw = typed(IdKind.RECORD, asked.record, "record")
+        raw = parse_id_param(IdKind.RECORD, asked.record, "record")
         entry = RECORDS.get(self._ledger.state, raw)
-        is_for_patient = bool(asked.asker) and entry is not None and person(asked.asker, "as") == entry.patient
+        is_for_patient = bool(asked.asker) and entry is not None and parse_did_param(asked.asker, "as") == entry.patient
         if bool(asked.purpose) is bool(asked.study) or (asked.study and asked.action != "read"):
             raise ProblemError(400, "request.invalid", "name either a purpose or a study", field="purpose")
         if entry is not None and asked.study:
-            refuse_excluded(request, self._services, entry.patient)
-        if await is_hidden(request, self._services, raw):
-            raise withheld()
+            refuse_excluded_delegate(request, self._services, entry.patient)
+        if await is_record_hidden(request, self._services, raw):
+            raise withheld_error()
         # The explanation describes the provision that decides, and the conditions that others lack.
         is_for_patient &= entry is not None and not excluded_caller(request, self._services, entry.patient)
-        question = (self._ledger.state, person(asked.requester, "requester"), raw)
+        question = (self._ledger.state, parse_did_param(asked.requester, "requester"), raw)
         await self._wholes.refresh_for([raw])
         known = None if entry is None else await in_thread(self._held.known, raw, reads_only=True)
         if asked.study:
-            study = typed(IdKind.STUDY, asked.study, "study")
+            study = parse_id_param(IdKind.STUDY, asked.study, "study")
 
             def check(state: StateReader) -> ReadCheck:
                 about = (*question[1:], study, self._time_s)
@@ -224,7 +224,7 @@ class Consents:
             shown = check_consent(*question, *about, action=asked.action, known=known, is_for_patient=is_for_patient)
         if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
             code = "consent.denied"
-            shown = ReadCheck(decision="deny", code=code, message=words_of(code), hint=hint_of(code))
+            shown = ReadCheck(decision="deny", code=code, message=message_for_code(code), hint=hint_for_code(code))
         if shown.decision == "permit":
             await self._deny_if_waiting(shown, question[1], raw)
         shown.height = self._ledger.head.header.height
@@ -240,15 +240,19 @@ class Consents:
         ):
             detail = "give a record; or records with requester, purpose, and perhaps case"
             raise ProblemError(400, "request.invalid", detail, field="records")
-        requester, head = person(asked.requester, "requester"), self._ledger.head.header
-        records = [typed(IdKind.RECORD, text, "records") for text in dict.fromkeys(asked.records)]
-        case = typed(IdKind.CASE, asked.case, "case") if asked.case else None
+        requester, head = parse_did_param(asked.requester, "requester"), self._ledger.head.header
+        records = [parse_id_param(IdKind.RECORD, text, "records") for text in dict.fromkeys(asked.records)]
+        case = parse_id_param(IdKind.CASE, asked.case, "case") if asked.case else None
         await self._wholes.refresh_for(records)
         about = (asked.purpose, max(head.time_ms, self._wall_ms()), self._held.known, case)
-        refused = await in_thread(lambda: check_reads(self._ledger.state, requester, records, *about), reads_only=True)
+        refused = await in_thread(
+            lambda: find_refused_reads(self._ledger.state, requester, records, *about), reads_only=True
+        )
         refused |= {each: "consent.denied" for each in records if await self._is_closed_to(requester, each)}
         shown = [
-            RefusedRead(record=IdKind.RECORD.id(record), code=code, message=words_of(code), hint=hint_of(code))
+            RefusedRead(
+                record=IdKind.RECORD.id(record), code=code, message=message_for_code(code), hint=hint_for_code(code)
+            )
             for record, code in refused.items()
         ]
         return ReadsCheck(refused=shown, height=head.height)
@@ -256,7 +260,7 @@ class Consents:
     async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
         """Tell whether the requester is a guardian from whom the record holder withholds this record."""
         entry, limits = RECORDS.get(self._ledger.state, record), self._services.guardian_limits
-        return entry is not None and record in (await limits.closed_to(requester, entry.patient)).records
+        return entry is not None and record in (await limits.hidden_from(requester, entry.patient)).records
 
     async def _deny_if_waiting(self, shown: ReadCheck, requester: bytes, record: bytes) -> None:
         """Turn a permit into a denial if the patient must wait until a clinician has explained a record."""
@@ -265,25 +269,34 @@ class Consents:
             entry = RECORDS.get(self._ledger.state, record)
             assert entry is not None, "what is permitted is a record"
             shown.decision, shown.code = "deny", WAITS
-            shown.message, shown.hint = why_waits(entry.custodian, until_ms), REFUSALS[WAITS].hint
+            shown.message, shown.hint = format_delay_message(entry.custodian, until_ms), REFUSALS[WAITS].hint
 
-    @route(operations.TRY_DRAFT.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders, body=PACKED)
+    @route(
+        operations.TRY_DRAFT.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.patient_or_consent_delegates,
+        body=PACKED,
+    )
     async def try_draft(
         self, request: Request, patient: PatientDid, kind: Annotated[str, Query(pattern="^(grant|exclude)$")]
     ) -> DraftTrial:
         """The results that a draft of ``consent.grant`` or ``consent.exclude`` would have had on past requests."""
-        did, head = person(patient, "patient"), self._ledger.head.header
-        await refuse_limited(request, self._services, did)
+        did, head = parse_did_param(patient, "patient"), self._ledger.head.header
+        await refuse_limited_delegate(request, self._services, did)
         try:
             arguments = _DRAFTED[kind].decode(await request.body())
-            state = draft(self._ledger.state, head, self._genesis, did, arguments)
+            state = apply_draft_consent(self._ledger.state, head, self._genesis, did, arguments)
         except DecodeError as error:
             raise ProblemError(400, error.code, str(error)) from None
         except ContractError as error:
             raise ProblemError(
-                422, error.code, REFUSALS[error.code].text(error.data), field=error.field, hint=hint_of(error.code)
+                422,
+                error.code,
+                REFUSALS[error.code].text(error.data),
+                field=error.field,
+                hint=hint_for_code(error.code),
             ) from None
-        readings = try_draft(self._ledger, state, did, self._held.known)
+        readings = replay_reads_under_draft(self._ledger, state, did, self._held.known)
         tried: list[TriedRead] = []
         # In batches, because details of records are read from the disk, and a long trail must not delay consensus.
         while some := await in_thread(lambda: list(islice(readings, TRIED_PER_TURN)), reads_only=True):
@@ -291,13 +304,13 @@ class Consents:
         return DraftTrial(readings=tried, height=head.height)
 
 
-def known_consent(state: StateReader, consent: str) -> bytes:
+def require_consent_id(state: StateReader, consent: str) -> bytes:
     """Read the id of an existing consent (c-…) or exclusion (x-…)."""
     kind = consent_or_exclusion(consent)
-    raw = typed(kind, consent, "consent")
+    raw = parse_id_param(kind, consent, "consent")
     entry = CONSENTS.get(state, raw)
     if entry is None or entry.kind is not kind:
-        raise not_found("consent", "consent.not_found")
+        raise not_found_error("consent", "consent.not_found")
     return raw
 
 
@@ -307,15 +320,15 @@ PREVIEWED_PER_TURN = 200
 Code = Annotated[str, Query(max_length=32)]
 
 
-class LabelRules:
+class LabelRuleRoutes:
     """The routes that turn a sensitivity into the tags by which a rule names it, and that show its records."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._labels = services.labels
 
-    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders)
+    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_consent_delegates)
     async def label(self, request: Request, patient: PatientDid, sensitivity: Code) -> LabelTag:
         """The tag of a sensitivity under the patient's label key. ``/v1/label-rules`` covers all hospitals' keys.
 
@@ -324,54 +337,59 @@ class LabelRules:
         hospital from which the patient hides a topic refuses, unless a delegate is there.
         """
         # Attack: a delegate asks for the tags of each label, and compares them with those of a hidden record.
-        refuse_excluded(request, self._services, person(patient, "patient"))
-        with custody_problems():
-            tagged = await self._labels.for_rule(person(patient, "patient"), sensitivity)
+        refuse_excluded_delegate(request, self._services, parse_did_param(patient, "patient"))
+        with translate_custody_errors():
+            tagged = await self._labels.for_rule(parse_did_param(patient, "patient"), sensitivity)
         return LabelTag(
             patient=patient, sensitivity=sensitivity, tag=tagged.tag.hex(), not_covered=list(tagged.strange)
         )
 
-    @route(operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders)
+    @route(operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_consent_delegates)
     async def label_keeper(self, patient: PatientDid) -> LabelKeeper:
         """The member that writes the tags of a patient's rules by label, and the key for encrypting requests to it."""
-        with custody_problems():
-            keeper = self._labels.keeper(person(patient, "patient"))
+        with translate_custody_errors():
+            keeper = self._labels.key_owner(parse_did_param(patient, "patient"))
         return LabelKeeper(patient=patient, member=keeper.name, encryption_key=keeper.encryption_key.hex())
 
     @route(
-        operations.SEAL_LABEL_RULE.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders, body=PACKED
+        operations.SEAL_LABEL_RULE.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.patient_or_consent_delegates,
+        body=PACKED,
     )
     async def label_rule(self, request: Request, patient: PatientDid) -> SealedLabelRule:
         """Relay an encrypted request for a label rule to the patient's hospital, and return its encrypted response.
 
         The body is the request, as MessagePack bytes.
         """
-        refuse_excluded(request, self._services, person(patient, "patient"))
+        refuse_excluded_delegate(request, self._services, parse_did_param(patient, "patient"))
         try:
             sealed = SEALED_RULE.decode(await request.body())
         except DecodeError as error:
             raise ProblemError(400, error.code, str(error)) from None
-        with custody_problems():
-            answer = await self._labels.write_rule(person(patient, "patient"), sealed)
+        with translate_custody_errors():
+            answer = await self._labels.write_rule(parse_did_param(patient, "patient"), sealed)
         return SealedLabelRule(patient=patient, answer=answer.hex())
 
-    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.patient_or_readers)
+    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.patient_or_read_delegates)
     async def sensitive_records(self, request: Request, patient: PatientDid) -> SensitiveRecords:
         """A patient's sensitive records, the newest first, with the topics whose exclusion would hide each.
 
         Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
         """
-        services, did = self._services, person(patient, "patient")
-        await refuse_limited(request, services, did)
-        with custody_problems():
-            if (keeper := services.labels.keeper(did).name) != services.custodian.member:
+        services, did = self._services, parse_did_param(patient, "patient")
+        await refuse_limited_delegate(request, services, did)
+        with translate_custody_errors():
+            if (keeper := services.labels.key_owner(did).name) != services.custodian.member:
                 detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
             denials, not_covered = await services.labels.denials(did)
-        gaps, _ = await services.gaps.find(did, Question(is_own=authorization.is_patients(request, did)))
+        gaps, _ = await services.gaps.find(
+            did, CoverageQuery(is_own=authorization.caller_acts_for_patient(request, did))
+        )
         state, known = services.ledger.state, services.held.knowledge().known
         if request.scope.get("asked") is None:
-            await services.listings.note(did, None)
+            await services.listings.log_listing(did, None)
         records, shown, clear = current_records(state, did), list[SensitiveRecord](), services.clearance.for_request()
 
         def is_open(record: tuple[bytes, object]) -> bool:
@@ -380,13 +398,15 @@ class LabelRules:
 
         # In batches, so that a large chart does not delay consensus.
         while some := await in_thread(lambda: dict(islice(records, PREVIEWED_PER_TURN)), reads_only=True):
-            topics = await in_thread(find_topics, state, filter(is_open, some.items()), denials, known, reads_only=True)
+            topics = await in_thread(
+                find_sensitive_topics, state, filter(is_open, some.items()), denials, known, reads_only=True
+            )
             # The topic of a result under delayed release would tell the patient the result.
             waits = await services.waiting.until(list(topics))
             shown += [
                 SensitiveRecord(
                     record=IdKind.RECORD.id(record),
-                    custodian=present_name(some[record].custodian, state),
+                    custodian=current_member_name(some[record].custodian, state),
                     category=some[record].category,
                     topics=topics[record],
                 )
@@ -402,10 +422,10 @@ RequestId = Annotated[str, Path(max_length=64, description=f"request id, {IdKind
 Open = Annotated[bool, Query(alias="open", description="only those that can be answered")]
 
 
-class ConsentRequests:
+class ConsentRequestRoutes:
     """The routes about requests for a consent. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -414,7 +434,7 @@ class ConsentRequests:
         operations.REQUESTS.name,
         reveals=Reveals.CONSENTS,
         people=authorization.parties_of_requests,
-        view=filtered("patient", "practitioner"),
+        view=filtered_view("patient", "practitioner"),
     )
     async def requests(
         self,
@@ -428,10 +448,12 @@ class ConsentRequests:
         """The requests to a patient, or those by a practitioner, the newest first, a page at a time."""
         if bool(patient) is bool(practitioner):
             raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
-        did = person(patient or practitioner, "patient" if patient else "practitioner")
+        did = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
-        keep = seen(request, state, "request")
-        listing = partial(list_requests, state, did, time_ms, before=before, limit=limit, is_open=is_open, keep=keep)
+        keep = visibility_filter(request, state, "request")
+        listing = partial(
+            list_consent_requests, state, did, time_ms, before=before, limit=limit, is_open=is_open, keep=keep
+        )
         # A filter reads the whole list.
         listed, following = await in_thread(listing, reads_only=True) if keep else listing()
         return ConsentRequestPage(requests=[self._told(each) for each in listed], next=following)
@@ -439,16 +461,16 @@ class ConsentRequests:
     @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_request)
     async def request(self, request: RequestId) -> ConsentRequest:
         """One request, and the practitioner's reason if it was encrypted for this node's member."""
-        shown = show_request(
-            self._ledger.state, typed(IdKind.REQUEST, request, "request"), self._ledger.head.header.time_ms
+        shown = show_consent_request(
+            self._ledger.state, parse_id_param(IdKind.REQUEST, request, "request"), self._ledger.head.header.time_ms
         )
         if shown is None:
-            raise not_found("request for a consent", "request.not_found")
+            raise not_found_error("request for a consent", "request.not_found")
         return self._told(shown)
 
     def _told(self, shown: ConsentRequest) -> ConsentRequest:
         """Add the name, the role and the reason of the practitioner."""
         people = {"patient": parse_did(shown.patient), "practitioner": parse_did(shown.practitioner)}
-        _, shown.words = words_in(self._services, bytes.fromhex(shown.transaction), shown.height, **people)
+        _, shown.words = decrypt_justification(self._services, bytes.fromhex(shown.transaction), shown.height, **people)
         shown.actor = shown.practitioner
-        return named(self._services, shown, shown.practitioner, shown.member)
+        return add_actor_names(self._services, shown, shown.practitioner, shown.member)

@@ -11,65 +11,65 @@ from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.trail import subjects_of
 from node.hospital.member.threads import in_thread
 from node.hospital.records.guardian_limits import NOTHING_CLOSED
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
 from node.ledger.views.delegates import DelegateViewer, ExcludedDelegate, excluded_delegate
-from node.ledger.views.rendering import Keep, chain
-from node.ledger.views.trail import Viewer
-from node.servers.api.authorization import asker, seen, viewer_of
-from node.servers.api.responses import ProblemError, hint_of, words_of
+from node.ledger.views.rendering import EntryFilter, walk_linked_list
+from node.ledger.views.trail import LedgerViewer
+from node.servers.api.authorization import caller_did, viewer_of, visibility_filter
+from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
 
 _ALL = 1 << 40
 
 
-def excluded_caller(request: Request, services: Services, patient: bytes) -> ExcludedDelegate | None:
+def excluded_caller(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
     """Return the caller if they are a delegate from whom this patient hides something."""
-    did, ledger = asker(request), services.ledger
+    did, ledger = caller_did(request), services.ledger
     return None if did is None else excluded_delegate(ledger.state, patient, did, ledger.head.header.time_ms // 1000)
 
 
-async def limited_caller(request: Request, services: Services, patient: bytes) -> ExcludedDelegate | None:
+async def limited_caller(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
     """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
-    did, delegate = asker(request), excluded_caller(request, services, patient)
-    closed = NOTHING_CLOSED if did is None else await services.guardian_limits.closed_to(did, patient)
+    did, delegate = caller_did(request), excluded_caller(request, services, patient)
+    closed = NOTHING_CLOSED if did is None else await services.guardian_limits.hidden_from(did, patient)
     if did is None or closed == NOTHING_CLOSED:
         return delegate
     delegate = delegate or ExcludedDelegate(did=did, patient=patient, time_s=services.context.now_s())
     return replace(delegate, closed=closed.records)
 
 
-def withheld() -> ProblemError:
+def withheld_error() -> ProblemError:
     """Return the error for a response that would tell a delegate what is hidden from them."""
-    return ProblemError(403, WITHHELD, words_of(WITHHELD), hint=hint_of(WITHHELD))
+    return ProblemError(403, WITHHELD, message_for_code(WITHHELD), hint=hint_for_code(WITHHELD))
 
 
-def refuse_excluded(request: Request, services: Services, patient: bytes) -> None:
+def refuse_excluded_delegate(request: Request, services: NodeServices, patient: bytes) -> None:
     """Refuse an excluded delegate a response about rules or research that cannot be filtered.
 
     Raises:
         ProblemError: the caller is an excluded delegate.
     """
     if excluded_caller(request, services, patient):
-        raise withheld()
+        raise withheld_error()
 
 
-async def refuse_limited(request: Request, services: Services, patient: bytes) -> None:
+async def refuse_limited_delegate(request: Request, services: NodeServices, patient: bytes) -> None:
     """Refuse a response about records that cannot be filtered, such as a proof, if some are hidden from the caller.
 
     Raises:
         ProblemError: some records are hidden.
     """
     if await limited_caller(request, services, patient):
-        raise withheld()
+        raise withheld_error()
 
 
-def seen_consents(request: Request, services: Services, patient: bytes) -> Keep:
+def consent_visibility_filter(request: Request, services: NodeServices, patient: bytes) -> EntryFilter:
     """Return a function that tells whether the caller may know of a patient's consent; None if they may know all."""
     delegate, state = excluded_caller(request, services, patient), services.ledger.state
-    return seen(request, state, "consent") if delegate is None else partial(delegate.sees_rule, state)
+    return visibility_filter(request, state, "consent") if delegate is None else partial(delegate.sees_rule, state)
 
 
-def consent_viewer(request: Request, services: Services, consent: bytes) -> ExcludedDelegate | None:
+def consent_viewer(request: Request, services: NodeServices, consent: bytes) -> ExcludedDelegate | None:
     """Return the caller if they get only a part of an existing consent or exclusion.
 
     Raises:
@@ -79,14 +79,16 @@ def consent_viewer(request: Request, services: Services, consent: bytes) -> Excl
     assert entry is not None, "the caller has found it"
     delegate = excluded_caller(request, services, entry.patient)
     if delegate and not delegate.sees_rule(services.ledger.state, consent):
-        raise withheld()
+        raise withheld_error()
     return delegate
 
 
-async def is_hidden(request: Request, services: Services, record: bytes, patient: bytes | None = None) -> bool:
+async def is_record_hidden(
+    request: Request, services: NodeServices, record: bytes, patient: bytes | None = None
+) -> bool:
     """Tell whether a record is hidden from the caller, as a delegate of its patient or of the linked ``patient``."""
     state = services.ledger.state
-    entry = RECORDS.get(state, record) if asker(request) else None
+    entry = RECORDS.get(state, record) if caller_did(request) else None
     if entry is None:
         return False
     delegate = await limited_caller(request, services, patient or entry.patient)
@@ -105,7 +107,7 @@ async def is_hidden(request: Request, services: Services, record: bytes, patient
     return treatment is None or not treatment.covers(record, known)
 
 
-async def seen_parts_of(request: Request, services: Services, outcome: Outcome) -> list[Outcome]:
+async def visible_outcome_parts(request: Request, services: NodeServices, outcome: Outcome) -> list[Outcome]:
     """Return the parts of a transaction's outcome that are not hidden from the caller, one for each record.
 
     Attack: a delegate kept the ids of transactions from before the exclusion, and fetches their receipts.
@@ -113,14 +115,14 @@ async def seen_parts_of(request: Request, services: Services, outcome: Outcome) 
     Raises:
         ProblemError: all of it is hidden.
     """
-    seen = [each for each in single_outcomes(outcome) if not await _is_hidden_line(request, services, each)]
+    seen = [each for each in single_outcomes(outcome) if not await _is_outcome_hidden(request, services, each)]
     if not seen:
-        raise withheld()
+        raise withheld_error()
     return seen
 
 
-async def _is_hidden_line(request: Request, services: Services, line: Outcome) -> bool:
-    did, state, event = asker(request), services.ledger.state, next(iter(line.events), None)
+async def _is_outcome_hidden(request: Request, services: NodeServices, line: Outcome) -> bool:
+    did, state, event = caller_did(request), services.ledger.state, next(iter(line.events), None)
     if did is None or event is None or did in subjects_of(line.events):
         return False
     record = getattr(event, "record", b"")
@@ -129,24 +131,24 @@ async def _is_hidden_line(request: Request, services: Services, line: Outcome) -
     delegate = await limited_caller(request, services, patient) if patient else None
     if delegate is None:
         return False
-    seen = {record} if about and not await is_hidden(request, services, record) else set()
-    return not DelegateViewer("", delegate=delegate, records=frozenset(seen)).sees_line(state, line)
+    seen = {record} if about and not await is_record_hidden(request, services, record) else set()
+    return not DelegateViewer("", delegate=delegate, records=frozenset(seen)).sees_entry(state, line)
 
 
-async def is_hidden_thing(request: Request, services: Services, thing: IdKind, raw: bytes) -> bool:
+async def is_object_hidden(request: Request, services: NodeServices, thing: IdKind, raw: bytes) -> bool:
     """Tell whether a record, a permit or a consent that exists is hidden from the caller."""
     state = services.ledger.state
-    if thing is IdKind.ACCESS and (access := ACCESSES.get(state, raw)) and access.requester != asker(request):
+    if thing is IdKind.ACCESS and (access := ACCESSES.get(state, raw)) and access.requester != caller_did(request):
         record = RECORDS.get(state, access.record)
         is_research = access.study and record and excluded_caller(request, services, record.patient)
-        return bool(is_research) or await is_hidden(request, services, access.record)
+        return bool(is_research) or await is_record_hidden(request, services, access.record)
     if thing is IdKind.CONSENT and (consent := CONSENTS.get(state, raw)):
         delegate = excluded_caller(request, services, consent.patient)
         return delegate is not None and not delegate.sees_rule(state, raw)
-    return thing is IdKind.RECORD and await is_hidden(request, services, raw)
+    return thing is IdKind.RECORD and await is_record_hidden(request, services, raw)
 
 
-async def trail_viewer(request: Request, services: Services, subject: bytes | None) -> Viewer | None:
+async def trail_viewer(request: Request, services: NodeServices, subject: bytes | None) -> LedgerViewer | None:
     """Return the viewer for whom the trail of a person must be filtered; None if the caller may see all of it."""
     delegate = None if subject is None else await limited_caller(request, services, subject)
     if delegate is None:
@@ -156,7 +158,7 @@ async def trail_viewer(request: Request, services: Services, subject: bytes | No
     def seen_records() -> frozenset[bytes]:
         state = services.ledger.state
         person = PEOPLE.get(state, delegate.patient)
-        records = chain(
+        records = walk_linked_list(
             person.newest_record if isinstance(person, Patient) else None, partial(RECORDS.get, state), _ALL
         )
         return frozenset(each for each, _ in records if delegate.sees_record(state, each, services.held.known(each)))

@@ -20,29 +20,36 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import source as operations
 from caretrace.operations.source import DeletedResources, FileToPull, ResourceName
 from caretrace.protocol.ids import IdKind
-from node.formats.fhir.patient_matching import one_line
-from node.hospital.ehr.adt import owner_of
-from node.hospital.ehr.ehr import NAME, EhrError, name_of
+from node.formats.fhir.patient_matching import sanitise_text
+from node.hospital.ehr.adt import find_chart_by_mrns
+from node.hospital.ehr.client import NAME, EhrError, relative_reference_of
 from node.hospital.ehr.ingest import NEW
 from node.hospital.ehr.inventories import ExportReport, Inventory
 from node.hospital.ehr.merges import UNMERGED
-from node.hospital.ehr.progress import Problem
+from node.hospital.ehr.progress import SyncProblem
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import RegistrationError
-from node.hospital.services import Services
-from node.ledger.views.rendering import show_time_ms
-from node.servers.api.ledger import all_refused
-from node.servers.api.patient_index import known_patient
-from node.servers.api.record_ingest import custody_problems
-from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_of, read_body, typed, words_of
+from node.hospital.services import NodeServices
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.ledger import rejection_to_problem
+from node.servers.api.patient_index import require_patient_did
+from node.servers.api.record_ingest import translate_custody_errors
+from node.servers.api.responses import (
+    RETRY_AFTER_S,
+    ProblemError,
+    hint_for_code,
+    message_for_code,
+    parse_id_param,
+    read_body,
+)
 from node.servers.api.routes import BINARY, JSON, Reveals, route
 
 EXPORT_BYTES_MAX = 160 << 20
 UNCLEAR = "record.unclear"
-Who = Annotated[str, Query(max_length=512, description="the patient's MRN or DID")]
+MrnOrDid = Annotated[str, Query(max_length=512, description="the patient's MRN or DID")]
 
 
-class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
+class ExportedChart(msgspec.Struct, forbid_unknown_fields=True):
     """A patient's resources from an export of the EHR."""
 
     name: ResourceName
@@ -53,10 +60,10 @@ class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
     survivor: bytes = b""
 
 
-class SourceRoutes:
+class EhrRoutes:
     """The routes of the EHR connector, which commands and paths call ``source``."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's EHR connector."""
         self._services, self._source = services, services.source
 
@@ -65,13 +72,13 @@ class SourceRoutes:
         """Whether the node can read the EHR, and how far behind it is."""
         source = self._source
         await source.progress.load()
-        figures, received_ms = source.figures(), source.admissions.received_ms
+        figures, received_ms = source.metrics(), source.admissions.received_ms
         return SourceStatus(
             fhir=source.ehr.base or None,
             outage=source.ehr.outage or None,
-            answered=show_time_ms(source.ehr.answered_ms) if source.ehr.answered_ms else None,
+            answered=format_time_ms(source.ehr.answered_ms) if source.ehr.answered_ms else None,
             mllp=None if source.settings.mllp == "off" else source.settings.mllp,
-            last_message=None if received_ms is None else show_time_ms(received_ms),
+            last_message=None if received_ms is None else format_time_ms(received_ms),
             followed=figures.followed,
             waiting=figures.waiting,
             delay_seconds=round(figures.delay_s),
@@ -85,7 +92,7 @@ class SourceRoutes:
         return SourceProblems(problems=[await self._shown(*each) for each in found[:limit]], count=len(found))
 
     @route(operations.COPIED_FILE.name, reveals=Reveals.IDENTITY)
-    async def source_file(self, patient: Who) -> SourceFile:
+    async def source_file(self, patient: MrnOrDid) -> SourceFile:
         """How far a patient's chart is synchronised from the EHR."""
         return await self._file(await self._patient(patient))
 
@@ -98,18 +105,20 @@ class SourceRoutes:
         wish = await read_body(request, FileToPull)
         patient = await self._patient(wish.patient)
         if wish.other_person:
-            await self._separate(patient, one_line(wish.other_person))
+            await self._separate(patient, sanitise_text(wish.other_person))
         elif not wish.answers and not self._source.pulls.kinds:
-            raise ProblemError(409, "source.off", "source.fhir is not set in config.toml", hint=hint_of("source.off"))
-        if code := await self._source.pulls.obstacle(patient):
-            raise ProblemError(409, code, words_of(code), hint=hint_of(code))
+            raise ProblemError(
+                409, "source.off", "source.fhir is not set in config.toml", hint=hint_for_code("source.off")
+            )
+        if code := await self._source.pulls.why_blocked(patient):
+            raise ProblemError(409, code, message_for_code(code), hint=hint_for_code(code))
         asked = {each.entry for each in (await self._source.progress.of(patient)).problems if each.code == UNCLEAR}
         for entry, answer in wish.answers.items():
             if entry not in asked:
                 raise ProblemError(400, "request.invalid", f"{entry} is not waiting for a decision", field="answers")
             if answer != NEW:
-                typed(IdKind.RECORD, answer, "answers")
-        await self._source.request(patient, wish.answers)
+                parse_id_param(IdKind.RECORD, answer, "answers")
+        await self._source.request_sync(patient, wish.answers)
         return await self._file(patient)
 
     @route(operations.FILE_EXPORT.name, reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
@@ -122,16 +131,16 @@ class SourceRoutes:
         ``names`` of all their resources in the export, so that the node finds the ``missing`` ones.
         """
         try:
-            stated = msgspec.msgpack.decode(await request.body(), type=ExportedFile)
+            stated = msgspec.msgpack.decode(await request.body(), type=ExportedChart)
         except (ValueError, RecursionError) as error:
-            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
         if busy := self._services.refusal_of_bulk(()):
-            raise all_refused(busy)
-        resources = await in_thread(lambda: {name_of(each): each for each in stated.resources})
+            raise rejection_to_problem(busy)
+        resources = await in_thread(lambda: {relative_reference_of(each): each for each in stated.resources})
         if not all(map(NAME.fullmatch, resources)):
             raise ProblemError(400, "request.invalid", "each resource needs a type and an id", field="resources")
         with self._as_problems():
-            done = await self._source.exports.take(
+            done = await self._source.exports.import_patient(
                 stated.name,
                 stated.patient,
                 resources,
@@ -176,7 +185,7 @@ class SourceRoutes:
     def _as_problems(self) -> Iterator[None]:
         self._require_system()
         try:
-            with custody_problems():
+            with translate_custody_errors():
                 yield
         except (EhrError, RegistrationError) as error:
             raise ProblemError(503, error.code, str(error), retry_after_s=RETRY_AFTER_S) from None
@@ -184,16 +193,16 @@ class SourceRoutes:
     def _require_system(self) -> None:
         if not self._source.system:
             detail = "patient_number_system is not set in config.toml"
-            raise ProblemError(409, "source.off", detail, hint=hint_of("source.off"))
+            raise ProblemError(409, "source.off", detail, hint=hint_for_code("source.off"))
 
     async def _patient(self, text: str) -> bytes:
         self._require_system()
-        system, typed_text = self._source.system, one_line(text)
+        system, typed_text = self._source.system, sanitise_text(text)
         if typed_text.startswith("did:"):
-            patient: bytes | None = known_patient(self._services, typed_text)
+            patient: bytes | None = require_patient_did(self._services, typed_text)
         else:
             number = f"{system}|{typed_text.removeprefix(f'{system}|')}"
-            patient = await in_thread(owner_of, self._services.patient_numbers, [number])
+            patient = await in_thread(find_chart_by_mrns, self._services.patient_numbers, [number])
         if patient is None or not await self._source.pulls.numbers_of(patient):
             detail = f"{typed_text} matches no patient here with an MRN of the system {system}"
             hint = "link the MRN to the patient: caretrace patient name NUMBER --patient PATIENT"
@@ -202,7 +211,7 @@ class SourceRoutes:
 
     async def _file(self, patient: bytes) -> SourceFile:
         source = self._source
-        left, copies = await source.pulls.due(patient), await source.progress.copies(patient)
+        left, copies = await source.pulls.due_types(patient), await source.progress.copies(patient)
         return SourceFile(
             patient=encode_did(patient),
             number=await self._number(patient) or "",
@@ -218,13 +227,13 @@ class SourceRoutes:
             numbers = (*numbers, *{(await self._source.progress.copies(patient)).number} & {*numbers})
         return numbers[-1].partition("|")[2] if numbers else None
 
-    async def _shown(self, patient: bytes | None, problem: Problem) -> SourceProblem:
+    async def _shown(self, patient: bytes | None, problem: SyncProblem) -> SourceProblem:
         return SourceProblem(
             patient=encode_did(patient) if patient else None,
             number=await self._number(patient),
             entry=problem.entry,
             code=problem.code,
             detail=problem.detail,
-            since=show_time_ms(problem.time_ms),
+            since=format_time_ms(problem.time_ms),
             candidates=[*problem.candidates] if problem.code in (UNCLEAR, UNMERGED) else [],
         )

@@ -13,32 +13,38 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services, words_in
-from node.ledger.contracts.emergency import CASE_COUNTS, CASES, EmergencyEntry, load_case_place, permits
+from node.hospital.services import NodeServices, decrypt_justification
+from node.ledger.contracts.emergency import (
+    CASE_COUNTS,
+    CASES,
+    EmergencyEntry,
+    emergency_permits_reads,
+    load_emergency_id_at,
+)
 from node.ledger.contracts.entries import MEMBERS, PEOPLE
-from node.ledger.contracts.signers import load_speaker
-from node.ledger.views.emergency import list_cases, show_case
-from node.ledger.views.rendering import PAGE_LENGTH_MAX, show_id, show_time_ms
+from node.ledger.contracts.signers import load_key_owner
+from node.ledger.views.emergency import list_emergencies, show_emergency
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms
 from node.servers.api import authorization
-from node.servers.api.authorization import seen
+from node.servers.api.authorization import visibility_filter
 from node.servers.api.responses import (
     BeforeNumber,
     ProblemError,
     QueryDid,
     ShortLimit,
     TypedId,
-    hint_of,
-    not_found,
-    person,
-    typed,
+    hint_for_code,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
 )
 from node.servers.api.routes import (
     OFFICER,
     Reveals,
-    filtered,
+    filtered_view,
     route,
 )
-from node.servers.api.trail import named
+from node.servers.api.trail import add_actor_names
 
 Open = Annotated[bool, Query(alias="open", description="only those without a review")]
 Number = Annotated[str, Path(max_length=128, description="the number that the refusal names, or its transaction")]
@@ -49,10 +55,10 @@ _NUMBER = re.compile(f"[0-9a-f]{{{NUMBER_DIGITS},64}}")
 _MISHEARD = str.maketrans("oil", "011")
 
 
-class Emergencies:
+class EmergencyRoutes:
     """The routes about emergencies. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -65,7 +71,7 @@ class Emergencies:
         reveals=Reveals.TRAIL,
         people=authorization.owner_of_trail,
         offices=[OFFICER],
-        view=filtered("patient", "practitioner", "member", is_own_by_default=True),
+        view=filtered_view("patient", "practitioner", "member", is_own_by_default=True),
     )
     async def cases(
         self,
@@ -81,48 +87,54 @@ class Emergencies:
         if sum(map(bool, (patient, practitioner, member))) > 1:
             raise ProblemError(400, "request.invalid", "name a patient, a practitioner or a member", field="member")
         if patient or practitioner:
-            subject = person(patient or practitioner, "patient" if patient else "practitioner")
+            subject = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
         else:
             entry = MEMBERS.get(self._ledger.state, member or self._custodian.member)
             if entry is None:
-                raise not_found("member", "member.unknown")
+                raise not_found_error("member", "member.unknown")
             subject = entry.organisation_key
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
-        keep = seen(request, state, "case")
-        listing = partial(list_cases, state, subject, time_ms, before=before, limit=limit, is_open=is_open, keep=keep)
+        keep = visibility_filter(request, state, "case")
+        listing = partial(
+            list_emergencies, state, subject, time_ms, before=before, limit=limit, is_open=is_open, keep=keep
+        )
         # A filter reads the whole list.
         found = await in_thread(listing, reads_only=True) if keep else listing()
         found.cases, found.height = [self._named(each) for each in found.cases], self._ledger.head.header.height
         return found
 
-    @route(operations.EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.parties_of_case, offices=[OFFICER])
+    @route(
+        operations.EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.parties_of_emergency, offices=[OFFICER]
+    )
     async def case(self, case: TypedId) -> Emergency:
         """One emergency, and its justification (``words``) if that was encrypted for this node's member."""
         raw, entry = self._found(case)
-        shown = show_case(self._ledger.state, raw, self._ledger.head.header.time_ms)
+        shown = show_emergency(self._ledger.state, raw, self._ledger.head.header.time_ms)
         assert shown is not None, "it was found a moment ago"
         said_by = {"patient": entry.patient, "practitioner": entry.practitioner}
-        shown.words_sealed, shown.words = words_in(self._services, entry.transaction, entry.height, **said_by)
+        shown.words_sealed, shown.words = decrypt_justification(
+            self._services, entry.transaction, entry.height, **said_by
+        )
         return self._named(shown)
 
     def _named(self, shown: Emergency) -> Emergency:
         """Add the name and role of the person who opened an emergency, as trails show them."""
         shown.actor = shown.practitioner
-        return named(self._services, shown, shown.practitioner, shown.member)
+        return add_actor_names(self._services, shown, shown.practitioner, shown.member)
 
-    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.physicians_of_case)
+    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.practitioners_of_emergency)
     async def linked(self, case: TypedId) -> LinkedFiles:
         """Other charts of the patient in an open emergency that this member or the patient's hospital knows.
 
         ``unanswered`` names the patient's hospital if it did not answer.
         """
         raw, entry = self._found(case)
-        if not permits(entry, self._wall_ms()):
-            raise ProblemError(403, "case.over", "this emergency has ended", hint=hint_of("case.over"))
+        if not emergency_permits_reads(entry, self._wall_ms()):
+            raise ProblemError(403, "case.over", "this emergency has ended", hint=hint_for_code("case.over"))
         others, unanswered = await self._linked.find(raw, entry)
         people = {did: PEOPLE.get(self._ledger.state, did) for did in others}
         files = [
-            LinkedFile(patient=show_id("patient", did), member=each.member) for did, each in people.items() if each
+            LinkedFile(patient=format_id("patient", did), member=each.member) for did, each in people.items() if each
         ]
         return LinkedFiles(linked=files, unanswered=unanswered)
 
@@ -140,8 +152,8 @@ class Emergencies:
             raise ProblemError(400, "request.invalid", detail, field="number", hint="ask your colleague to repeat it")
         for transaction in self._ledger.transactions_matching(digits, 2):
             if shown := self._refused(transaction):
-                return named(self._services, shown, shown.actor, shown.member)
-        raise not_found("refused emergency", "emergency.number_unknown")
+                return add_actor_names(self._services, shown, shown.actor, shown.member)
+        raise not_found_error("refused emergency", "emergency.number_unknown")
 
     def _refused(self, transaction: bytes) -> RefusedEmergency | None:
         place = self._ledger.locate(transaction)
@@ -153,7 +165,7 @@ class Emergencies:
         # Read the transaction itself: after many refusals, the outcome no longer names the patient.
         call = decode_transaction(self._ledger.block(place[0]).envelopes[place[1]])
         arguments: OpenEmergency = call.arguments
-        speaker = load_speaker(self._ledger.state, call.body.signers[0])
+        speaker = load_key_owner(self._ledger.state, call.body.signers[0])
         assert speaker is not None, "only a known person is asked for a second hospital"
         # A repeated agreement would be left over, and could reopen the emergency after its verdict.
         if self._has_opened(speaker[0], arguments.patient, place[0]):
@@ -161,11 +173,11 @@ class Emergencies:
             hint = "for another emergency, they get a new number"
             raise ProblemError(404, "emergency.number_unknown", detail, hint=hint)
         return RefusedEmergency(
-            actor=show_id("practitioner", speaker[0]),
+            actor=format_id("practitioner", speaker[0]),
             transaction=transaction.hex(),
-            time=show_time_ms(time_ms),
-            patient=show_id("patient", arguments.patient),
-            practitioner=show_id("practitioner", speaker[0]),
+            time=format_time_ms(time_ms),
+            patient=format_id("patient", arguments.patient),
+            practitioner=format_id("practitioner", speaker[0]),
             member=speaker[1].member,
             reason=arguments.reason,
             why=explain(outcome)[1],
@@ -175,7 +187,7 @@ class Emergencies:
         """Tell whether a practitioner has opened an emergency about a patient in a later block."""
         state = self._ledger.state
         for number in reversed(range(CASE_COUNTS.get(state, practitioner))):
-            entry = CASES.get(state, load_case_place(state, practitioner, number))
+            entry = CASES.get(state, load_emergency_id_at(state, practitioner, number))
             if entry is None or entry.height <= after_height:
                 return False
             if entry.patient == patient:
@@ -183,8 +195,8 @@ class Emergencies:
         return False
 
     def _found(self, case: str) -> tuple[bytes, EmergencyEntry]:
-        raw = typed(IdKind.CASE, case, "case")
+        raw = parse_id_param(IdKind.CASE, case, "case")
         entry = CASES.get(self._ledger.state, raw)
         if entry is None:
-            raise not_found("emergency", "case.not_found")
+            raise not_found_error("emergency", "case.not_found")
         return raw, entry

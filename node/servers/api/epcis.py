@@ -12,13 +12,21 @@ from starlette.responses import Response
 from caretrace.answers.epcis import CaptureError, CaptureJob, CaptureResult, CaptureStart
 from caretrace.answers.problem import Problem
 from caretrace.operations.product import CAPTURE, CAPTURE_JOB, EPCIS_EVENTS
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.hospital.supply_chain.epcis.document import EpcisError, read_document, read_single_event
 from node.hospital.supply_chain.epcis.model import Json
 from node.hospital.supply_chain.epcis.operations import OWN_NAMESPACE
-from node.hospital.supply_chain.epcis.store import CapturedEvent, QueryError, read_query
-from node.ledger.views.rendering import show_time_ms
-from node.servers.api.responses import JSON_TYPE, MEDIA_TYPE, OCTETS, Content, Refusal, Reply, words_of
+from node.hospital.supply_chain.epcis.store import CapturedEvent, QueryError, parse_event_query
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.responses import (
+    JSON_TYPE,
+    MEDIA_TYPE,
+    OCTETS,
+    JsonResponse,
+    Refusal,
+    ResponseSpec,
+    message_for_code,
+)
 from node.servers.api.routes import (
     JSON,
     Reveals,
@@ -42,19 +50,21 @@ def _outline(*types: str) -> Json:
 
 _EVENT = _outline("ObjectEvent", "AggregationEvent", "TransactionEvent", "TransformationEvent", "AssociationEvent")
 _DOCUMENT = JSON.of(_outline("EPCISDocument", "EPCISQueryDocument")).up_to(DOCUMENT_BYTES_MAX)
-EpcisEvent = Annotated[Response, Content(JSON_TYPE, "An event of EPCIS 2.0.", _EVENT)]
-EpcisResults = Annotated[Response, Content(JSON_TYPE, "A query document of EPCIS 2.0.", _outline("EPCISQueryDocument"))]
+EpcisEvent = Annotated[Response, ResponseSpec(JSON_TYPE, "An event of EPCIS 2.0.", _EVENT)]
+EpcisResults = Annotated[
+    Response, ResponseSpec(JSON_TYPE, "A query document of EPCIS 2.0.", _outline("EPCISQueryDocument"))
+]
 
 
-class Epcis:
+class EpcisRoutes:
     """The routes of EPCIS."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use the store of captured events."""
         self._capture = services.capture
 
     @route(CAPTURE.name, reveals=Reveals.GOODS, body=_DOCUMENT.also(OCTETS), status=202)
-    async def capture(self, request: Request) -> Reply[CaptureStart] | Refusal:
+    async def capture(self, request: Request) -> JsonResponse[CaptureStart] | Refusal:
         """Capture a document. Its job shows the result of each event."""
         # GS1's default is "rollback". The command line sends octets, and promises that one bad event does not stop the
         # others.
@@ -71,12 +81,12 @@ class Epcis:
         job = self._capture.start(document, behaviour)
         if job is None:
             return _refusal(
-                429, "CaptureLimitExceededException", "epcis.busy", words_of("epcis.busy"), {"retry-after": "1"}
+                429, "CaptureLimitExceededException", "epcis.busy", message_for_code("epcis.busy"), {"retry-after": "1"}
             )
         return _reply(CaptureStart(capture_id=job), 202, {"location": CAPTURE_JOB.path(job=job), BEHAVIOUR: behaviour})
 
     @route(CAPTURE_JOB.name, reveals=Reveals.GOODS)
-    async def job(self, job: str) -> Reply[CaptureJob] | Refusal:
+    async def job(self, job: str) -> JsonResponse[CaptureJob] | Refusal:
         """The progress of a capture, with the reason for each refused event."""
         found = await trio.to_thread.run_sync(self._capture.job, job)
         if found is None:
@@ -86,8 +96,8 @@ class Epcis:
         errors = [_error(place, each) for place, each in enumerate(results) if each["status"] == "refused"]
         shown = CaptureJob(
             capture_id=job,
-            created_at=show_time_ms(found["createdAt"]),
-            finished_at=show_time_ms(found["finishedAt"]) if "finishedAt" in found else UNSET,
+            created_at=format_time_ms(found["createdAt"]),
+            finished_at=format_time_ms(found["finishedAt"]) if "finishedAt" in found else UNSET,
             running=found["running"],
             success=not found["running"] and not errors,
             capture_error_behaviour=behaviour,
@@ -99,13 +109,13 @@ class Epcis:
         return _reply(shown, headers={BEHAVIOUR: behaviour})
 
     @route("POST /epcis/events", reveals=Reveals.GOODS, body=_DOCUMENT.of(_EVENT), status=201)
-    async def capture_event(self, request: Request) -> Reply[CaptureResult] | Refusal:
+    async def capture_event(self, request: Request) -> JsonResponse[CaptureResult] | Refusal:
         """Capture one event, and respond when this is done."""
         try:
             document = read_single_event(await request.body())
         except EpcisError as error:
             return _refusal(400, "ValidationException", "epcis.invalid", str(error))
-        (result,) = await self._capture.take(document, {})
+        (result,) = await self._capture.capture_document(document, {})
         if result["status"] == "refused":
             kind = "ValidationException" if result["code"] == "epcis.invalid" else "CaptureException"
             return _refusal(400 if kind == "ValidationException" else 409, kind, result["code"], result["detail"])
@@ -120,7 +130,7 @@ class Epcis:
         """
         parameters, store = request.query_params.multi_items(), self._capture.store
         try:
-            query = await trio.to_thread.run_sync(read_query, parameters, store.mentions)
+            query = await trio.to_thread.run_sync(parse_event_query, parameters, store.mentions)
         except QueryError as error:
             return _refusal(400, "QueryParameterException", "request.invalid", str(error))
         newest = query.newest if query.newest is not None else await trio.to_thread.run_sync(store.newest)
@@ -144,7 +154,9 @@ class Epcis:
         name = f"{event}?{request.url.query}" if request.url.query else event
         found = await trio.to_thread.run_sync(self._capture.store.find, name)
         if found is None:
-            return _refusal(404, "NoSuchResourceException", "epcis.unknown_event", words_of("epcis.unknown_event"))
+            return _refusal(
+                404, "NoSuchResourceException", "epcis.unknown_event", message_for_code("epcis.unknown_event")
+            )
         shown = _shown(found)
         ledger = {
             "caretrace-transactions": " ".join(found.transactions),
@@ -163,7 +175,7 @@ def _shown(captured: CapturedEvent) -> Json:
     parts = [part for each in contexts for part in (each if isinstance(each, list) else [each])]
     extra = [part for place, part in enumerate(parts) if isinstance(part, dict) and part not in parts[:place]]
     namespaces = {"@context": extra} if extra else {}
-    own = {"eventID": captured.name, "recordTime": show_time_ms(captured.record_ms)}
+    own = {"eventID": captured.name, "recordTime": format_time_ms(captured.record_ms)}
     return captured.content | own | namespaces
 
 
@@ -189,7 +201,7 @@ def _error(place: int, result: Json) -> CaptureError:
     )
     return CaptureError(
         type=kind,
-        title=words_of(result["code"]),
+        title=message_for_code(result["code"]),
         status=400,
         detail=result["detail"],
         code=result["code"],
@@ -197,10 +209,12 @@ def _error(place: int, result: Json) -> CaptureError:
     )
 
 
-def _reply(value: T, status: int = 200, headers: dict[str, str] | None = None) -> Reply[T]:
-    return Reply(msgspec.json.encode(value), status, HEADERS | (headers or {}))
+def _reply(value: T, status: int = 200, headers: dict[str, str] | None = None) -> JsonResponse[T]:
+    return JsonResponse(msgspec.json.encode(value), status, HEADERS | (headers or {}))
 
 
 def _refusal(status: int, kind: str, code: str, detail: str, headers: dict[str, str] | None = None) -> Response:
-    problem = Problem(type=f"epcisException:{kind}", title=words_of(code), status=status, detail=detail, code=code)
+    problem = Problem(
+        type=f"epcisException:{kind}", title=message_for_code(code), status=status, detail=detail, code=code
+    )
     return Response(msgspec.json.encode(problem), status, HEADERS | (headers or {}), MEDIA_TYPE)

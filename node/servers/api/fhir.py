@@ -24,29 +24,37 @@ from typing_extensions import override
 from caretrace.answers.trail import TrailLine
 from caretrace.operations.consent import CONSENT_AS_FHIR
 from caretrace.protocol.ids import IdKind
-from node.formats.fhir.audit_event import bundle, event_id
-from node.formats.fhir.elements import FhirError, Names
-from node.formats.fhir.search import PAGE, SEARCHED, capabilities, check_filters, read_order, read_period_ms, spelt
-from node.hospital.services import Services
+from node.formats.fhir.audit_event import audit_event_bundle, event_id
+from node.formats.fhir.elements import FhirError, LedgerNameMapper
+from node.formats.fhir.search import (
+    PAGE,
+    SEARCHED,
+    capability_statement,
+    check_filters,
+    format_search_parameter,
+    parse_sort_order,
+    read_period_ms,
+)
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.views.consent import show_as_fhir
 from node.ledger.views.members import show_member
-from node.ledger.views.rendering import chain, show_id, show_time_ms
-from node.ledger.views.trail import HIDDEN, Viewer, audit_for, audit_network
+from node.ledger.views.rendering import format_id, format_time_ms, walk_linked_list
+from node.ledger.views.trail import HIDDEN, LedgerViewer, audit_trail_for_viewer, network_audit_trail
 from node.servers.api import authorization
-from node.servers.api.authorization import searched, viewer_of, whom
-from node.servers.api.consent import known_consent
-from node.servers.api.delegates import consent_viewer, excluded_caller, seen_consents, trail_viewer
-from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, fhir_content, typed
+from node.servers.api.authorization import parse_post_search, person_in_search, viewer_of
+from node.servers.api.consent import require_consent_id
+from node.servers.api.delegates import consent_viewer, consent_visibility_filter, excluded_caller, trail_viewer
+from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, fhir_response_spec, parse_id_param
 from node.servers.api.routes import (
     FORM,
-    Body,
+    BodySpec,
     Reveals,
-    Scopes,
-    filtered,
+    SmartScopes,
+    filtered_view,
     route,
 )
-from node.servers.api.trail import named, take_turns
+from node.servers.api.trail import add_actor_names, yield_periodically
 
 ONLY_FOR = "urn:caretrace:only-for"
 ENTRIES_MAX = 200
@@ -62,28 +70,31 @@ _PAGE_LENGTH_MAX = 96
 Count = Annotated[int, Query(alias="_count", ge=0, description="0: only how many there are")]
 Page = Annotated[str, Query(max_length=_PAGE_LENGTH_MAX, description="from the link to the next page")]
 
-FhirBundle = Annotated[Response, fhir_content("Bundle")]
-FhirConsent = Annotated[Response, fhir_content("Consent")]
-FhirCapabilities = Annotated[Response, fhir_content("CapabilityStatement")]
+FhirBundle = Annotated[Response, fhir_response_spec("Bundle")]
+FhirConsent = Annotated[Response, fhir_response_spec("Consent")]
+FhirCapabilities = Annotated[Response, fhir_response_spec("CapabilityStatement")]
 
 
 def _search_parameters(kind: str) -> dict[str, Any]:
     """Describe a search for OpenAPI."""
     return {
-        "parameters": [{"name": spelt(name), "in": "query", "schema": {"type": "string"}} for name in SEARCHED[kind]]
+        "parameters": [
+            {"name": format_search_parameter(name), "in": "query", "schema": {"type": "string"}}
+            for name in SEARCHED[kind]
+        ]
     }
 
 
-def _search_form(kind: str) -> Body:
+def _search_form(kind: str) -> BodySpec:
     """Describe a search whose parameters are in the body."""
-    names = [*map(spelt, SEARCHED[kind]), "_count", PAGE]
+    names = [*map(format_search_parameter, SEARCHED[kind]), "_count", PAGE]
     return FORM.of({"type": "object", "properties": {name: {"type": "string"} for name in names}})
 
 
-class Fhir:
+class FhirRoutes:
     """The routes of the FHIR server."""
 
-    def __init__(self, services: Services, people_url: str = "") -> None:
+    def __init__(self, services: NodeServices, people_url: str = "") -> None:
         """Use a node's components; links to the next page begin with ``people_url``, if it is given."""
         self._services = services
         self._ledger = services.ledger
@@ -94,15 +105,15 @@ class Fhir:
     @route("GET /fhir/metadata", reveals=Reveals.NETWORK, people=authorization.anyone)
     async def metadata(self) -> FhirCapabilities:
         """The CapabilityStatement of this server."""
-        time = show_time_ms(self._ledger.head.header.time_ms)
-        return _reply(capabilities(self._genesis.body.name, version("caretrace"), time))
+        time = format_time_ms(self._ledger.head.header.time_ms)
+        return _reply(capability_statement(self._genesis.body.name, version("caretrace"), time))
 
     @route(
         "GET /fhir/AuditEvent",
         reveals=Reveals.TRAIL,
         people=authorization.owner_of_events,
-        programs=Scopes("rs", "AuditEvent"),
-        view=filtered(),
+        programs=SmartScopes("rs", "AuditEvent"),
+        view=filtered_view(),
         openapi=_search_parameters("AuditEvent"),
     )
     async def events(self, request: Request, count: Count = 100, page: Page = "") -> FhirBundle:
@@ -115,10 +126,10 @@ class Fhir:
     @route(
         "POST /fhir/AuditEvent/_search",
         reveals=Reveals.TRAIL,
-        people=authorization.by_form(authorization.owner_of_events),
+        people=authorization.rule_for_post_search(authorization.owner_of_events),
         with_login="any app",
-        programs=Scopes("rs", "AuditEvent"),
-        view=filtered(),
+        programs=SmartScopes("rs", "AuditEvent"),
+        view=filtered_view(),
         body=_search_form("AuditEvent"),
     )
     async def search_events(self, request: Request) -> FhirBundle:
@@ -129,13 +140,16 @@ class Fhir:
         state, now_ms = self._ledger.state, self._ledger.head.header.time_ms
         begin_ms, end_ms, order = self._read(search, "AuditEvent")
         end_ms = now_ms if end_ms is None else min(now_ms, end_ms)
-        patient, agent = whom(search.asked, "patient", state), whom(search.asked, "agent", state)
+        patient, agent = (
+            person_in_search(search.asked, "patient", state),
+            person_in_search(search.asked, "agent", state),
+        )
         viewer = await trail_viewer(search.request, self._services, patient)
         recorded = partial(
             _recorded,
-            actor=show_id("patient", agent),
-            begin=show_time_ms(begin_ms),
-            end=show_time_ms(max(0, end_ms)),
+            actor=format_id("patient", agent),
+            begin=format_time_ms(begin_ms),
+            end=format_time_ms(max(0, end_ms)),
         )
         permit_ms = self._genesis.parameters.permit_s * 1000
         if event := search.asked.get("_id"):
@@ -146,12 +160,12 @@ class Fhir:
         # A read is in the block of its permit, and may have been served later.
         lines = partial(self._lines, viewer, patient or agent, from_ms=max(0, begin_ms - permit_ms))
         # Later pages contain no newer blocks than the first, so a search from the newest event on misses nothing.
-        bounds = [("date", f"le{show_time_ms(max(0, end_ms))}")]
+        bounds = [("date", f"le{format_time_ms(max(0, end_ms))}")]
         if search.length == 0:
             return self._counted(search, "AuditEvent", await _count(lines(until_ms=end_ms), recorded))
         count = min(search.length, ENTRIES_MAX)
         if order:
-            is_newest_first, after = order == "-date", _read_mark(search.page)
+            is_newest_first, after = order == "-date", _parse_cursor(search.page)
             if after and is_newest_first:
                 end_ms = min(end_ms, after.recorded_ms)
             elif after:
@@ -172,7 +186,7 @@ class Fhir:
         return self._searchset(search, "AuditEvent", self._written(found), following, bounds)
 
     async def _one(
-        self, viewer: Viewer | None, event: str, subject: bytes | None, recorded: "_Recorded"
+        self, viewer: LedgerViewer | None, event: str, subject: bytes | None, recorded: "_Recorded"
     ) -> list[TrailLine]:
         """Return the trail entry of one event if it matches the search; otherwise nothing."""
         if not _EVENT.fullmatch(event):
@@ -180,7 +194,7 @@ class Fhir:
         # Usually the id is that of the transaction. If the transaction is about several records, search all entries.
         place = self._ledger.locate(bytes.fromhex(event))
         for number, (at, line) in enumerate(self._lines(viewer, subject, after=place[0] - 1 if place else 0)):
-            await take_turns(number)
+            await yield_periodically(number)
             if place and at > place[0]:
                 break
             if line is not None and _event_id(line) == event:
@@ -195,8 +209,8 @@ class Fhir:
         "GET /fhir/Consent",
         reveals=Reveals.CONSENTS,
         people=authorization.owner_of_consents,
-        programs=Scopes("rs", "Consent"),
-        view=filtered(),
+        programs=SmartScopes("rs", "Consent"),
+        view=filtered_view(),
         openapi=_search_parameters("Consent"),
     )
     async def consents(self, request: Request, count: Count = 100, page: Page = "") -> FhirBundle:
@@ -206,10 +220,10 @@ class Fhir:
     @route(
         "POST /fhir/Consent/_search",
         reveals=Reveals.CONSENTS,
-        people=authorization.by_form(authorization.owner_of_consents),
+        people=authorization.rule_for_post_search(authorization.owner_of_consents),
         with_login="any app",
-        programs=Scopes("rs", "Consent"),
-        view=filtered(),
+        programs=SmartScopes("rs", "Consent"),
+        view=filtered_view(),
         body=_search_form("Consent"),
     )
     async def search_consents(self, request: Request) -> FhirBundle:
@@ -222,12 +236,12 @@ class Fhir:
         statuses = {status.rpartition("|")[2] for status in wanted.split(",")}
         if not statuses <= {"active", "inactive"}:
             raise ProblemError(400, "request.invalid", "status must be active or inactive", field="status")
-        patient = whom(search.asked, "patient", state)
+        patient = person_in_search(search.asked, "patient", state)
         entry = None if patient is None else PEOPLE.get(state, patient)
         if patient is None or not isinstance(entry, Patient):
-            raise ProblemError(400, "request.invalid", "name a patient", field=spelt("patient"))
-        newest = typed(IdKind.CONSENT, search.page, PAGE) if search.page else entry.newest_consent
-        keep = seen_consents(search.request, self._services, patient)
+            raise ProblemError(400, "request.invalid", "name a patient", field=format_search_parameter("patient"))
+        newest = parse_id_param(IdKind.CONSENT, search.page, PAGE) if search.page else entry.newest_consent
+        keep = consent_visibility_filter(search.request, self._services, patient)
         viewer = excluded_caller(search.request, self._services, patient)
         # Attack: a page that starts with another person's consent, or with a hidden one.
         first = CONSENTS.get(state, newest) if newest and search.page and (not keep or keep(newest)) else None
@@ -235,8 +249,10 @@ class Fhir:
             raise ProblemError(400, "request.invalid", "this search has no such page", field=PAGE)
         names, found, following = await self._names(patient), [], ""
         length_max = ENTRIES_MAX + 1 if search.length else CONSENTS_MAX
-        for number, (raw, _) in enumerate(chain(newest, partial(CONSENTS.get, state), length_max, keep=keep)):
-            await take_turns(number)
+        for number, (raw, _) in enumerate(
+            walk_linked_list(newest, partial(CONSENTS.get, state), length_max, keep=keep)
+        ):
+            await yield_periodically(number)
             if search.length and number == min(search.length, ENTRIES_MAX):
                 following = IdKind.CONSENT.id(raw)
                 break
@@ -251,7 +267,7 @@ class Fhir:
         "GET /fhir/Consent/{consent}",
         reveals=Reveals.CONSENTS,
         people=authorization.patient_of_consent,
-        programs=Scopes("rs", "Consent"),
+        programs=SmartScopes("rs", "Consent"),
     )
     @route(CONSENT_AS_FHIR.name, reveals=Reveals.CONSENTS, people=authorization.patient_of_consent)
     async def consent(
@@ -259,7 +275,7 @@ class Fhir:
     ) -> FhirConsent:
         """A consent or an exclusion. Labels have names if this member knows them."""
         state = self._ledger.state
-        raw = known_consent(state, consent)
+        raw = require_consent_id(state, consent)
         entry = CONSENTS.get(state, raw)
         assert entry is not None, "it is known"
         viewer = consent_viewer(request, self._services, raw)
@@ -269,7 +285,7 @@ class Fhir:
         """Read the parameters of a search from the body, the URL, or both."""
         if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM:
             raise ProblemError(415, "http.media_type", f"a search by POST requires the content type {_FORM}")
-        asked = searched(request.query_params, await request.body())
+        asked = parse_post_search(request.query_params, await request.body())
         count = asked.get("_count", "100")
         if not _COUNT.fullmatch(count):
             raise ProblemError(400, "request.invalid", "this must be a whole number", field="_count")
@@ -279,27 +295,29 @@ class Fhir:
         """Check the filters of a search. Return its period, and the order of the results."""
         try:
             check_filters(kind, [name for name, _ in search.asked.multi_items()])
-            return *read_period_ms(search.asked.getlist("date")), read_order(kind, search.asked)
+            return *read_period_ms(search.asked.getlist("date")), parse_sort_order(kind, search.asked)
         except FhirError as error:
             raise ProblemError(400, "request.invalid", str(error), field=error.field) from None
 
     def _lines(
-        self, viewer: Viewer | None, subject: bytes | None, **part: Any
+        self, viewer: LedgerViewer | None, subject: bytes | None, **part: Any
     ) -> Iterable[tuple[int, TrailLine | None]]:
         head = self._ledger.head.header.height
         if subject is None:
-            return audit_network(self._ledger, head, viewer=viewer, **part)
-        return audit_for(viewer, self._ledger, subject, head, **part)
+            return network_audit_trail(self._ledger, head, viewer=viewer, **part)
+        return audit_trail_for_viewer(viewer, self._ledger, subject, head, **part)
 
     def _written(self, lines: Sequence[TrailLine]) -> list[Any]:
         members = {name for line in lines for name in (line.member, line.custodian) if name}
         shown = [show_member(self._ledger.state, name) for name in members]
-        told = [msgspec.to_builtins(named(self._services, line, line.actor, line.member)) for line in lines]
-        return list(bundle(told, self._genesis, [msgspec.to_builtins(each) for each in shown if each])["entry"])
+        told = [msgspec.to_builtins(add_actor_names(self._services, line, line.actor, line.member)) for line in lines]
+        return list(
+            audit_event_bundle(told, self._genesis, [msgspec.to_builtins(each) for each in shown if each])["entry"]
+        )
 
-    async def _names(self, patient: bytes) -> Names:
+    async def _names(self, patient: bytes) -> LedgerNameMapper:
         tags = await trio.to_thread.run_sync(self._labels.known_tags, patient)
-        return Names(f"urn:caretrace:{self._genesis.chain_id.hex()}", tag_of=tags.get)
+        return LedgerNameMapper(f"urn:caretrace:{self._genesis.chain_id.hex()}", tag_of=tags.get)
 
     def _base(self, request: Request) -> str:
         return f"{self._url or str(request.base_url).rstrip('/')}{FHIR_PATH}"
@@ -327,7 +345,7 @@ class Fhir:
     def _bundle(self, search: "_Search") -> dict[str, Any]:
         """Begin the Bundle of a search. It has a tag if the viewer may get only a part of the results."""
         viewer, state = viewer_of(search.request), self._ledger.state
-        people = (whom(search.asked, name, state) for name in ("patient", "agent"))
+        people = (person_in_search(search.asked, name, state) for name in ("patient", "agent"))
         if viewer is None or any(did and viewer.sees(state, "person", did) for did in people):
             return {"resourceType": "Bundle", "type": "searchset"}
         tag = {"system": ONLY_FOR, "code": viewer.member, "display": f"only what concerns {viewer.member}"}
@@ -363,7 +381,7 @@ _Recorded = Callable[[TrailLine], TrailLine | None]
 async def _count(lines: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded) -> int:
     total = 0
     for number, (_, line) in enumerate(lines):
-        await take_turns(number)
+        await yield_periodically(number)
         total += line is not None and recorded(line) is not None
     return total
 
@@ -375,7 +393,7 @@ async def _page_by_block(
     found: list[TrailLine] = []
     place, looked_at = (0, 0), 0
     for number, (at, line) in enumerate(lines):
-        await take_turns(number)
+        await yield_periodically(number)
         if (at, line) == HIDDEN:
             continue
         place = (at, place[1] + 1 if at == place[0] else 0)
@@ -410,7 +428,7 @@ def _reply(resource: Any) -> Response:
 _MARK = re.compile(r"([0-9]{1,15})\.([0-9a-f]{64})", re.ASCII)
 
 
-class _Mark(NamedTuple):
+class _Cursor(NamedTuple):
     """A page cursor: the recorded time in milliseconds and the event id of the page's last entry."""
 
     recorded_ms: int
@@ -422,7 +440,7 @@ class _Mark(NamedTuple):
         return f"{self.recorded_ms}.{self.event}"
 
 
-def _read_mark(page: str) -> _Mark | None:
+def _parse_cursor(page: str) -> _Cursor | None:
     """Read the end of the previous page; None for the first page.
 
     Raises:
@@ -433,13 +451,13 @@ def _read_mark(page: str) -> _Mark | None:
     found = _MARK.fullmatch(page)
     if found is None:
         raise ProblemError(400, "request.invalid", "there is no such page", field=PAGE)
-    return _Mark(int(found[1]), found[2])
+    return _Cursor(int(found[1]), found[2])
 
 
 async def _page_by_time(
     lines: Iterable[tuple[int, TrailLine | None]],
     recorded: _Recorded,
-    after: _Mark | None,
+    after: _Cursor | None,
     count: int,
     permit_ms: int,
     *,
@@ -459,7 +477,7 @@ async def _page_by_time(
     waiting: list[tuple[tuple[int, int], TrailLine]] = []
     found: list[TrailLine] = []
     for number, (_, line) in enumerate(lines):
-        await take_turns(number)
+        await yield_periodically(number)
         if line is None:
             continue
         # All following entries are recorded at this time or beyond it.
@@ -477,7 +495,7 @@ async def _page_by_time(
     if len(found) <= count:
         return found, ""
     last = found[count - 1]
-    return found[:count], str(_Mark(_ms(last.time), _event_id(last)))
+    return found[:count], str(_Cursor(_ms(last.time), _event_id(last)))
 
 
 def _ms(time: str) -> int:

@@ -36,37 +36,45 @@ from caretrace.protocol.transaction import (
     sign_body,
 )
 from caretrace.protocol.versions import FIRST_PROGRAMS, FORM, PROTOCOL_HEADER
-from node.hospital.access_log.entries import Seal, verify_seal
-from node.hospital.access_log.store import LogError
-from node.hospital.access_log.verification import LogReport
+from node.hospital.access_log.entries import Seal, verify_checkpoint
+from node.hospital.access_log.store import AccessLogError
+from node.hospital.access_log.verification import LogVerificationReport
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
-from node.hospital.records.held_records import Findings
+from node.hospital.records.held_records import IntegrityReport
 from node.hospital.records.release_policy import FROZEN
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
-from node.ledger.contracts.log_checkpoints import SEALS
-from node.ledger.contracts.signers import load_speaker
-from node.ledger.execution.includable import Rejection
-from node.ledger.views.rendering import show_events, show_id, show_time_ms
-from node.ledger.views.trail import Viewer, show_transaction
+from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
+from node.ledger.contracts.signers import load_key_owner
+from node.ledger.execution.includable import TransactionRejection
+from node.ledger.views.rendering import format_id, format_time_ms, show_events
+from node.ledger.views.trail import LedgerViewer, show_transaction
 from node.servers.api import authorization
-from node.servers.api.authorization import THINGS, asker, exists, has_transaction, may_resolve, sees, viewer_of
+from node.servers.api.authorization import (
+    GUARDED_TABLES,
+    caller_did,
+    caller_may_see_id,
+    id_exists,
+    is_transaction_visible,
+    viewer_may_see_id,
+    viewer_of,
+)
 from node.servers.api.client_versions import record_client_version
-from node.servers.api.delegates import is_hidden, is_hidden_thing, seen_parts_of, withheld
+from node.servers.api.delegates import is_object_hidden, is_record_hidden, visible_outcome_parts, withheld_error
 from node.servers.api.responses import (
     MSGPACK,
     OCTETS,
     RETRY_AFTER_S,
-    Content,
     ProblemError,
+    ResponseSpec,
     StreamedResponse,
     Write,
-    hex_id,
-    hint_of,
-    while_listening,
-    words_of,
+    hint_for_code,
+    message_for_code,
+    parse_hex_id,
+    run_until_disconnect,
 )
 from node.servers.api.routes import (
     DESK,
@@ -74,13 +82,13 @@ from node.servers.api.routes import (
     PACKED,
     WHOLE_LEDGER,
     Reveals,
-    Scopes,
-    filtered,
+    SmartScopes,
+    filtered_view,
     route,
 )
-from node.servers.api.security_log import CHANGING_CALLS
+from node.servers.api.security_log import CHANGING_METHODS
 from storage.database import DatabaseCorruptError
-from storage.integrity import Report
+from storage.integrity import LedgerIntegrityReport
 from storage.ledger import Ledger
 
 R = TypeVar("R")
@@ -99,17 +107,17 @@ _decode_batch = msgspec.msgpack.Decoder(_Batch).decode
 _decode_sponsored = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]]).decode
 
 HexId = Annotated[str, Path(max_length=128, description="hexadecimal transaction id")]
-ReceiptFile = Annotated[Response, Content(OCTETS, "The receipt. caretrace receipt verify checks it.")]
+ReceiptFile = Annotated[Response, ResponseSpec(OCTETS, "The receipt. caretrace receipt verify checks it.")]
 Wait = Annotated[float, Query(ge=0, le=WAIT_S_MAX, description="seconds to wait for the commit")]
 
 
 _ERASURE = DECLARED[RequestErasure].name.encode()
 
 
-class Transactions:
+class TransactionRoutes:
     """The routes that submit and sponsor transactions, wait for their commit, and return their receipts."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -128,7 +136,7 @@ class Transactions:
         envelopes = await _decoded(request, _decode_batch)
         record_client_version(self._services.older_programs, request, self._services.wall_ms())
         if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
-            raise all_refused(busy)
+            raise rejection_to_problem(busy)
         for each in envelopes:
             if _ERASURE in each:
                 await self._refuse_closed_erasure(each)
@@ -136,7 +144,7 @@ class Transactions:
         taken = [each.hex() for each in results if isinstance(each, bytes)]
         refused = {index: each for index, each in enumerate(results) if not isinstance(each, bytes)}
         if not taken:
-            raise all_refused(refused[0])
+            raise rejection_to_problem(refused[0])
         return answers.Submission(transactions=taken, refused=[_show_refusal(*each) for each in refused.items()])
 
     async def _refuse_closed_erasure(self, envelope: bytes) -> None:
@@ -153,28 +161,33 @@ class Transactions:
         if record is None:
             return
         if await in_thread(self._services.clearance.is_frozen, said.record, record, reads_only=True):
-            raise ProblemError(403, FROZEN, "records cannot be erased while the chart is frozen", hint=hint_of(FROZEN))
-        if signer := load_speaker(state, call.body.signers[0]):
-            closed, code = await self._services.guardian_limits.closed_to(signer[0], record.patient), "tx.closed_record"
+            raise ProblemError(
+                403, FROZEN, "records cannot be erased while the chart is frozen", hint=hint_for_code(FROZEN)
+            )
+        if signer := load_key_owner(state, call.body.signers[0]):
+            closed, code = (
+                await self._services.guardian_limits.hidden_from(signer[0], record.patient),
+                "tx.closed_record",
+            )
             if said.record in closed.records:
-                raise ProblemError(403, code, words_of(code), hint=hint_of(code))
+                raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
 
     @route(
         operations.TRANSACTION.name,
         reveals=Reveals.TRANSACTIONS,
-        people=authorization.knowers_of_id,
-        programs=Scopes("cu"),
+        people=authorization.anyone_with_id,
+        programs=SmartScopes("cu"),
         offices=[DESK, OFFICER],
     )
     async def get(self, request: Request, tx_id: HexId, wait: Wait = 0) -> answers.Transaction:
         """The ledger's data about a transaction."""
-        raw = hex_id(tx_id, "tx_id")
-        await self.placed(request, raw, wait)
+        raw = parse_hex_id(tx_id, "tx_id")
+        await self.wait_until_committed(request, raw, wait)
         shown, place = show_transaction(self._ledger, raw), self._ledger.locate(raw)
         assert shown is not None, "the transaction is committed"
-        if place and asker(request):
+        if place and caller_did(request):
             outcome = self._ledger.outcome(*place)
-            seen = await seen_parts_of(request, self._services, outcome)
+            seen = await visible_outcome_parts(request, self._services, outcome)
             if len(seen) < len(single_outcomes(outcome)):
                 shown.events, shown.withheld = [each for part in seen for each in show_events(part)], True
         return shown
@@ -182,38 +195,38 @@ class Transactions:
     @route(
         operations.RECEIPT_FILE.name,
         reveals=Reveals.TRANSACTIONS,
-        people=authorization.knowers_of_id,
+        people=authorization.anyone_with_id,
         offices=[DESK, OFFICER],
     )
     async def receipt(self, request: Request, tx_id: HexId, wait: Wait = 0) -> ReceiptFile:
         """The file that proves a transaction and its outcome to anyone."""
-        raw = hex_id(tx_id, "tx_id")
+        raw = parse_hex_id(tx_id, "tx_id")
         receipt = self._services.past.receipt(raw) if self._ledger.history_from > 1 else None
         if receipt is None:
-            await self.placed(request, raw, wait)
+            await self.wait_until_committed(request, raw, wait)
             receipt = self._ledger.receipt(raw)
         assert receipt is not None, "a committed transaction has a receipt"
-        if asker(request):
+        if caller_did(request):
             # A receipt cannot be filtered. The delegate needs it to verify the records that they may read.
-            await seen_parts_of(request, self._services, RECEIPT.decode(receipt).outcome)
-        _explain_to_old_program(request, receipt)
+            await visible_outcome_parts(request, self._services, RECEIPT.decode(receipt).outcome)
+        _explain_to_old_client(request, receipt)
         return Response(receipt, media_type=OCTETS)
 
-    async def placed(self, request: Request, tx_id: bytes, wait_s: float) -> None:
+    async def wait_until_committed(self, request: Request, tx_id: bytes, wait_s: float) -> None:
         """Return when the transaction is on the ledger.
 
         Raises:
             ProblemError: this takes longer than ``wait_s`` seconds, or can never happen.
         """
-        if has_transaction(request, self._ledger, tx_id):
+        if is_transaction_visible(request, self._ledger, tx_id):
             return
         if not wait_s:
             self._refuse_dropped(tx_id)
             self._ledger.check_history()
-            detail, hint = words_of("tx.not_found"), hint_of("tx.not_found")
+            detail, hint = message_for_code("tx.not_found"), hint_for_code("tx.not_found")
             raise ProblemError(404, "tx.not_found", detail, hint=hint, transaction=tx_id.hex())
-        await while_listening(request.receive, partial(self._wait, tx_id, wait_s))
-        if not has_transaction(request, self._ledger, tx_id):
+        await run_until_disconnect(request.receive, partial(self._wait, tx_id, wait_s))
+        if not is_transaction_visible(request, self._ledger, tx_id):
             self._refuse_dropped(tx_id)
             detail = f"not committed within {wait_s:g} s; the transaction may still be committed"
             raise ProblemError(504, "tx.not_committed", detail, transaction=tx_id.hex())
@@ -222,8 +235,8 @@ class Transactions:
         """Tell a client at once that its transaction was dropped, because of a quota or because it expired."""
         code = self._commits.why_dropped(tx_id)
         if code:
-            detail = f"{words_of(code)}; it was pending here and was dropped"
-            raise ProblemError(409, code, detail, hint=hint_of(code), transaction=tx_id.hex())
+            detail = f"{message_for_code(code)}; it was pending here and was dropped"
+            raise ProblemError(409, code, detail, hint=hint_for_code(code), transaction=tx_id.hex())
 
     async def _wait(self, tx_id: bytes, wait_s: float) -> None:
         # Check again, and then wait without an await in between, or we could miss the commit.
@@ -247,10 +260,10 @@ class Transactions:
             self._check_sponsored(transaction)
             transaction.verify_signatures()
         except (DecodeError, SignatureError) as error:
-            raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
-        if await self._services.registrar.lacks_check(transaction):
-            raise ProblemError(403, NOT_CHECKED, words_of(NOT_CHECKED), hint=hint_of(NOT_CHECKED))
-        request.scope["change"] = CHANGING_CALLS.get(transaction.method.name, "")
+            raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
+        if await self._services.registrar.lacks_identity_check(transaction):
+            raise ProblemError(403, NOT_CHECKED, message_for_code(NOT_CHECKED), hint=hint_for_code(NOT_CHECKED))
+        request.scope["change"] = CHANGING_METHODS.get(transaction.method.name, "")
         return answers.MemberSignature(signature=signature.hex())
 
     def _check_sponsored(self, transaction: Transaction) -> None:
@@ -276,10 +289,10 @@ class Transactions:
             ),
         ):
             if is_wrong:
-                raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
+                raise ProblemError(400, code, detail, field=field, hint=hint_for_code(code))
 
 
-def _explain_to_old_program(request: Request, data: bytes) -> None:
+def _explain_to_old_client(request: Request, data: bytes) -> None:
     """Tell a client older than 0.5.0 its transaction's outcome, because it would only report an invalid receipt.
 
     Such a client sends no user agent or version, and its ``wait`` has three decimals. The exit code stays the same.
@@ -307,20 +320,20 @@ async def _decoded(request: Request, decode: Any) -> Any:
     try:
         return decode(body)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
 
 
-def _show_refusal(index: int, rejection: Rejection) -> answers.RefusedEnvelope:
+def _show_refusal(index: int, rejection: TransactionRejection) -> answers.RefusedEnvelope:
     return answers.RefusedEnvelope(
         index=index,
         code=rejection.code,
         detail=rejection.detail or UNSET,
         field=rejection.field or UNSET,
-        hint=hint_of(rejection.code) or UNSET,
+        hint=hint_for_code(rejection.code) or UNSET,
     )
 
 
-def all_refused(first: Rejection) -> ProblemError:
+def rejection_to_problem(first: TransactionRejection) -> ProblemError:
     """Return the error for a request whose envelopes were all refused, with the first reason."""
     is_full = first.code == "mempool.full"
     return ProblemError(
@@ -328,7 +341,7 @@ def all_refused(first: Rejection) -> ProblemError:
         first.code,
         first.detail,
         field=first.field,
-        hint=hint_of(first.code),
+        hint=hint_for_code(first.code),
         retry_after_s=RETRY_AFTER_S if is_full else None,
     )
 
@@ -340,10 +353,10 @@ KEY_HEX_MAX = 512
 _HEX = re.compile(r"[0-9a-f]{1,64}")
 
 
-class Lookups:
+class LedgerLookupRoutes:
     """The routes that look up ids, blocks and values of the state."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -351,18 +364,22 @@ class Lookups:
     @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.anyone_for_their_part)
     async def resolve(self, request: Request, text: Annotated[str, Path(max_length=128)]) -> answers.Matches:
         """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
-        if (thing := kind_of_id(text)) in THINGS:
+        if (thing := kind_of_id(text)) in GUARDED_TABLES:
             subjects = self._ledger.subjects_matching(text.removeprefix(thing.prefix), MATCHES_MAX)
-            found = (raw for raw in subjects if exists(self._ledger.state, thing, raw))
+            found = (raw for raw in subjects if id_exists(self._ledger.state, thing, raw))
             # Attack: a delegate tries all short prefixes, to find the records that their lists leave out.
-            seen = [raw for raw in found if not await is_hidden_thing(request, self._services, thing, raw)]
+            seen = [raw for raw in found if not await is_object_hidden(request, self._services, thing, raw)]
             return self._matches(request, [thing.id(raw) for raw in seen])
         if _HEX.fullmatch(text):
             return self._matches(request, [raw.hex() for raw in self._ledger.transactions_matching(text, MATCHES_MAX)])
         raise ProblemError(400, "id.malformed", "this is neither hexadecimal nor an id such as c-…", field="text")
 
     def _matches(self, request: Request, matches: list[str]) -> answers.Matches:
-        matches = [match for match in matches if sees(request, match) and may_resolve(request, self._ledger, match)]
+        matches = [
+            match
+            for match in matches
+            if caller_may_see_id(request, match) and viewer_may_see_id(request, self._ledger, match)
+        ]
         if not matches:
             self._ledger.check_history()
         return answers.Matches(matches=matches)
@@ -382,7 +399,7 @@ class Lookups:
             height=height,
             hash=header.digest().hex(),
             parent=header.parent.hex(),
-            time=show_time_ms(header.time_ms),
+            time=format_time_ms(header.time_ms),
             proposer=header.proposer,
             epoch=header.epoch,
             first_view=header.first_view,
@@ -404,7 +421,7 @@ class Lookups:
         return shown
 
     @route(
-        operations.STATE.name, reveals=Reveals.TRANSACTIONS, people=authorization.provers_of_entry, view=WHOLE_LEDGER
+        operations.STATE.name, reveals=Reveals.TRANSACTIONS, people=authorization.may_get_state_proof, view=WHOLE_LEDGER
     )
     async def state(
         self, request: Request, key: Annotated[str, Path(max_length=KEY_HEX_MAX)], proof: bool = False
@@ -418,8 +435,8 @@ class Lookups:
         except ValueError:
             raise ProblemError(400, "id.malformed", "the key is not hexadecimal", field="key") from None
         record = raw.removeprefix(HOLDERS.key.word)
-        if record != raw and await is_hidden(request, self._services, record):
-            raise withheld()
+        if record != raw and await is_record_hidden(request, self._services, record):
+            raise withheld_error()
         value, found, head = self._ledger.prove(raw)
         shown = answers.StateValue(
             key=key,
@@ -440,19 +457,19 @@ FOLLOWERS_MAX = 16
 HEARTBEAT_S = 15.0
 DIGITS_MAX = 20
 EVENT_STREAM = "text/event-stream"
-BlockStream = Annotated[Response, Content(EVENT_STREAM, "Server-sent events with JSON as data.", item=BlockEvents)]
+BlockStream = Annotated[Response, ResponseSpec(EVENT_STREAM, "Server-sent events with JSON as data.", item=BlockEvents)]
 
 
-class Events:
+class BlockStreamRoutes:
     """Server-sent events: one message for each block. Clients can resume after the last height that they saw."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
         self._commits = services.commits
         self._followers = 0
 
-    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered())
+    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered_view())
     async def follow(self, request: Request) -> BlockStream:
         """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height.
 
@@ -470,7 +487,7 @@ class Events:
         headers = {"cache-control": "no-store"}
         return StreamedResponse(partial(self._tell, viewer_of(request), height), EVENT_STREAM, headers)
 
-    async def _tell(self, viewer: Viewer | None, height: int, write: Write) -> None:
+    async def _tell(self, viewer: LedgerViewer | None, height: int, write: Write) -> None:
         """Write the blocks above a height, as they are committed, until the node stops."""
         self._followers += 1
         try:
@@ -478,7 +495,7 @@ class Events:
             while not self._commits.closed:
                 if height < self._commits.height:
                     height += 1
-                    await write(block_message(self._ledger, height, viewer))
+                    await write(encode_block_event(self._ledger, height, viewer))
                     continue
                 with trio.move_on_after(HEARTBEAT_S) as wait:
                     await self._commits.wait_above(height)
@@ -490,7 +507,7 @@ class Events:
             self._followers -= 1
 
 
-def block_message(ledger: Ledger, height: int, viewer: Viewer | None = None) -> bytes:
+def encode_block_event(ledger: Ledger, height: int, viewer: LedgerViewer | None = None) -> bytes:
     """Return the message about a block. A viewer gets every block, but only the outcomes that they may see."""
     block = ledger.block(height)
     outcomes = [
@@ -501,7 +518,7 @@ def block_message(ledger: Ledger, height: int, viewer: Viewer | None = None) -> 
     content = BlockEvents(
         height=height,
         hash=block.header.digest().hex(),
-        time=show_time_ms(block.header.time_ms),
+        time=format_time_ms(block.header.time_ms),
         outcomes=[
             TransactionEvents(transaction=each.id.hex(), status=each.code, events=show_events(each))
             for each in outcomes
@@ -517,8 +534,8 @@ Backup = Annotated[str | None, Query(max_length=4096, description="a folder on t
 JSON_LINES = "application/x-ndjson"
 
 
-def _lines_until(report: Any) -> Content:
-    return Content(
+def _lines_until(report: Any) -> ResponseSpec:
+    return ResponseSpec(
         JSON_LINES, "One JSON value on each line: progress, then the report.", item=answers.ProgressLine | report
     )
 
@@ -529,13 +546,13 @@ AccessLogLines = Annotated[Response, _lines_until(answers.AccessLogReport | answ
 PruningLines = Annotated[Response, _lines_until(answers.PruningReport)]
 
 
-class Verification:
+class VerificationRoutes:
     """The routes that verify the ledger, all records or the access log while the node runs, and that prune the ledger.
 
     Each runs in a thread, one at a time. The response has its progress as JSON lines, then the report.
     """
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._busy = {name: trio.CapacityLimiter(1) for name in ("ledger", "vault", "log")}
@@ -563,16 +580,18 @@ class Verification:
     async def _tell_log(self, write: Write) -> None:
         services, report = self._services, msgspec.Struct()
         member, epochs = services.custodian.member, services.ledger.epochs
-        newest = SEALS.get(services.ledger.state, member)
+        newest = LOG_CHECKPOINTS.get(services.ledger.state, member)
         count = 0 if newest is None else newest.number + 1
 
         def verify(seal: Seal) -> int:
-            return verify_seal(member, seal, lambda receipt: verify_receipt(receipt, services.genesis, epochs))
+            return verify_checkpoint(member, seal, lambda receipt: verify_receipt(receipt, services.genesis, epochs))
 
         async with self._busy["log"]:
             try:
-                report = _log_report(await _Run(partial(services.own_log.inspect, count, verify)).told(write))
-            except* LogError as errors:
+                report = _log_report(
+                    await _Run(partial(services.own_log.inspect, count, verify)).run_with_progress(write)
+                )
+            except* AccessLogError as errors:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
         await write(_line(report))
 
@@ -592,7 +611,7 @@ class Verification:
 
     async def _tell_pruning(self, copies: list[str], write: Write) -> None:
         async with self._busy["ledger"]:
-            blocks = await _Run(self._services.pruning.run).told(write)
+            blocks = await _Run(self._services.pruning.run).run_with_progress(write)
         await write(
             _line(answers.PruningReport(blocks=blocks, from_=self._services.ledger.history_from, kept_by=copies))
         )
@@ -605,7 +624,7 @@ class Verification:
 
     async def _tell_ledger(self, write: Write) -> None:
         async with self._busy["ledger"]:
-            report = await _Run(self._services.verify).told(write)
+            report = await _Run(self._services.verify).run_with_progress(write)
         await write(_line(_ledger_report(report)))
         bad = report.first_bad
         if bad is not None:
@@ -616,7 +635,7 @@ class Verification:
         async with self._busy["vault"]:
             try:
                 report = _vault_report(
-                    await _Run(lambda tell: self._services.inspect(tell, backup, discard)).told(write)
+                    await _Run(lambda tell: self._services.inspect(tell, backup, discard)).run_with_progress(write)
                 )
             except* (VaultFullError, VaultUnreachableError) as errors:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
@@ -632,7 +651,7 @@ class _Run(Generic[R]):
         self._report: list[R] = []
         self._ended = trio.Event()
 
-    async def told(self, write: Write) -> R:
+    async def run_with_progress(self, write: Write) -> R:
         """Run the verification, and yield its progress from time to time."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run)
@@ -654,19 +673,19 @@ class _Run(Generic[R]):
         self._done, self._of = done, of
 
 
-def _vault_report(found: Findings) -> answers.VaultReport:
+def _vault_report(found: IntegrityReport) -> answers.VaultReport:
     damaged = [
-        answers.RecordDamage(record=show_id("record", each.record), code=each.code, why=each.why)
+        answers.RecordDamage(record=format_id("record", each.record), code=each.code, why=each.why)
         for each in found.damaged
     ]
-    restored = [show_id("record", record) for record in found.restored]
+    restored = [format_id("record", record) for record in found.restored]
     report = answers.VaultReport(ok=not damaged, records=found.records, damaged=damaged, restored=restored)
     if found.discarded:
-        report.discarded = [show_id("record", record) for record in found.discarded]
+        report.discarded = [format_id("record", record) for record in found.discarded]
     return report
 
 
-def _log_report(found: LogReport) -> answers.AccessLogReport:
+def _log_report(found: LogVerificationReport) -> answers.AccessLogReport:
     changed = [answers.ChangedSeal(seal=seal, why=why) for seal, why in found.changed.items()]
     return answers.AccessLogReport(
         ok=not changed,
@@ -678,7 +697,7 @@ def _log_report(found: LogReport) -> answers.AccessLogReport:
     )
 
 
-def _ledger_report(report: Report) -> answers.LedgerReport:
+def _ledger_report(report: LedgerIntegrityReport) -> answers.LedgerReport:
     shown = answers.LedgerReport(ok=report.ok, from_=report.from_height, to=report.to_height, blocks=report.blocks)
     if (bad := report.first_bad) is not None:
         shown.first_bad = answers.LedgerDamage(height=bad.height, area=bad.area, why=bad.why)

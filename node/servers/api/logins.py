@@ -5,19 +5,19 @@ from typing import Annotated
 from fastapi import Path
 
 from caretrace.operations.access import LOGIN_PROOF
-from node.hospital.access_log.login_journal import Proof, find_proof
+from node.hospital.access_log.login_journal import Proof, find_login_proof
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.servers.api.responses import ProblemError
 from node.servers.api.routes import Reveals, route
 
 LoginDigest = Annotated[str, Path(pattern="^[0-9a-f]{64}$", description="the digest that the ledger has")]
 
 
-class LoginProofs:
+class LoginProofRoutes:
     """The route that reads the login journal, which is encrypted for the member's key."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
 
@@ -25,7 +25,7 @@ class LoginProofs:
     async def proof(self, login: LoginDigest) -> Proof:
         """Who was logged in for a transaction: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
         folder, secrets = self._services.logins_folder, self._services.custodian.encryption_secrets
-        proof = await in_thread(lambda: find_proof(folder, bytes.fromhex(login), secrets), reads_only=True)
+        proof = await in_thread(lambda: find_login_proof(folder, bytes.fromhex(login), secrets), reads_only=True)
         if proof is None:
             raise ProblemError(404, "login.not_found", "this node's login journal has no entry with this digest")
         return proof

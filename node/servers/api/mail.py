@@ -9,13 +9,13 @@ from caretrace.answers.people import MailAddress, MailAddresses
 from caretrace.operations import mail as operations
 from caretrace.operations.mail import MailChoice, MailCode
 from node.hospital.mail.mailer import Mailbox, Subscriber
-from node.hospital.mail.messages import MailError, readable_address
-from node.hospital.services import Services
-from node.ledger.contracts.entries import PEOPLE, present_name
+from node.hospital.mail.messages import MailError, format_email_address
+from node.hospital.services import NodeServices
+from node.ledger.contracts.entries import PEOPLE, current_member_name
 from node.servers.api import authorization
 from node.servers.api.responses import (
     ProblemError,
-    person,
+    parse_did_param,
     read_body,
 )
 from node.servers.api.routes import (
@@ -30,7 +30,7 @@ Addressee = Annotated[str, Path(max_length=64, description="the DID of the perso
 class MailRoutes:
     """The routes with which people turn their messages on and off. Each returns their addresses."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's subscriptions."""
         self._mail = services.mailer.subscriptions
         self._ledger = services.ledger
@@ -38,7 +38,7 @@ class MailRoutes:
     @route(operations.MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
     async def mail(self, did: Addressee) -> MailAddresses:
         """A person's ``confirmed`` address, and a ``pending`` one that waits for its code."""
-        who = person(did, "did")
+        who = parse_did_param(did, "did")
         return await self._answer(who, self._mail.show(who))
 
     @route(
@@ -49,7 +49,7 @@ class MailRoutes:
     )
     async def choose_mail(self, did: Addressee, request: Request) -> MailAddresses:
         """Send a code to an ``address``. For the confirmed address, change ``language`` and ``names``."""
-        who, choice = person(did, "did"), await read_body(request, MailChoice)
+        who, choice = parse_did_param(did, "did"), await read_body(request, MailChoice)
         return await self._answer(who, self._mail.choose(who, choice.address, choice.language, names=choice.names))
 
     @route(
@@ -60,13 +60,13 @@ class MailRoutes:
     )
     async def confirm_mail(self, did: Addressee, request: Request) -> MailAddresses:
         """Confirm the pending address with its ``code``. The previous address is notified."""
-        who, typed = person(did, "did"), await read_body(request, MailCode)
+        who, typed = parse_did_param(did, "did"), await read_body(request, MailCode)
         return await self._answer(who, self._mail.confirm(who, typed.code))
 
     @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
     async def end_mail(self, did: Addressee) -> MailAddresses:
         """Remove the addresses. The confirmed one is notified."""
-        who = person(did, "did")
+        who = parse_did_param(did, "did")
         return await self._answer(who, self._mail.turn_off(who))
 
     async def _answer(self, who: bytes, act: Awaitable[Subscriber]) -> MailAddresses:
@@ -78,7 +78,7 @@ class MailRoutes:
         known = PEOPLE.get(self._ledger.state, who)
         if known is None:
             raise ProblemError(404, "identity.unknown", "nobody is registered under this DID")
-        hospital = present_name(known.member, self._ledger.state)
+        hospital = current_member_name(known.member, self._ledger.state)
         is_available = self._mail.is_on and hospital == self._mail.member
         confirmed, pending = (_show_mailbox(each, known.signing_key) for each in (entry.confirmed, entry.pending))
         return MailAddresses(hospital=hospital, available=is_available, confirmed=confirmed, pending=pending)
@@ -88,7 +88,7 @@ def _show_mailbox(mailbox: Mailbox | None, key: bytes) -> MailAddress | None:
     if mailbox is None:
         return None
     return MailAddress(
-        address=readable_address(mailbox.address),
+        address=format_email_address(mailbox.address),
         language=mailbox.language,
         names=mailbox.names,
         refused=mailbox.is_refused,

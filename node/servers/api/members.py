@@ -14,7 +14,7 @@ from caretrace.answers.members import (
 )
 from caretrace.operations import members as operations
 from caretrace.protocol.ids import IdKind
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PROPOSALS
 from node.ledger.contracts.members import EVIDENCE
 from node.ledger.views.members import (
@@ -27,7 +27,16 @@ from node.ledger.views.members import (
 )
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from node.servers.api import authorization
-from node.servers.api.responses import Before, Limit, ShortLimit, TypedId, found, next_after, not_found, typed
+from node.servers.api.responses import (
+    Before,
+    Limit,
+    ShortLimit,
+    TypedId,
+    next_page_cursor,
+    not_found_error,
+    parse_id_param,
+    require_found,
+)
 from node.servers.api.routes import (
     DESK,
     OFFICER,
@@ -38,10 +47,10 @@ from node.servers.api.routes import (
 Name = Annotated[str, Path(max_length=32, description="a member's name")]
 
 
-class Members:
+class MemberRoutes:
     """The routes about members, proposals and evidence. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
         self._moved_to = services.moved_to
@@ -66,7 +75,7 @@ class Members:
         """One member, also a removed one."""
         shown = show_member(self._ledger.state, name)
         if shown is None:
-            raise not_found("member", "member.unknown")
+            raise not_found_error("member", "member.unknown")
         return self._located(shown)
 
     def _located(self, member: Member) -> Member:
@@ -82,30 +91,30 @@ class Members:
         limit: ShortLimit = PAGE_LENGTH_MAX,
     ) -> ProposalPage:
         """Proposals with their votes, the newest first, a page at a time."""
-        raw = typed(IdKind.PROPOSAL, before, "before") if before else None
+        raw = parse_id_param(IdKind.PROPOSAL, before, "before") if before else None
         if raw is not None and PROPOSALS.get(self._ledger.state, raw) is None:
-            raise not_found("proposal", "proposal.not_found")
+            raise not_found_error("proposal", "proposal.not_found")
         return list_proposals(self._ledger.state, self._time_ms, raw, limit)
 
     @route(operations.PROPOSAL.name, reveals=Reveals.NETWORK)
     async def proposal(self, proposal: TypedId) -> Proposal:
         """One proposal with its votes."""
-        shown = show_proposal(self._ledger.state, typed(IdKind.PROPOSAL, proposal, "proposal"), self._time_ms)
+        shown = show_proposal(self._ledger.state, parse_id_param(IdKind.PROPOSAL, proposal, "proposal"), self._time_ms)
         if shown is None:
-            raise not_found("proposal", "proposal.not_found")
+            raise not_found_error("proposal", "proposal.not_found")
         return shown
 
     @route(operations.EVIDENCE.name, reveals=Reveals.NETWORK)
     async def all_evidence(self, before: Before = "", limit: Limit = LIST_LENGTH_MAX) -> EvidencePage:
         """Members whose keys signed two contradicting votes, the newest first, a page at a time."""
-        last = typed(IdKind.EVIDENCE, before, "before") if before else None
+        last = parse_id_param(IdKind.EVIDENCE, before, "before") if before else None
         if last is not None and EVIDENCE.get(self._ledger.state, last) is None:
-            raise not_found("evidence", "evidence.not_found")
+            raise not_found_error("evidence", "evidence.not_found")
         listed = list_evidence(self._ledger.state, limit + 1, last)
-        return EvidencePage(evidence=listed[:limit], next=next_after(listed, limit, lambda each: each.evidence))
+        return EvidencePage(evidence=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.evidence))
 
     @route(operations.PIECE_OF_EVIDENCE.name, reveals=Reveals.NETWORK)
     async def evidence(self, evidence: TypedId) -> Evidence:
         """The evidence against one member's key at one height."""
-        raw = typed(IdKind.EVIDENCE, evidence, "evidence")
-        return found(show_evidence(self._ledger.state, raw), "evidence", "evidence.not_found")
+        raw = parse_id_param(IdKind.EVIDENCE, evidence, "evidence")
+        return require_found(show_evidence(self._ledger.state, raw), "evidence", "evidence.not_found")

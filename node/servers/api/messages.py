@@ -24,35 +24,42 @@ from caretrace.protocol.codec import Bytes64
 from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RefuseCorrection
-from node.hospital.access_log.days import zone_name, zone_of
-from node.hospital.access_log.ingest import clean
-from node.hospital.access_log.officer import Inquiry, Note, Officer, Reviews
+from node.hospital.access_log.days import hospital_zone_name, zone_of
+from node.hospital.access_log.ingest import sanitise_text
+from node.hospital.access_log.officer import AccessReviewLog, OfficerActivity, OfficerIdentity, PrivacyOfficerQueries
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import unfinished_of
-from node.hospital.messages.announcements import Announcement
+from node.hospital.member.workers import run_jobs_concurrently
+from node.hospital.messages.announcements import MessageAnnouncement
 from node.hospital.messages.exchange import (
     PATIENTS_MAX,
     SEALED_BYTES_MAX,
     SHOWN_MAX,
     UNAVAILABLE,
+    EncryptedMessage,
     MessageQuery,
-    SealedMessage,
-    SignedRequest,
+    SignedPatientRequest,
 )
-from node.hospital.messages.notices import notice
-from node.hospital.messages.store import DUE_MS, Details, Message, Words
-from node.hospital.services import Services
+from node.hospital.messages.notices import build_notice
+from node.hospital.messages.store import DUE_MS, MessageDetails, MessageText, StoredMessage
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, acts_for
-from node.ledger.contracts.record import CORRECTIONS, correction_of, is_pending
-from node.ledger.contracts.signers import acting_name, acting_names, is_unclaimed
+from node.ledger.contracts.record import CORRECTIONS, correction_of, is_correction_pending
+from node.ledger.contracts.signers import active_member_name, active_member_names, is_unclaimed
 from node.ledger.views.record import show_erasure
-from node.ledger.views.rendering import show_id, show_time_ms
+from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.delegates import limited_caller
-from node.servers.api.record_corrections import Corrections
-from node.servers.api.responses import ProblemError, hint_of, person, read_body, typed, words_of
-from node.servers.api.routes import JSON, OFFICER, OWN_FILES, Reveals, route
-from node.servers.api.staff_access_events import officer_of
+from node.servers.api.record_corrections import CorrectionRoutes
+from node.servers.api.responses import (
+    ProblemError,
+    hint_for_code,
+    message_for_code,
+    parse_did_param,
+    parse_id_param,
+    read_body,
+)
+from node.servers.api.routes import JSON, OFFICER, OWN_DATA, Reveals, route
+from node.servers.api.staff_access_events import calling_officer
 
 MessageId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
 _Seconds = Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
@@ -62,7 +69,7 @@ _SEE_MESSAGES = "The hospital has given its reason under Messages."
 
 
 def _problem(code: str, status: int) -> ProblemError:
-    return ProblemError(status, code, words_of(code), hint=hint_of(code))
+    return ProblemError(status, code, message_for_code(code), hint=hint_for_code(code))
 
 
 # --- For patients -----------------------------------------------------------------------------------------------------
@@ -93,7 +100,7 @@ class MessagesQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True)
 class PatientMessageRoutes:
     """The routes of patients, and of those who read for them."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._messages = services.messages
@@ -102,16 +109,18 @@ class PatientMessageRoutes:
     async def send(self, request: Request) -> SentRequest:
         """Send a request to a hospital, or withdraw one and erase its text. Sending it again is safe."""
         wish, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
-        member = acting_name(wish.hospital, ledger.state) if wish.hospital in MEMBER_NAMES.get(ledger.state) else None
+        member = (
+            active_member_name(wish.hospital, ledger.state) if wish.hospital in MEMBER_NAMES.get(ledger.state) else None
+        )
         if member is None:
             raise ProblemError(404, "member.unknown", "the network has no such hospital now", field="hospital")
-        signed = SignedRequest(
+        signed = SignedPatientRequest(
             hospital=wish.hospital,
-            patient=person(wish.patient, "patient"),
+            patient=parse_did_param(wish.patient, "patient"),
             author=author,
             id=bytes.fromhex(wish.id),
             kind=wish.kind,
-            record=typed(IdKind.RECORD, wish.record, "record") if wish.record else b"",
+            record=parse_id_param(IdKind.RECORD, wish.record, "record") if wish.record else b"",
             sealed=wish.sealed,
             until_s=wish.until_s,
             signature=wish.signature,
@@ -120,7 +129,9 @@ class PatientMessageRoutes:
         if code := await self._messages.exchange.send(member, signed):
             raise _problem(code, _STATUSES[code]) if code in _STATUSES else _problem(UNAVAILABLE, 502)
         # The hospital announces it too, but the caller's next page must already have it.
-        await self._messages.announcements.note(member, Announcement(author, signed.patient, 0, signed.height))
+        await self._messages.announcements.record_announcement(
+            member, MessageAnnouncement(author, signed.patient, 0, signed.height)
+        )
         return SentRequest(id=wish.id, hospital=member)
 
     @route(
@@ -132,7 +143,10 @@ class PatientMessageRoutes:
     async def messages(self, request: Request) -> PatientMessages:
         """The caller's messages at all hospitals: about themselves, and about those for whom they read."""
         asked, reader, services = await read_body(request, MessagesQuestion), _caller(request), self._services
-        patient, seen = person(asked.patient, "patient") if asked.patient else reader, map(bytes.fromhex, asked.seen)
+        patient, seen = (
+            parse_did_param(asked.patient, "patient") if asked.patient else reader,
+            map(bytes.fromhex, asked.seen),
+        )
         query = MessageQuery(reader, asked.until_s, asked.signature, (), tuple(seen), services.ledger.head.height)
         if not self._messages.exchange.has_pass(services.custodian.member, query):
             raise _problem("message.invalid", 400)
@@ -145,12 +159,12 @@ class PatientMessageRoutes:
                 more.append(page.more)
             return page is not None
 
-        unanswered = await unfinished_of(senders, fetch)
+        unanswered = await run_jobs_concurrently(senders, fetch)
         return PatientMessages(
             messages=sorted(found, key=lambda each: (each.ended or each.time, each.id), reverse=True),
             unanswered=sorted(unanswered),
             more=sum(more),
-            withheld=authorization.is_patients(request, patient)
+            withheld=authorization.caller_acts_for_patient(request, patient)
             and bool(await limited_caller(request, services, patient)),
         )
 
@@ -159,32 +173,32 @@ class PatientMessageRoutes:
         state, own = self._services.ledger.state, self._services.custodian.member
         entry, senders = PEOPLE.get(state, reader), defaultdict[str, dict[bytes, None]](dict)
         is_home = entry is not None and acts_for(own, entry.member, state)
-        for member in (own,) if is_home else acting_names(MEMBER_NAMES.get(state), state):
+        for member in (own,) if is_home else active_member_names(MEMBER_NAMES.get(state), state):
             senders[member] = dict.fromkeys((patient, reader))
         for each in await self._messages.announcements.senders(reader):
-            if name := acting_name(each.member, state):
+            if name := active_member_name(each.member, state):
                 senders[name][each.patient] = None
         return senders
 
 
 def _caller(request: Request) -> bytes:
-    if (did := authorization.asker(request)) is None:
+    if (did := authorization.caller_did(request)) is None:
         raise ProblemError(403, "http.not_yours", "only a patient or a delegate can sign this, on the web pages")
     return did
 
 
-def _show_message(member: str, message: SealedMessage) -> PatientMessage:
+def _show_message(member: str, message: EncryptedMessage) -> PatientMessage:
     return PatientMessage(
         id=message.id.hex(),
         hospital=member,
         patient=encode_did(message.patient),
         kind=message.kind,
-        time=show_time_ms(message.time_ms),
+        time=format_time_ms(message.time_ms),
         author=encode_did(message.author) if message.author else None,
-        record=show_id("record", message.record),
-        due=show_time_ms(message.time_ms + DUE_MS) if message.author else None,
+        record=format_id("record", message.record),
+        due=format_time_ms(message.time_ms + DUE_MS) if message.author else None,
         outcome=message.outcome or None,
-        ended=show_time_ms(message.ended_ms) if message.outcome else None,
+        ended=format_time_ms(message.ended_ms) if message.outcome else None,
         is_erased=message.is_erased,
         is_new=message.is_new,
         sealed=message.sealed,
@@ -208,7 +222,7 @@ class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     patient: ShortText
     id: MessageId
     outcome: Literal["agreed", "declined"]
-    words: Words
+    words: MessageText
     by: ShortText = ""
 
 
@@ -217,31 +231,31 @@ class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
     patient: ShortText
     look_time: ShortText
-    words: Words = ""
+    words: MessageText = ""
     by: ShortText = ""
 
 
-async def count_open_requests(services: Services, request: Request) -> int:
+async def count_open_requests(services: NodeServices, request: Request) -> int:
     """Return how many requests wait for this member's answer."""
     await _add_ledgers_corrections(services, request)
     return sum((await services.messages.store.open_counts()).values())
 
 
-async def _add_ledgers_corrections(services: Services, request: Request) -> None:
+async def _add_ledgers_corrections(services: NodeServices, request: Request) -> None:
     """Create a request for each open correction that has none, because the command sends only the transaction."""
     store, state, before = services.messages.store, services.ledger.state, None
     while MEMBERS.get(state, services.custodian.member):
-        page = await Corrections(services).corrections(request, is_open=True, before=before)
+        page = await CorrectionRoutes(services).corrections(request, is_open=True, before=before)
         for each in page.corrections:
             patient, record = parse_did(each.patient), IdKind.RECORD.parse(each.record)
             entry = CORRECTIONS.get(state, record)
             known = [one for one in await store.of(patient) if (one.kind, one.record) == ("correction", record)]
             if entry and not any(one.is_open or one.ended_ms >= entry.time_ms for one in known):
-                message = Message(
+                message = StoredMessage(
                     id=entry.transaction[:16],
                     kind="correction",
                     time_ms=entry.time_ms,
-                    details=Details(words=each.reason or ""),
+                    details=MessageDetails(words=each.reason or ""),
                     author=parse_did(each.requested_by),
                     record=record,
                 )
@@ -253,32 +267,34 @@ async def _add_ledgers_corrections(services: Services, request: Request) -> None
 class OfficerMessageRoutes:
     """The routes with which a privacy officer answers requests, and notifies patients of accesses."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._store, log = services.messages.store, services.own_log
-        names, zone = services.patient_search.names, zone_of(zone_name(services.log_sources))
-        self._inquiry = Inquiry(services.custodian.member, log, names, services.staff, services.ledger, zone)
-        self._reviews = Reviews(log, services.custodian, services.ledger, services.wall_ms)
+        names, zone = services.patient_search.names, zone_of(hospital_zone_name(services.log_sources))
+        self._inquiry = PrivacyOfficerQueries(
+            services.custodian.member, log, names, services.staff, services.ledger, zone
+        )
+        self._reviews = AccessReviewLog(log, services.custodian, services.ledger, services.wall_ms)
 
-    def _note(self, act: str, officer: Officer, patients: Iterable[bytes]) -> None:
-        numbers = self._services.own_log.numbers_in_log([*dict.fromkeys(map(encode_did, patients))])
-        self._reviews.note(act, Note(officer, patients=tuple(numbers)))
+    def _note(self, act: str, officer: OfficerIdentity, patients: Iterable[bytes]) -> None:
+        numbers = self._services.own_log.ensure_row_ids([*dict.fromkeys(map(encode_did, patients))])
+        self._reviews.record_activity(act, OfficerActivity(officer, patients=tuple(numbers)))
 
     @route(
         "POST /v1/officer/requests",
         reveals=Reveals.IDENTITY,
         offices=[OFFICER],
-        view=OWN_FILES,
+        view=OWN_DATA,
         body=JSON.of(RequestsQuestion),
     )
     async def requests(self, request: Request) -> ReceivedRequests:
         """The requests that wait for this hospital's answer, or all requests about one ``patient``."""
         asked = await read_body(request, RequestsQuestion)
-        officer = officer_of(request, asked.by)
+        officer = calling_officer(request, asked.by)
         await _add_ledgers_corrections(self._services, request)
         if asked.patient:
-            patient = person(asked.patient, "patient")
+            patient = parse_did_param(asked.patient, "patient")
             found = [(patient, each) for each in await self._store.of(patient) if each.author]
         else:
             waiting = [did for did, count in (await self._store.open_counts()).items() if count]
@@ -289,7 +305,7 @@ class OfficerMessageRoutes:
         shown = await in_thread(lambda: [self._shown(*each) for each in first], reads_only=True)
         return ReceivedRequests(requests=shown, total=len(found))
 
-    def _shown(self, patient: bytes, message: Message) -> ReceivedRequest:
+    def _shown(self, patient: bytes, message: StoredMessage) -> ReceivedRequest:
         state, details, record = self._services.ledger.state, message.details, message.record
         entry = RECORDS.get(state, record) if record else None
         erasure = show_erasure(state, record) if entry else None
@@ -298,33 +314,37 @@ class OfficerMessageRoutes:
             kind=message.kind,
             patient=self._inquiry.patient(encode_did(patient)).shown,
             author=encode_did(message.author),
-            time=show_time_ms(message.time_ms),
-            due=show_time_ms(message.time_ms + DUE_MS),
+            time=format_time_ms(message.time_ms),
+            due=format_time_ms(message.time_ms + DUE_MS),
             words=details.words,
-            about=clean(details.about, 512),
-            look_time=clean(details.time),
-            reference=clean(details.reference),
-            record=show_id("record", record or None),
+            about=sanitise_text(details.about, 512),
+            look_time=sanitise_text(details.time),
+            reference=sanitise_text(details.reference),
+            record=format_id("record", record or None),
             category=entry.category if entry else None,
-            corrected_by=show_id("record", correction_of(state, record)) if entry else None,
+            corrected_by=format_id("record", correction_of(state, record)) if entry else None,
             erasure=erasure.status if erasure else None,
             outcome=message.outcome or None,
-            ended=show_time_ms(message.ended_ms) if message.outcome else None,
+            ended=format_time_ms(message.ended_ms) if message.outcome else None,
             answer=details.answer,
             answered_by=message.ended_by,
         )
 
     @route(
-        "POST /v1/officer/answer", reveals=Reveals.IDENTITY, offices=[OFFICER], view=OWN_FILES, body=JSON.of(NewAnswer)
+        "POST /v1/officer/answer", reveals=Reveals.IDENTITY, offices=[OFFICER], view=OWN_DATA, body=JSON.of(NewAnswer)
     )
     async def answer(self, request: Request) -> ReceivedRequest:
         """Answer a request, once. A declined correction is also refused on the ledger."""
         wish = await read_body(request, NewAnswer)
-        officer, patient, words = officer_of(request, wish.by), person(wish.patient, "patient"), wish.words.strip()
+        officer, patient, words = (
+            calling_officer(request, wish.by),
+            parse_did_param(wish.patient, "patient"),
+            wish.words.strip(),
+        )
         if not words:
             raise ProblemError(400, "request.invalid", "the answer is empty", field="words")
 
-        def answered(old: Message) -> Message:
+        def answered(old: StoredMessage) -> StoredMessage:
             if old.id.hex() != wish.id or (old.outcome, old.details.answer) == (wish.outcome, words):
                 return old
             if not old.is_open:
@@ -342,7 +362,7 @@ class OfficerMessageRoutes:
         await self._store.change(patient, lambda old: [*map(answered, old)])
         return await in_thread(self._shown, patient, new, reads_only=True)
 
-    async def _refuse_on_ledger(self, patient: bytes, answered: Message) -> None:
+    async def _refuse_on_ledger(self, patient: bytes, answered: StoredMessage) -> None:
         """Refuse a correction on the ledger.
 
         Text on the ledger cannot be erased, so the reason goes there only if the request's text is there too.
@@ -351,7 +371,10 @@ class OfficerMessageRoutes:
         state, custodian = context.state, context.custodian
         entry, about = CORRECTIONS.get(state, record), RECORDS.get(state, record)
         if not (
-            entry and about and is_pending(state, record, entry) and acts_for(context.member, about.custodian, state)
+            entry
+            and about
+            and is_correction_pending(state, record, entry)
+            and acts_for(context.member, about.custodian, state)
         ):
             return
         text = answered.details.answer.replace("\0", "") if answered.id == entry.transaction[:16] else _SEE_MESSAGES
@@ -368,16 +391,16 @@ class OfficerMessageRoutes:
             )
 
     @route(
-        "POST /v1/officer/notice", reveals=Reveals.NOTHING, offices=[OFFICER], view=OWN_FILES, body=JSON.of(NewNotice)
+        "POST /v1/officer/notice", reveals=Reveals.NOTHING, offices=[OFFICER], view=OWN_DATA, body=JSON.of(NewNotice)
     )
     async def tell(self, request: Request) -> SentNotice:
         """Tell a patient that an access was not justified. The same notice is stored once."""
         wish, state = await read_body(request, NewNotice), self._services.ledger.state
-        officer, patient = officer_of(request, wish.by), person(wish.patient, "patient")
+        officer, patient = calling_officer(request, wish.by), parse_did_param(wish.patient, "patient")
         if PEOPLE.get(state, patient) is None:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
-        details = Details(words=wish.words.strip(), time=clean(wish.look_time))
-        message = notice("unjustified", details, self._services.wall_ms(), details.time, details.words)
+        details = MessageDetails(words=wish.words.strip(), time=sanitise_text(wish.look_time))
+        message = build_notice("unjustified", details, self._services.wall_ms(), details.time, details.words)
         await in_thread(self._note, "notice", officer, [patient])
         await self._store.add(patient, message)
         shown = [await self._store.shown_to(each, patient) for each in self._store.readers(patient)]

@@ -19,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from node.servers.api.responses import ProblemError, answer_http_error, answer_problem
+from node.servers.api.responses import ProblemError, handle_http_error, handle_problem
 from node.servers.api.routes import ONE_RECORD, OPTIONAL, Route, RouteTable
 from node.servers.api.security_log import CHANGING_ROUTES, SecurityLog
 
@@ -30,7 +30,7 @@ _REFUSED = (401, 403, 413, 429)
 ErrorHandlers = Mapping[Any, Callable[[Request, Exception], Coroutine[Any, Any, Response]]]
 
 
-class Entrance(ABC):
+class Authenticator(ABC):
     """Authenticates and authorizes the callers of one listener, with that listener's kind of login."""
 
     def __init__(self, table: RouteTable, events: SecurityLog, record_bytes_max: int = 0) -> None:
@@ -39,7 +39,7 @@ class Entrance(ABC):
         self.events = events
         self.record_bytes_max = record_bytes_max
 
-    async def find(self, request: Request) -> Route | None:
+    async def find_route(self, request: Request) -> Route | None:
         """Return the declaration of a request, and give the request the parameters in its path."""
         found, request.scope["path_params"] = self.table.find(request.method, request.scope["path"])
         return found
@@ -52,19 +52,19 @@ class Entrance(ABC):
         leaves that in ``scope["body"]``.
         """
 
-    async def note(self, route: Route, request: Request, answer: bytes) -> None:
+    async def log_staff_access(self, route: Route, request: Request, answer: bytes) -> None:
         """Log which patients a user with a staff role is about to see. Only a node implements this."""
         raise NotImplementedError
 
 
-class Gate:
+class AccessControlMiddleware:
     """ASGI middleware that lets a request through only as its route declares."""
 
-    def __init__(self, app: ASGIApp, entrance: Entrance, errors: ErrorHandlers | None = None) -> None:
+    def __init__(self, app: ASGIApp, entrance: Authenticator, errors: ErrorHandlers | None = None) -> None:
         """Guard ``app``. ``errors`` handle what the authenticator raises, besides ``ProblemError``."""
         self._app = app
         self._entrance = entrance
-        handlers = {ProblemError: answer_problem, HTTPException: answer_http_error, **(errors or {})}
+        handlers = {ProblemError: handle_problem, HTTPException: handle_http_error, **(errors or {})}
         self._guarded = ExceptionMiddleware(self._pass, handlers)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -85,7 +85,7 @@ class Gate:
 
     async def _pass(self, scope: Scope, receive: Receive, send: Send) -> None:
         entrance = self._entrance
-        scope["declared"] = route = await entrance.find(Request(scope))
+        scope["declared"] = route = await entrance.find_route(Request(scope))
         bytes_max = (route.body if route else OPTIONAL).bytes_max
         receive = _limited(scope, receive, entrance.record_bytes_max if bytes_max is ONE_RECORD else bytes_max)
         request = Request(scope, receive)
@@ -108,7 +108,7 @@ class Gate:
 
             await self._app(scope, receive, holding)
             if held:
-                await entrance.note(route, request, b"".join(each.get("body", b"") for each in held))
+                await entrance.log_staff_access(route, request, b"".join(each.get("body", b"") for each in held))
             for message in held:
                 await send(message)
 
@@ -141,7 +141,7 @@ class Gate:
             events.count_dropped()
 
 
-class NoBodies:
+class RejectBodyMiddleware:
     """ASGI middleware for the ports that only answer health checks and metrics: it refuses every body."""
 
     def __init__(self, app: ASGIApp) -> None:
@@ -198,7 +198,7 @@ class BodyReplay:
         return {"type": "http.request", "body": body, "more_body": False}
 
 
-async def whole(receive: Receive) -> bytes:
+async def read_whole_body(receive: Receive) -> bytes:
     """Read a request's whole body. The middleware has limited its size."""
     pieces, has_more = [], True
     while has_more:

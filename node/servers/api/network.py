@@ -7,23 +7,23 @@ from fastapi import Query, Request
 
 from caretrace.answers.network import BlockList, LastHour
 from caretrace.operations import node as operations
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.views.blocks import summarise_block
 from node.servers.api.authorization import viewer_of
-from node.servers.api.routes import Reveals, filtered, route
+from node.servers.api.routes import Reveals, filtered_view, route
 
 BLOCKS_MAX = 20
 CALLS_MAX = 100
 
 
-class NetworkWatch:
+class NetworkMonitorRoutes:
     """The routes behind the operator's page of the network. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
 
-    @route(operations.BLOCKS.name, reveals=Reveals.TRANSACTIONS, view=filtered())
+    @route(operations.BLOCKS.name, reveals=Reveals.TRANSACTIONS, view=filtered_view())
     async def blocks(
         self,
         request: Request,

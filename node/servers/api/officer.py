@@ -72,56 +72,65 @@ from caretrace.operations.officer import (
 )
 from caretrace.operations.operation import Operation
 from caretrace.protocol.receipt import verify_receipt
-from node.formats.fhir.patient_matching import birth_dates
+from node.formats.fhir.patient_matching import parse_birth_dates
 from node.hospital.access_log.anomaly_rules import (
     DAY_MS,
     NOTICE_MS,
-    Account,
-    Scope,
+    ReviewScope,
     Tables,
-    plain_id,
+    UserAccount,
+    normalise_user_id,
 )
-from node.hospital.access_log.case_lists import CaseLists
-from node.hospital.access_log.days import day_of, zone_name, zone_of
-from node.hospital.access_log.deliveries import Mistake, StoredDelivery
+from node.hospital.access_log.case_lists import PrivacyCaseCache
+from node.hospital.access_log.days import hospital_zone_name, local_date, zone_of
+from node.hospital.access_log.deliveries import ErrorMarkRequest, StoredImport
 from node.hospital.access_log.entries import Line, LogPage
-from node.hospital.access_log.ingest import clean
+from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.login_journal import signatures_since
 from node.hospital.access_log.officer import (
     FOUND_MAX,
-    Finding,
-    Inquiry,
+    AccessReview,
+    AccessReviewLog,
+    AnomalySearchCounts,
+    AssessedAccess,
     LoggedReview,
-    Look,
-    Note,
-    Officer,
-    OpenCase,
-    Patient,
-    Review,
-    Reviews,
-    Tally,
-    kind_of,
-    points_of,
+    OfficerActivity,
+    OfficerIdentity,
+    OpenPrivacyCase,
+    PatientIdentity,
+    PrivacyOfficerQueries,
+    StoredVerdict,
+    accessed_resource_type,
+    anomaly_score,
 )
-from node.hospital.access_log.patient_queries import NamePolicy
-from node.hospital.access_log.store import END_MS, Complaint, Visit
+from node.hospital.access_log.patient_queries import StaffNamePolicy
+from node.hospital.access_log.store import END_MS, Complaint, DailyAccess
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.views.emergency import list_cases
-from node.ledger.views.rendering import show_time_ms
-from node.servers.api.access_log import PAGE_LINES, AccessHistoryRoutes, Before, Limit, Member, Short, Start, Whose
+from node.ledger.views.emergency import list_emergencies
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.access_log import (
+    PAGE_LINES,
+    AccessHistoryRoutes,
+    Before,
+    Limit,
+    Member,
+    PatientSelector,
+    Short,
+    Start,
+)
 from node.servers.api.messages import count_open_requests
 from node.servers.api.responses import ProblemError, read_body
 from node.servers.api.routes import (
     JSON,
     OFFICER,
-    OWN_FILES,
+    OWN_DATA,
     Reveals,
     route,
 )
-from node.servers.api.staff_access_events import officer_of
-from node.servers.api.trail import AskedPeriod
+from node.servers.api.staff_access_events import calling_officer
+from node.servers.api.trail import RequestedPeriod
 
 AFFECTED_MAX = 100_000
 FIRST_REVIEW_MS = 7 * DAY_MS
@@ -142,7 +151,7 @@ ForPatient = Annotated[bool, Query(description="withhold the names of staff as t
 
 A = TypeVar("A", bound=OfficerQuestion)
 R = TypeVar("R")
-_Work = Callable[["OfficerRoutes", A, Officer], R]
+_Work = Callable[["OfficerRoutes", A, OfficerIdentity], R]
 
 
 def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "") -> Callable[[_Work[A, R]], object]:
@@ -154,7 +163,7 @@ def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "")
     def declare(work: _Work[A, R]) -> object:
         async def answer(self: "OfficerRoutes", request: Request) -> R:
             asked = await read_body(request, operation.question)
-            return await in_thread(work, self, asked, officer_of(request, asked.by), reads_only=is_list)
+            return await in_thread(work, self, asked, calling_officer(request, asked.by), reads_only=is_list)
 
         answer.__name__, answer.__doc__ = work.__name__, work.__doc__
         answer.__annotations__["return"] = operation.answer
@@ -166,33 +175,35 @@ def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "")
 class OfficerRoutes:
     """The routes with which a privacy officer investigates this hospital's accesses."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._log, self._names = services.own_log, services.patient_search.names
-        self._zone_name = zone_name(services.log_sources)
+        self._zone_name = hospital_zone_name(services.log_sources)
         member, self._zone = services.custodian.member, zone_of(self._zone_name)
-        self._inquiry = Inquiry(member, self._log, self._names, services.staff, services.ledger, self._zone)
-        self._reviews = Reviews(self._log, services.custodian, services.ledger, services.wall_ms)
-        self._case_lists = CaseLists(self._inquiry, services.wall_ms)
+        self._inquiry = PrivacyOfficerQueries(
+            member, self._log, self._names, services.staff, services.ledger, self._zone
+        )
+        self._reviews = AccessReviewLog(self._log, services.custodian, services.ledger, services.wall_ms)
+        self._case_lists = PrivacyCaseCache(self._inquiry, services.wall_ms)
 
     @cached_property
     def _looks(self) -> dict[bool, AccessHistoryRoutes]:
         """The access history as patients see it (true), and with the names of all staff."""
         services, with_names = self._services, copy.copy(self._services.patient_logs)
-        with_names.policy = NamePolicy()
+        with_names.policy = StaffNamePolicy()
         return {
             True: AccessHistoryRoutes(services),
             False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names)),
         }
 
-    def _note_patients(self, act: str, officer: Officer, patients: Sequence[str]) -> None:
-        self._reviews.note(act, Note(officer, patients=tuple(self._log.numbers_in_log(patients))))
+    def _note_patients(self, act: str, officer: OfficerIdentity, patients: Sequence[str]) -> None:
+        self._reviews.record_activity(act, OfficerActivity(officer, patients=tuple(self._log.ensure_row_ids(patients))))
 
     @_for_officers(operations.PATIENTS, Reveals.IDENTITY)
-    def patients(self, search: OfficerSearch, officer: Officer) -> FoundPatients:
+    def patients(self, search: OfficerSearch, officer: OfficerIdentity) -> FoundPatients:
         """Find patients by a ``text``: an MRN, a complaint's number, a DID, a transaction, or a name."""
-        days = birth_dates(search.birth_date, self._services.patient_search.today)
+        days = parse_birth_dates(search.birth_date, self._services.patient_search.today)
         if search.birth_date.strip() and not days:
             raise ProblemError(400, "search.birth_date", "this is not a possible birth date", field="birth_date")
         found = self._inquiry.find_patients(_required(search.text, "text"), days)
@@ -201,17 +212,17 @@ class OfficerRoutes:
             patients=[self._with_complaints(each) for each in found[:FOUND_MAX]], more=len(found) > FOUND_MAX
         )
 
-    def _with_complaints(self, patient: Patient) -> KnownPatient:
+    def _with_complaints(self, patient: PatientIdentity) -> KnownPatient:
         shown = patient.shown
         shown.complaints = [*map(_show_complaint, self._log.complaints_of(patient.ids))]
         return shown
 
-    @route(OFFICERS_LOOKS.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_FILES)
+    @route(OFFICERS_LOOKS.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_DATA)
     async def looks(
         self,
         request: Request,
-        whose: Whose,
-        period: AskedPeriod,
+        whose: PatientSelector,
+        period: RequestedPeriod,
         before: Before = END_MS,
         limit: Limit = PAGE_LINES,
         for_patient: ForPatient = False,
@@ -219,27 +230,29 @@ class OfficerRoutes:
     ) -> LookPage:
         """A patient's access history, like ``/v1/looks``, with the names of this hospital's staff."""
         answer = await self._looks[for_patient].looks(request, whose, period, before, limit)
-        await in_thread(self._note_patients, "patient", officer_of(request, by), [whose.patient or whose.number])
+        await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.number])
         return answer
 
-    @route("GET /v1/officer/seals", reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_FILES)
+    @route("GET /v1/officer/seals", reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_DATA)
     async def seals(
-        self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None, by: By = ""
+        self, request: Request, whose: PatientSelector, member: Member, log: Short, seal: Start = None, by: By = ""
     ) -> LogPage:
         """The proofs for one log of a patient's access history, like ``/v1/looks/seals``. This lookup is logged too."""
         answer = await self._looks[False].seals(request, whose, member, log, seal)
-        await in_thread(self._note_patients, "patient", officer_of(request, by), [whose.patient or whose.number])
+        await in_thread(self._note_patients, "patient", calling_officer(request, by), [whose.patient or whose.number])
         return answer
 
     @_for_officers(operations.COMPLAINT, Reveals.IDENTITY)
-    def complaint(self, asked: NewComplaint, officer: Officer) -> KnownPatient:
+    def complaint(self, asked: NewComplaint, officer: OfficerIdentity) -> KnownPatient:
         """Store a complaint's ``number`` for a ``patient``. ``replace`` takes the number from another patient."""
         if not any(each.isalnum() for each in asked.number):
             raise ProblemError(400, "request.invalid", "give the complaint's number", field="number")
         found = self._inquiry.find_patients(asked.patient, ()) if _is_id(asked.patient) else []
         if (patient := next((each for each in found if asked.patient in each.ids), None)) is None:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
-        complaint = Complaint(clean(asked.number), clean(asked.note, 512), officer.name, self._services.wall_ms())
+        complaint = Complaint(
+            sanitise_text(asked.number), sanitise_text(asked.note, 512), officer.name, self._services.wall_ms()
+        )
         if (known := self._log.complaint(asked.number)) and known[0] in patient.ids:
             complaint = msgspec.structs.replace(known[1], note=complaint.note or known[1].note)
         elif known and not asked.replace:
@@ -252,14 +265,14 @@ class OfficerRoutes:
         return self._with_complaints(patient)
 
     @_for_officers(operations.COMPLAINTS, Reveals.IDENTITY)
-    def complaints(self, asked: PeriodQuestion, officer: Officer) -> OpenComplaints:
+    def complaints(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OpenComplaints:
         """The complaints of any time that are not answered yet, the oldest first, and when each answer is due."""
         found = self._log.open_complaints()
         self._note_patients("complaints", officer, [patient for patient, _ in found[: asked.limit]])
         shown = [
             OpenComplaint(
                 **asdict(_show_complaint(each)),
-                due=show_time_ms(each.time_ms + COMPLAINT_DUE_MS),
+                due=format_time_ms(each.time_ms + COMPLAINT_DUE_MS),
                 patient=self._inquiry.patient(patient).shown,
             )
             for patient, each in found[: asked.limit]
@@ -267,32 +280,36 @@ class OfficerRoutes:
         return OpenComplaints(complaints=shown, total=len(found))
 
     @_for_officers(operations.ACCOUNTS, Reveals.STAFF)
-    def accounts(self, search: OfficerSearch, _: Officer) -> FoundAccounts:
+    def accounts(self, search: OfficerSearch, _: OfficerIdentity) -> FoundAccounts:
         """Find the accounts of people and service clients by a ``text``: an id in the log, a DID, or a name."""
         found = self._inquiry.find_accounts(_required(search.text, "text"))
         return FoundAccounts(accounts=[*map(_account, found[:FOUND_MAX])], more=len(found) > FOUND_MAX)
 
-    def _scope(self, asked: PeriodQuestion) -> Scope:
+    def _scope(self, asked: PeriodQuestion) -> ReviewScope:
         end_ms = self._services.wall_ms() if asked.until_ms is None else asked.until_ms
         from_ms = max(0, end_ms - _PERIOD_MS) if asked.from_ms is None else asked.from_ms
         if asked.until_ms is not None and asked.until_ms <= from_ms:
             raise ProblemError(400, "period.reversed", "the period ends before it begins", field="until_ms")
-        return Scope(from_ms, asked.until_ms)
+        return ReviewScope(from_ms, asked.until_ms)
 
-    def _chosen(self, asked: AccountsQuestion) -> list[Account]:
+    def _chosen(self, asked: AccountsQuestion) -> list[UserAccount]:
         known = self._inquiry.accounts()
         found = {key: self._inquiry.account(key, known) for key in asked.accounts}
         if unknown := [key for key, account in found.items() if account is None]:
-            raise ProblemError(404, "account.not_found", f"there is no account {clean(unknown[0])}", field="accounts")
+            raise ProblemError(
+                404, "account.not_found", f"there is no account {sanitise_text(unknown[0])}", field="accounts"
+            )
         return list(dict.fromkeys(filter(None, found.values())))
 
     @_for_officers(operations.PERSON, Reveals.TRAIL)
-    def person(self, asked: AccountsQuestion, officer: Officer) -> AccountActivity:
+    def person(self, asked: AccountsQuestion, officer: OfficerIdentity) -> AccountActivity:
         """What some ``accounts`` have accessed in a period, and whom they have searched for; newest first."""
         accounts, scope, counts = self._chosen(asked), self._scope(asked), Counter[str]()
-        self._reviews.note("person", Note(officer, accounts=tuple(each.key for each in accounts), scope=scope))
+        self._reviews.record_activity(
+            "person", OfficerActivity(officer, accounts=tuple(each.key for each in accounts), scope=scope)
+        )
 
-        def every() -> Iterator[tuple[str, Visit]]:
+        def every() -> Iterator[tuple[str, DailyAccess]]:
             for patient, visits in self._inquiry.visits(accounts, scope):
                 counts.update(visits=len(visits), accesses=sum(each.count for each in visits))
                 yield from ((patient, each) for each in visits)
@@ -310,17 +327,24 @@ class OfficerRoutes:
             searches_damaged=damaged,
         )
 
-    def _searches(self, accounts: Sequence[Account], scope: Scope, limit: int) -> tuple[list[AccountSearch], int, int]:
+    def _searches(
+        self, accounts: Sequence[UserAccount], scope: ReviewScope, limit: int
+    ) -> tuple[list[AccountSearch], int, int]:
         """Return the newest searches of some accounts, their total count, and the count of damaged log entries."""
-        ids, until_ms = {plain_id(each.id) for each in accounts}, scope.until_ms or self._services.wall_ms() + 1
+        ids, until_ms = (
+            {normalise_user_id(each.id) for each in accounts},
+            scope.until_ms or self._services.wall_ms() + 1,
+        )
         notes = list(self._services.patient_search.notes.read(_day(scope.from_ms), _day(until_ms)))
         # The entry of a staff role names its person as "SUBJECT at CLIENT".
         own = [
-            n for n in notes if n and scope.from_ms <= n.time_ms < until_ms and plain_id(n.who.split(" at ")[0]) in ids
+            n
+            for n in notes
+            if n and scope.from_ms <= n.time_ms < until_ms and normalise_user_id(n.who.split(" at ")[0]) in ids
         ]
         shown = [
             AccountSearch(
-                time=show_time_ms(note.time_ms),
+                time=format_time_ms(note.time_ms),
                 typed=", ".join(filter(None, (note.number, note.name, note.birth_date))),
                 everywhere=note.everywhere,
                 found=[self._inquiry.patient(each).shown for each in note.found if _is_id(each)],
@@ -330,15 +354,17 @@ class OfficerRoutes:
         return shown, len(own), notes.count(None)
 
     @_for_officers(operations.UNUSUAL, Reveals.TRAIL)
-    def unusual(self, asked: PeriodQuestion, officer: Officer) -> UnusualLooks:
+    def unusual(self, asked: PeriodQuestion, officer: OfficerIdentity) -> UnusualLooks:
         """The unusual accesses of a period, or those since the last review. ``gaps`` says what was not checked."""
-        (scope, judged), tally = self._to_review(asked), Tally()
+        (scope, judged), tally = self._to_review(asked), AnomalySearchCounts()
         first = heapq.nlargest(
             asked.limit,
             self._inquiry.unusual(scope, tally),
-            key=lambda look: (look.id not in judged, points_of(look), look.visit.last_ms),
+            key=lambda look: (look.id not in judged, anomaly_score(look), look.visit.last_ms),
         )
-        list_id = self._reviews.note("unusual", Note(officer, scope=scope, listed=tally.unusual, gaps=tally.gaps))
+        list_id = self._reviews.record_activity(
+            "unusual", OfficerActivity(officer, scope=scope, listed=tally.unusual, gaps=tally.gaps)
+        )
         looks = [self._look(look, judged.get(look.id)) for look in first]
         return UnusualLooks(
             list_id=list_id,
@@ -361,7 +387,9 @@ class OfficerRoutes:
         state, entry = ledger.state, MEMBERS.get(ledger.state, member)
         emergencies, before = 0, None
         while entry:
-            page = list_cases(state, entry.organisation_key, ledger.head.header.time_ms, before=before, is_open=True)
+            page = list_emergencies(
+                state, entry.organisation_key, ledger.head.header.time_ms, before=before, is_open=True
+            )
             emergencies += sum(member in each.reviewers for each in page.cases)
             if (before := page.next) is None:
                 break
@@ -370,7 +398,7 @@ class OfficerRoutes:
         return InboxCounts(emergencies=emergencies, complaints=complaints, changes=changes, requests=requests)
 
     @_for_officers(operations.CASES, Reveals.TRAIL)
-    def cases(self, asked: CasesQuestion, officer: Officer) -> OfficerCases:
+    def cases(self, asked: CasesQuestion, officer: OfficerIdentity) -> OfficerCases:
         """The privacy cases among the accesses of a period, or since the last review, each with its reasons."""
         scope, judged = self._to_review(asked)
         if asked.list_id:
@@ -383,12 +411,16 @@ class OfficerRoutes:
         still_open = [each for each in cases if any(look.id not in judged for look in each.looks)]
         shown = [*{each.id: each for each in (*still_open, *cases)}.values()]
         if asked.case and not (shown := [each for each in shown if each.id == asked.case.strip().lower()]):
-            raise ProblemError(404, "review.look_unknown", f"the list has no case {clean(asked.case)}", hint=_AGAIN)
+            raise ProblemError(
+                404, "review.look_unknown", f"the list has no case {sanitise_text(asked.case)}", hint=_AGAIN
+            )
         listed = sum(len(each.looks) for each in cases)
         return OfficerCases(
-            list_id=self._reviews.note("cases", Note(officer, scope=scope, listed=listed, gaps=tally.gaps)),
+            list_id=self._reviews.record_activity(
+                "cases", OfficerActivity(officer, scope=scope, listed=listed, gaps=tally.gaps)
+            ),
             changes=made.additions + made.removals,
-            scope=msgspec.structs.replace(_show_scope(scope), listed=show_time_ms(made.time_ms)),
+            scope=msgspec.structs.replace(_show_scope(scope), listed=format_time_ms(made.time_ms)),
             zone=self._zone_name or None,
             visits=tally.visits,
             explained=tally.explained,
@@ -402,7 +434,7 @@ class OfficerRoutes:
             gaps=tally.gaps,
         )
 
-    def _case(self, found: OpenCase, judged: Mapping[str, str], most: int) -> OfficerCase:
+    def _case(self, found: OpenPrivacyCase, judged: Mapping[str, str], most: int) -> OfficerCase:
         case, looks = found
         without_verdict = [each for each in looks if each.id not in judged]
         return OfficerCase(
@@ -413,9 +445,9 @@ class OfficerRoutes:
             patients=len({each.contact.patient for each in looks}),
             count=case.size or None,
             usual=case.usual if case.size else None,
-            first=show_time_ms(looks[0].visit.first_ms),
-            last=show_time_ms(max(each.visit.last_ms for each in looks)),
-            due=show_time_ms((without_verdict or looks)[0].visit.first_ms + CASE_DUE_MS),
+            first=format_time_ms(looks[0].visit.first_ms),
+            last=format_time_ms(max(each.visit.last_ms for each in looks)),
+            due=format_time_ms((without_verdict or looks)[0].visit.first_ms + CASE_DUE_MS),
             total=len(looks),
             open=len(without_verdict),
             looks=[
@@ -426,7 +458,7 @@ class OfficerRoutes:
             ],
         )
 
-    def _to_review(self, asked: PeriodQuestion) -> tuple[Scope, dict[str, str]]:
+    def _to_review(self, asked: PeriodQuestion) -> tuple[ReviewScope, dict[str, str]]:
         """Return the scope of a list, and the digest of each access event's newest verdict."""
         reviews = [each.review for each in self._reviews.all() if each.review]
         is_pending = asked.from_ms is None and asked.until_ms is None
@@ -434,15 +466,15 @@ class OfficerRoutes:
         judged = {look: digest for review in reviews for look, _, digest in review.findings}
         return msgspec.structs.replace(scope, seal=None if settled < 0 else settled), judged
 
-    def _pending(self, reviews: Sequence[Review]) -> Scope:
+    def _pending(self, reviews: Sequence[AccessReview]) -> ReviewScope:
         last = max((each for each in reviews if each.scope.is_pending), key=lambda each: each.listed_ms, default=None)
         if last is None:
-            return Scope(max(0, self._services.wall_ms() - FIRST_REVIEW_MS), is_pending=True)
+            return ReviewScope(max(0, self._services.wall_ms() - FIRST_REVIEW_MS), is_pending=True)
         if last.scope.seal is None:
-            return Scope(max(0, last.newest_ms - LATE_MS), is_pending=True)
-        return Scope(after_seal=last.scope.seal, is_pending=True)
+            return ReviewScope(max(0, last.newest_ms - LATE_MS), is_pending=True)
+        return ReviewScope(after_seal=last.scope.seal, is_pending=True)
 
-    def _look(self, look: Look, digest: str | None) -> UnusualLook:
+    def _look(self, look: AssessedAccess, digest: str | None) -> UnusualLook:
         finding = self._reviews.finding(digest) if digest else None
         return UnusualLook(
             **asdict(_visit(look.visit, look.patient)),
@@ -452,7 +484,7 @@ class OfficerRoutes:
             reason=finding.judged.reason if finding else None,
         )
 
-    def _seen_list(self, officer: Officer, list_id: str) -> tuple[Line, Note, Scope]:
+    def _seen_list(self, officer: OfficerIdentity, list_id: str) -> tuple[Line, OfficerActivity, ReviewScope]:
         seen = self._reviews.find_list(officer, list_id)
         if seen is None or seen[1].scope is None:
             detail = f"{officer.name} has not seen such a list"
@@ -461,7 +493,7 @@ class OfficerRoutes:
         return *seen, seen[1].scope
 
     @_for_officers(operations.REVIEW, Reveals.TRAIL, fresh="a signed review")
-    def review(self, asked: NewReview, officer: Officer) -> SignedReview:
+    def review(self, asked: NewReview, officer: OfficerIdentity) -> SignedReview:
         """Sign a review of a list of unusual accesses that the sender has seen: ``list_id``, or else their newest."""
         if not officer.logged_in:
             _required(asked.by, "by")
@@ -469,7 +501,7 @@ class OfficerRoutes:
         judged = {each.look.strip().lower(): each for each in asked.findings}
         if len(judged) < len(asked.findings):
             raise ProblemError(400, "review.twice", "one access has two verdicts", field="findings")
-        if not all(clean(each.reason) for each in asked.findings):
+        if not all(sanitise_text(each.reason) for each in asked.findings):
             raise ProblemError(400, "review.no_reason", "each verdict needs a reason", field="findings")
         looks, cases = self._listed(
             line.act, scope, lambda look: look.id in judged or officer.has(look.visit.account), judged
@@ -481,24 +513,28 @@ class OfficerRoutes:
             officer, {k: v for k, v in looks.items() if k in verdicts or not asked.keep_open}, verdicts
         )
         if missing := verdicts.keys() - looks.keys():
-            detail = f"the list has no access or case {clean(min(missing))}"
+            detail = f"the list has no access or case {sanitise_text(min(missing))}"
             raise ProblemError(409, "review.look_unknown", detail, field="findings", hint=_AGAIN)
         if asked.keep_open:
             note = msgspec.structs.replace(note, scope=msgspec.structs.replace(scope, is_pending=False))
         found = [(looks[look].number, _finding(looks[look], each)) for look, each in verdicts.items()]
-        return self._signed(self._reviews.sign(officer, clean(asked.note, 512), (line, note), found), [])
+        return self._signed(self._reviews.sign(officer, sanitise_text(asked.note, 512), (line, note), found), [])
 
     def _listed(
-        self, act: str, scope: Scope, is_wanted: Callable[[Look], bool], names: Collection[str]
-    ) -> tuple[dict[str, Look], dict[str, OpenCase]]:
+        self, act: str, scope: ReviewScope, is_wanted: Callable[[AssessedAccess], bool], names: Collection[str]
+    ) -> tuple[dict[str, AssessedAccess], dict[str, OpenPrivacyCase]]:
         """Return the wanted access events of a list, and the privacy cases in ``names`` with all their events."""
         if act == "unusual":
-            return {each.id: each for each in self._inquiry.unusual(scope, Tally()) if is_wanted(each)}, {}
+            return {
+                each.id: each for each in self._inquiry.unusual(scope, AnomalySearchCounts()) if is_wanted(each)
+            }, {}
         cases = {each.id: each for each in self._case_lists.seen(scope).cases}
         looks = (look for name, case in cases.items() for look in case.looks if name in names or is_wanted(look))
         return {each.id: each for each in looks}, {name: each for name, each in cases.items() if name in names}
 
-    def _require_not_own(self, officer: Officer, looks: Mapping[str, Look], judged: Collection[str]) -> None:
+    def _require_not_own(
+        self, officer: OfficerIdentity, looks: Mapping[str, AssessedAccess], judged: Collection[str]
+    ) -> None:
         """Refuse a verdict on one's own access, and the review of a list with one that nobody else has judged."""
         if own := {name for name, look in looks.items() if officer.has(look.visit.account)}:
             reviews = (each.review for each in self._reviews.all() if each.review)
@@ -509,11 +545,11 @@ class OfficerRoutes:
                 raise ProblemError(403, "review.own", detail, field="findings", hint=hint)
 
     @_for_officers(operations.REVIEWS, Reveals.TRAIL)
-    def reviews(self, asked: PeriodQuestion, officer: Officer) -> ReviewHistory:
+    def reviews(self, asked: PeriodQuestion, officer: OfficerIdentity) -> ReviewHistory:
         """Check all reviews, and show the newest. ``is_intact`` is false if one was changed, added or removed."""
         services, every = self._services, self._reviews.all()
-        self._reviews.note("reviews", Note(officer))
-        why, has_lost = self._reviews.check_seals(
+        self._reviews.record_activity("reviews", OfficerActivity(officer))
+        why, has_lost = self._reviews.verify_checkpoints(
             lambda each: verify_receipt(each, services.genesis, services.ledger.epochs)
         )
         checked = [(each, self._reviews.problems(each, before)) for before, each in pairwise([None, *every]) if each]
@@ -527,7 +563,7 @@ class OfficerRoutes:
         stored, review = signed.stored, signed.review
         shown = SignedReview(
             number=None,
-            time=show_time_ms(review.time_ms if review else stored.line.time_ms),
+            time=format_time_ms(review.time_ms if review else stored.line.time_ms),
             findings=[],
             digest=signed.digest,
             sealed_in=stored.seal,
@@ -537,7 +573,7 @@ class OfficerRoutes:
             return shown
         shown.number, shown.officer, shown.note = review.number, _show_officer(review.officer), review.note
         shown.listed, shown.gaps, shown.scope = review.listed, review.gaps, _show_scope(review.scope)
-        shown.scope.listed = show_time_ms(review.listed_ms)
+        shown.scope.listed = format_time_ms(review.listed_ms)
         shown.findings = [
             _show_finding(finding, self._inquiry.patient(self._log.id_of(patient)))
             for _, patient, digest in review.findings
@@ -547,12 +583,14 @@ class OfficerRoutes:
         return shown
 
     @_for_officers(operations.BREACH, Reveals.TRAIL)
-    def breach(self, asked: BreachQuestion, officer: Officer) -> BreachReport:
+    def breach(self, asked: BreachQuestion, officer: OfficerIdentity) -> BreachReport:
         """Whose data some ``accounts`` have reached in a period, and when the notice is due after ``noticed_ms``."""
         accounts, scope, now_ms = self._chosen(asked), self._scope(asked), self._services.wall_ms()
         if asked.noticed_ms > now_ms + 300_000:
             raise ProblemError(400, "breach.future", "the breach cannot be noticed in the future", field="noticed_ms")
-        self._reviews.note("breach", Note(officer, accounts=tuple(each.key for each in accounts), scope=scope))
+        self._reviews.record_activity(
+            "breach", OfficerActivity(officer, accounts=tuple(each.key for each in accounts), scope=scope)
+        )
         affected, failed = self._inquiry.affected(accounts, scope, AFFECTED_MAX)
         if len(affected) > AFFECTED_MAX:
             detail = f"more than {AFFECTED_MAX} patients are affected"
@@ -561,8 +599,8 @@ class OfficerRoutes:
         patients = [
             AffectedPatient(
                 **asdict(each.patient.shown),
-                first=show_time_ms(each.first_ms),
-                last=show_time_ms(each.last_ms),
+                first=format_time_ms(each.first_ms),
+                last=format_time_ms(each.last_ms),
                 accesses=each.accesses,
                 kinds=sorted(each.kinds),
                 acts=sorted(each.acts),
@@ -574,15 +612,15 @@ class OfficerRoutes:
         return BreachReport(
             hospital=hospital.hospital or hospital.member,
             contact=hospital.contact or None,
-            time=show_time_ms(now_ms),
-            noticed=show_time_ms(asked.noticed_ms),
-            deadline=show_time_ms(asked.noticed_ms + NOTICE_MS),
+            time=format_time_ms(now_ms),
+            noticed=format_time_ms(asked.noticed_ms),
+            deadline=format_time_ms(asked.noticed_ms + NOTICE_MS),
             is_overdue=now_ms > asked.noticed_ms + NOTICE_MS,
             accounts=[*map(_account, accounts)],
             scope=_show_scope(scope),
             sources=[
                 SourceCoverage(
-                    name=each.name, since=show_time_ms(each.since_ms), delivered=show_time_ms(each.delivered_ms)
+                    name=each.name, since=format_time_ms(each.since_ms), delivered=format_time_ms(each.delivered_ms)
                 )
                 for each in self._log.sources()
                 if each.since_ms is not None and each.delivered_ms is not None
@@ -595,7 +633,7 @@ class OfficerRoutes:
         )
 
     @_for_officers(operations.DELIVERIES, Reveals.NETWORK)
-    def deliveries(self, asked: PeriodQuestion, _: Officer) -> LogDeliveries:
+    def deliveries(self, asked: PeriodQuestion, _: OfficerIdentity) -> LogDeliveries:
         """The files that were imported into the log in a period, and the days that each source has delivered."""
         scope = self._scope(asked)
         found = [each for each in self._log.deliveries() if scope.from_ms <= each.time_ms < (scope.until_ms or END_MS)]
@@ -603,7 +641,7 @@ class OfficerRoutes:
         return LogDeliveries(deliveries=shown, total=len(found), coverage=self._log.coverage(self._zone))
 
     @_for_officers(operations.MISTAKE, Reveals.TRAIL, fresh="a mark on the access log")
-    def mistake(self, asked: NewMistake, officer: Officer) -> MarkedLines:
+    def mistake(self, asked: NewMistake, officer: OfficerIdentity) -> MarkedLines:
         """Mark a ``delivery``, or an entry (``line``) of a ``patient``, as mistaken. Patients see the ``reason``."""
         line_id = asked.line.strip().lower()
         if bool(asked.delivery) == bool(line_id) or (line_id and not _is_id(asked.patient)):
@@ -611,37 +649,44 @@ class OfficerRoutes:
         has, now_ms = cache(officer.has), self._services.wall_ms()
 
         def is_own(line: Line) -> bool:
-            return has(Account(line.who, line.source, line.name))
+            return has(UserAccount(line.who, line.source, line.name))
 
-        reason = clean(_required(asked.reason, "reason"))
-        mistake = Mistake(clean(officer.id), clean(officer.name), reason, now_ms, day_of(now_ms, self._zone), is_own)
+        reason = sanitise_text(_required(asked.reason, "reason"))
+        mistake = ErrorMarkRequest(
+            sanitise_text(officer.id),
+            sanitise_text(officer.name),
+            reason,
+            now_ms,
+            local_date(now_ms, self._zone),
+            is_own,
+        )
         if asked.delivery:
             known = {_show_delivery(each).delivery: each.number for each in self._log.deliveries()}
             if (number := known.get(asked.delivery.strip().lower())) is None:
                 raise ProblemError(
-                    404, "log.not_found", f"there is no delivery {clean(asked.delivery)}", field="delivery"
+                    404, "log.not_found", f"there is no delivery {sanitise_text(asked.delivery)}", field="delivery"
                 )
-            self._reviews.note("mistake", Note(officer))
+            self._reviews.record_activity("mistake", OfficerActivity(officer))
             return MarkedLines(**self._log.mark_delivery(number, mistake)._asdict())
         self._note_patients("mistake", officer, [asked.patient])
-        count = self._log.mark_line(self._inquiry.patient(asked.patient).ids, line_id, mistake)
+        count = self._log.mark_entry(self._inquiry.patient(asked.patient).ids, line_id, mistake)
         if count.own:
             raise ProblemError(403, "review.own", "you cannot mark your own access", field="line", hint="ask a deputy")
         if not count.marked:
-            detail = f"this patient has no unmarked log entry {clean(asked.line)} from the hospital's systems"
+            detail = f"this patient has no unmarked log entry {sanitise_text(asked.line)} from the hospital's systems"
             raise ProblemError(404, "log.not_found", detail, field="line")
         return MarkedLines(**count._asdict())
 
     @_for_officers(operations.NOTES, Reveals.TRAIL)
-    def notes(self, asked: PeriodQuestion, officer: Officer) -> OfficerNotes:
+    def notes(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OfficerNotes:
         """What the officers have accessed in a period, the newest first."""
         scope = self._scope(asked)
-        self._reviews.note("notes", Note(officer, scope=scope))
-        notes = self._reviews.notes(scope.from_ms, scope.until_ms or END_MS, asked.limit + 1)
+        self._reviews.record_activity("notes", OfficerActivity(officer, scope=scope))
+        notes = self._reviews.activities(scope.from_ms, scope.until_ms or END_MS, asked.limit + 1)
         shown = [
             OfficerNote(
-                time=show_time_ms(line.time_ms),
-                officer=_show_officer(note.officer if note else Officer(line.who, line.name, logged_in=False)),
+                time=format_time_ms(line.time_ms),
+                officer=_show_officer(note.officer if note else OfficerIdentity(line.who, line.name, logged_in=False)),
                 act=line.act,
                 accounts=list(note.accounts) if note else [],
                 patients=[
@@ -653,10 +698,10 @@ class OfficerRoutes:
         return OfficerNotes(notes=shown, more=len(notes) > asked.limit)
 
     @_for_officers(operations.SIGNATURES, Reveals.TRANSACTIONS)
-    def signatures(self, asked: PeriodQuestion, officer: Officer) -> OfficeSignatures:
+    def signatures(self, asked: PeriodQuestion, officer: OfficerIdentity) -> OfficeSignatures:
         """Which desk staff and officers had the hospital's key sign transactions in a period, the newest first."""
         scope = self._scope(asked)
-        self._reviews.note("signatures", Note(officer, scope=scope))
+        self._reviews.record_activity("signatures", OfficerActivity(officer, scope=scope))
         since_s = min(scope.from_ms, self._services.wall_ms()) // 1000 - 1
         secrets = self._services.custodian.encryption_secrets
         found = [
@@ -666,7 +711,7 @@ class OfficerRoutes:
         ]
         shown = [
             OfficeSignature(
-                time=show_time_ms(each.time_s * 1000),
+                time=format_time_ms(each.time_s * 1000),
                 office=each.office,
                 sub=each.sub,
                 name=each.name,
@@ -686,13 +731,13 @@ class OfficerRoutes:
             raise ProblemError(400, "request.invalid", "write a patient's MRN as SYSTEM|VALUE")
         await in_thread(self._log.keep_tables, tables, self._services.wall_ms())
         refused = await in_thread(self._names.import_all, [(each.number, each.person) for each in tables.patients])
-        return StoredTables(refused=refused, shortened=await in_thread(self._log.shortened, numbers))
+        return StoredTables(refused=refused, shortened=await in_thread(self._log.find_mangled_mrns, numbers))
 
 
 def _required(text: str, field: str) -> str:
-    if not clean(text):
+    if not sanitise_text(text):
         raise ProblemError(400, "request.invalid", f"{field} is empty", field=field)
-    return clean(text, 512)
+    return sanitise_text(text, 512)
 
 
 def _is_id(text: str) -> bool:
@@ -703,10 +748,10 @@ def _day(time_ms: int) -> date:
     return datetime.fromtimestamp(time_ms // 1000, UTC).date()
 
 
-def _show_scope(scope: Scope) -> ListScope:
-    until = None if scope.until_ms is None else show_time_ms(scope.until_ms)
+def _show_scope(scope: ReviewScope) -> ListScope:
+    until = None if scope.until_ms is None else format_time_ms(scope.until_ms)
     return ListScope(
-        from_=show_time_ms(scope.from_ms),
+        from_=format_time_ms(scope.from_ms),
         until=until,
         after_seal=scope.after_seal,
         seal=scope.seal,
@@ -714,28 +759,28 @@ def _show_scope(scope: Scope) -> ListScope:
     )
 
 
-def _show_officer(officer: Officer) -> ActingOfficer:
+def _show_officer(officer: OfficerIdentity) -> ActingOfficer:
     return ActingOfficer(id=officer.id, name=officer.name, logged_in=officer.logged_in)
 
 
-def _account(account: Account) -> StaffAccount:
+def _account(account: UserAccount) -> StaffAccount:
     return StaffAccount(id=account.id, source=account.source, name=account.name, role=account.role, key=account.key)
 
 
-def _visit(visit: Visit, patient: Patient) -> PatientVisit:
+def _visit(visit: DailyAccess, patient: PatientIdentity) -> PatientVisit:
     return PatientVisit(
         account=_account(visit.account),
-        first=show_time_ms(visit.first_ms),
-        last=show_time_ms(visit.last_ms),
+        first=format_time_ms(visit.first_ms),
+        last=format_time_ms(visit.last_ms),
         count=visit.count,
         failed=visit.failed,
         acts=sorted(visit.acts),
-        kinds=sorted({kind_of(each) for each in visit.whats if each}),
+        kinds=sorted({accessed_resource_type(each) for each in visit.whats if each}),
         patient=patient.shown,
     )
 
 
-def _stays(look: Look) -> list[PatientStay]:
+def _stays(look: AssessedAccess) -> list[PatientStay]:
     """Return the patient's stays that are nearest to an access event, the oldest first."""
     time_ms = look.visit.first_ms
     near = heapq.nsmallest(
@@ -743,8 +788,8 @@ def _stays(look: Look) -> list[PatientStay]:
     )
     return [
         PatientStay(
-            start=show_time_ms(each.start_ms),
-            end=None if each.end_ms is None else show_time_ms(each.end_ms),
+            start=format_time_ms(each.start_ms),
+            end=None if each.end_ms is None else format_time_ms(each.end_ms),
             department=each.department,
             staff=each.who,
         )
@@ -752,13 +797,13 @@ def _stays(look: Look) -> list[PatientStay]:
     ]
 
 
-def _show_delivery(delivery: StoredDelivery) -> LogDelivery:
-    first, last = map(show_time_ms, delivery.period) if delivery.period else (None, None)
+def _show_delivery(delivery: StoredImport) -> LogDelivery:
+    first, last = map(format_time_ms, delivery.period) if delivery.period else (None, None)
     return LogDelivery(
         delivery=f"{delivery.number:012x}",
         source=delivery.source,
         file=delivery.name,
-        time=show_time_ms(delivery.time_ms),
+        time=format_time_ms(delivery.time_ms),
         lines=delivery.lines,
         first=first,
         last=last,
@@ -768,26 +813,26 @@ def _show_delivery(delivery: StoredDelivery) -> LogDelivery:
 
 def _show_complaint(complaint: Complaint) -> ComplaintNote:
     number, note, by, time_ms, is_answered = msgspec.structs.astuple(complaint)
-    return ComplaintNote(number=number, note=note, by=by, time=show_time_ms(time_ms), is_answered=is_answered)
+    return ComplaintNote(number=number, note=note, by=by, time=format_time_ms(time_ms), is_answered=is_answered)
 
 
-def _show_finding(finding: Finding, patient: Patient) -> ReviewFinding:
+def _show_finding(finding: StoredVerdict, patient: PatientIdentity) -> ReviewFinding:
     return ReviewFinding(
         look=finding.judged.look,
         verdict=finding.judged.verdict,
         reason=finding.judged.reason,
         account=_account(finding.account),
-        first=show_time_ms(finding.first_ms),
-        last=show_time_ms(finding.last_ms),
+        first=format_time_ms(finding.first_ms),
+        last=format_time_ms(finding.last_ms),
         count=finding.count,
         reasons=list(finding.reasons),
         patient=patient.shown,
     )
 
 
-def _finding(look: Look, judged: Judgement) -> Finding:
-    visit, said = look.visit, Judgement(look.id, judged.verdict, clean(judged.reason, 512))
-    return Finding(
+def _finding(look: AssessedAccess, judged: Judgement) -> StoredVerdict:
+    visit, said = look.visit, Judgement(look.id, judged.verdict, sanitise_text(judged.reason, 512))
+    return StoredVerdict(
         judged=said,
         account=visit.account,
         first_ms=visit.first_ms,

@@ -14,8 +14,8 @@ from fastapi.routing import APIRoute
 from starlette.responses import Response
 
 from caretrace.answers.problem import Problem
-from node.servers.api.responses import FHIR_PATH, JSON_TYPE, MEDIA_TYPE, Content, Reply, fhir_content
-from node.servers.api.routes import Body, Route
+from node.servers.api.responses import FHIR_PATH, JSON_TYPE, MEDIA_TYPE, JsonResponse, ResponseSpec, fhir_response_spec
+from node.servers.api.routes import BodySpec, Route
 
 Json = dict[str, Any]
 
@@ -37,7 +37,7 @@ SECURITY_SCHEMES = {
 }
 
 
-def describe(app: FastAPI, document: Json, login: str) -> None:
+def complete_openapi_document(app: FastAPI, document: Json, login: str) -> None:
     """Complete the document of an app. Its callers use the scheme ``login``; the operator, without one, needs none."""
     schemas = _Schemas()
     for endpoint in app.routes:
@@ -56,16 +56,16 @@ def describe(app: FastAPI, document: Json, login: str) -> None:
     document["components"] = {"schemas": schemas.resolve(), "securitySchemes": SECURITY_SCHEMES}
 
 
-def _contents(annotation: Any) -> Iterator[Content]:
+def _contents(annotation: Any) -> Iterator[ResponseSpec]:
     """Yield a route's possible responses, by its return annotation. A bare ``Response`` says nothing."""
     origin, arguments = get_origin(annotation), get_args(annotation)
-    if origin in (Union, UnionType, Reply):
+    if origin in (Union, UnionType, JsonResponse):
         for each in arguments:
             yield from _contents(each)
     elif origin is Annotated and arguments[0] is Response:
-        yield from (each for each in arguments[1:] if isinstance(each, Content))
+        yield from (each for each in arguments[1:] if isinstance(each, ResponseSpec))
     elif annotation is not Response:
-        yield Content(JSON_TYPE, form=annotation)
+        yield ResponseSpec(JSON_TYPE, form=annotation)
 
 
 class _Schemas:
@@ -110,11 +110,15 @@ def _responses(route: Route, handler: Callable[..., Any], schemas: _Schemas) -> 
         str(status): {"description": words or HTTPStatus(status).phrase, "content": _media(contents, schemas)}
         for status in (route.status, *route.other_statuses)
     }
-    error = fhir_content("OperationOutcome") if f"{FHIR_PATH}/" in route.path else Content(MEDIA_TYPE, form=Problem)
+    error = (
+        fhir_response_spec("OperationOutcome")
+        if f"{FHIR_PATH}/" in route.path
+        else ResponseSpec(MEDIA_TYPE, form=Problem)
+    )
     return responses | {"default": {"description": "An error.", "content": _media([error, *errors], schemas)}}
 
 
-def _media(contents: list[Content], schemas: _Schemas) -> Json:
+def _media(contents: list[ResponseSpec], schemas: _Schemas) -> Json:
     """Describe the contents of one response by media type."""
     described: Json = {}
     for media_type in dict.fromkeys(each.media_type for each in contents):
@@ -130,6 +134,6 @@ def _media(contents: list[Content], schemas: _Schemas) -> Json:
     return described
 
 
-def _request_body(body: Body, schemas: _Schemas) -> Json:
-    contents = [Content(body.media_type, form=body.form), *map(Content, body.other_types)]
+def _request_body(body: BodySpec, schemas: _Schemas) -> Json:
+    contents = [ResponseSpec(body.media_type, form=body.form), *map(ResponseSpec, body.other_types)]
     return {"required": body.is_required, "content": _media(contents, schemas)}

@@ -30,38 +30,44 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import NameSearch, NameToForget, NumbersToMove, TypedName
-from node.formats.fhir.patient_matching import Demographics, birth_dates, demographics_of, one_line, traits_of
-from node.hospital.access_log.days import day_of, zone_name, zone_of
+from node.formats.fhir.patient_matching import (
+    Demographics,
+    demographics_of,
+    parse_birth_dates,
+    sanitise_text,
+    traits_of,
+)
+from node.hospital.access_log.days import hospital_zone_name, local_date, zone_of
 from node.hospital.member.threads import in_thread
 from node.hospital.people import patient_search
-from node.hospital.people.demographics_store import NamedPatient, plain_number
-from node.hospital.people.patient_index import Cause
-from node.hospital.people.patient_search import PATIENTS_MAX, Match, SearchError, is_clinician
-from node.hospital.people.protections import marks_of_delivery
-from node.hospital.people.search_log import SearchNote
-from node.hospital.records.filing import require_same_person
-from node.hospital.records.misfiled import MoveWish, NumberMover
-from node.hospital.services import Services
-from node.ledger.contracts.emergency import why_unfit
+from node.hospital.people.demographics_store import NamedPatient, normalise_mrn
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
+from node.hospital.people.protections import protection_flags_from_delivery
+from node.hospital.people.search_log import SearchLogEntry
+from node.hospital.records.ingest import require_same_person
+from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
+from node.hospital.services import NodeServices
+from node.ledger.contracts.emergency import emergency_opener_refusal_code
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import is_unclaimed
-from node.ledger.views.rendering import chain, show_time_ms
+from node.ledger.views.rendering import format_time_ms, walk_linked_list
 from node.servers.api import authorization
-from node.servers.api.authorization import Inquiry
+from node.servers.api.authorization import AuthorizationContext
 from node.servers.api.record import RECORDS_MAX
-from node.servers.api.record_ingest import custody_problems
-from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
+from node.servers.api.record_ingest import translate_custody_errors
+from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
 from node.servers.api.routes import (
     DESK,
     JSON,
     OFFICER,
     OPTIONAL,
-    OWN_FILES,
+    OWN_DATA,
     Reveals,
-    Scopes,
+    SmartScopes,
     route,
 )
-from node.servers.api.trail import named
+from node.servers.api.trail import add_actor_names
 
 # --- MRNs -------------------------------------------------------------------------------------------------------------
 
@@ -80,19 +86,19 @@ class PeopleOfFile(msgspec.Struct, forbid_unknown_fields=True):
     by: ShortText = ""
 
 
-class PatientNumberRoutes:
+class MrnRoutes:
     """The routes that compare, store and find patients' MRNs."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
 
     @route(
         operations.COMPARE_NUMBERS.name,
         reveals=Reveals.IDENTITY,
-        staff=Scopes("cu", "Patient"),
-        programs=Scopes("cu", "Patient"),
-        view=OWN_FILES,
+        staff=SmartScopes("cu", "Patient"),
+        programs=SmartScopes("cu", "Patient"),
+        view=OWN_DATA,
         body=OPTIONAL.of(PeopleOfFile),
     )
     async def numbers(
@@ -109,7 +115,7 @@ class PatientNumberRoutes:
         The response lists as ``ignored`` the placeholders, and the identifiers of systems that identify nobody here.
         Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
         """
-        did, numbers = person(patient, "patient"), self._services.patient_numbers
+        did, numbers = parse_did_param(patient, "patient"), self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
         standing = await numbers.compare(did, number, is_confirmed=confirmed)
         if standing == "another":
@@ -119,7 +125,7 @@ class PatientNumberRoutes:
         if not stated.same_person:
             await require_same_person(self._services.filing, did, number, traits)
         if keep:
-            cause = cause_of(
+            cause = attribute_change(
                 self._services, request, stated.by, "confirmed in place of a link that nobody had confirmed"
             )
             await numbers.remember(did, number, cause if confirmed else None)
@@ -130,14 +136,14 @@ class PatientNumberRoutes:
     @route(
         "POST /v1/patient-numbers/check",
         reveals=Reveals.NOTHING,
-        staff=Scopes("cu", "Patient"),
-        programs=Scopes("cu", "record"),
-        view=OWN_FILES,
+        staff=SmartScopes("cu", "Patient"),
+        programs=SmartScopes("cu", "record"),
+        view=OWN_DATA,
         body=OPTIONAL.of(PeopleOfFile),
     )
     async def check(self, request: Request, patient: PatientDid, number: Numbers = ()) -> MatchingPatient:
         """Refuse ``people`` whose name or birth date conflicts with these MRNs. Otherwise store their new details."""
-        did, people = person(patient, "patient"), (await read_body(request, PeopleOfFile)).people
+        did, people = parse_did_param(patient, "patient"), (await read_body(request, PeopleOfFile)).people
         await require_same_person(self._services.filing, did, number, traits_of(people))
         await self._learn(did, number, people)
         return MatchingPatient(patient=patient)
@@ -145,16 +151,16 @@ class PatientNumberRoutes:
     async def _learn(self, did: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]]) -> None:
         await self._services.patient_numbers.learn(did, numbers, traits_of(people))
         await in_thread(self._services.patient_search.names.learn, did, numbers, demographics_of(people))
-        if marks := marks_of_delivery(people):
-            own = await in_thread(self._services.patient_numbers.numbers_of, did)
+        if marks := protection_flags_from_delivery(people):
+            own = await in_thread(self._services.patient_numbers.mrns_of, did)
             await self._services.registrar.protections.learn(own, marks)
 
     @route(
         "GET /v1/patient-numbers",
         reveals=Reveals.IDENTITY,
-        staff=Scopes("crus"),
-        programs=Scopes("crus"),
-        view=OWN_FILES,
+        staff=SmartScopes("crus"),
+        programs=SmartScopes("crus"),
+        view=OWN_DATA,
     )
     async def patient(
         self, number: Number = "", patient_id: PatientId = "", patient: PatientDid = "", beside: Numbers = ()
@@ -166,10 +172,10 @@ class PatientNumberRoutes:
         """
         if sum(map(bool, (number, patient_id, patient))) != 1:
             raise ProblemError(400, "request.invalid", "give an MRN, an id or a patient", field="number")
-        did = person(patient, "patient") if patient else b""
+        did = parse_did_param(patient, "patient") if patient else b""
         numbers = self._services.patient_numbers
         if number:
-            self._services.patient_search.names.require_shown()
+            self._services.patient_search.names.require_current()
         known = await numbers.find_patient(number=number, patient_id=patient_id, did=did)
         if known is None or (number and number not in numbers.identifying([number, *beside])):
             detail, hint = "this member knows no such patient", "store their MRNs: POST /v1/patient-numbers"
@@ -177,21 +183,21 @@ class PatientNumberRoutes:
         return PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
 
 
-def known_patient(services: Services, text: str) -> bytes:
+def require_patient_did(services: NodeServices, text: str) -> bytes:
     """Return the DID in a text, and refuse it unless it is a patient's."""
-    did = person(text, "patient")
+    did = parse_did_param(text, "patient")
     if not isinstance(PEOPLE.get(services.ledger.state, did), Patient):
         raise ProblemError(422, "identity.not_patient", f"{text} is not a patient", field="patient")
     return did
 
 
-def cause_of(services: Services, request: Request, by: str, reason: str) -> Cause:
+def attribute_change(services: NodeServices, request: Request, by: str, reason: str) -> ChangeCause:
     """Say who changes a link, and why. A token proves who it is; on the operator's socket, the sender states it."""
     if login := request.scope.get("login"):
         by = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
     else:
         request.scope.setdefault("who", {"user": by})
-    return Cause(services.wall_ms(), by, reason)
+    return ChangeCause(services.wall_ms(), by, reason)
 
 
 # --- MRNs linked to the wrong patient ---------------------------------------------------------------------------------
@@ -199,14 +205,14 @@ def cause_of(services: Services, request: Request, by: str, reason: str) -> Caus
 _MOVES = "/v1/patient-numbers/moves"
 
 
-class NumberMoves:
+class MrnMoveRoutes:
     """The routes that move an MRN to another patient, and show its history."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._numbers = services.patient_numbers
-        self._mover = NumberMover(services.filing)
+        self._mover = MrnMover(services.filing)
         self._moving = trio.Lock()
 
     @route(operations.NUMBER_HISTORY.name, reveals=Reveals.IDENTITY)
@@ -218,7 +224,7 @@ class NumberMoves:
             NumberMove(
                 from_=encode_did(each.source),
                 to=encode_did(each.target),
-                time=show_time_ms(each.cause.time_ms),
+                time=format_time_ms(each.cause.time_ms),
                 by=each.cause.by,
                 reason=each.cause.reason,
             )
@@ -229,19 +235,19 @@ class NumberMoves:
     @route(
         operations.MOVE_NUMBERS.name,
         reveals=Reveals.IDENTITY,
-        programs=Scopes("u", "Patient"),
-        view=OWN_FILES,
+        programs=SmartScopes("u", "Patient"),
+        view=OWN_DATA,
         body=JSON.of(NumbersToMove),
     )
     async def move(self, request: Request) -> MoveProgress:
         """Move MRNs to the right patient, with the records that came with them. Repeat it while any are ``left``."""
         wish = await read_body(request, NumbersToMove)
-        target = known_patient(self._services, wish.patient)
+        target = require_patient_did(self._services, wish.patient)
         async with self._moving:
-            with custody_problems():
-                cause = cause_of(self._services, request, wish.by, wish.reason)
+            with translate_custody_errors():
+                cause = attribute_change(self._services, request, wish.by, wish.reason)
                 numbers = await in_thread(lambda: tuple(map(self._whole_number, wish.numbers)))
-                asked = MoveWish(
+                asked = MrnMoveRequest(
                     numbers=numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
                 )
                 await self._services.registrar.keep_objections(() if wish.dry_run else numbers)
@@ -258,14 +264,14 @@ class NumberMoves:
         """
         if "|" in typed or self._numbers.owner(typed):
             return typed
-        names, value = self._services.patient_search.names, one_line(typed)
-        known = {each for patient in names.by_typed_number(value) for each in patient.numbers}
+        names, value = self._services.patient_search.names, sanitise_text(typed)
+        known = {each for patient in names.by_typed_mrn(value) for each in patient.numbers}
         # The id of a Patient resource has no system, and often repeats the MRN.
-        fitting = [each for each in known if not each.startswith("|") and plain_number(each) == plain_number(value)]
+        fitting = [each for each in known if not each.startswith("|") and normalise_mrn(each) == normalise_mrn(value)]
         if len(fitting) > 1:
             detail, hint = f"{value} matches {len(fitting)} MRNs", "write the MRN as SYSTEM|VALUE"
             raise ProblemError(400, "request.invalid", detail, field="number", hint=hint)
-        whole = names.whole_number(value)
+        whole = names.qualify_mrn(value)
         return whole if self._numbers.owner(whole) else typed
 
 
@@ -291,7 +297,7 @@ def _days_later(day: date, days: int) -> date:
 class PatientNameRoutes:
     """The routes that store, find and forget patients' names."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._search = services.patient_search
@@ -303,12 +309,12 @@ class PatientNameRoutes:
     async def state(self, request: Request) -> PatientMatch:
         """Store a name, a birth date and an address under an MRN. ``patient`` links it to a DID."""
         stated, names = await read_body(request, TypedName), self._search.names
-        did = known_patient(self._services, stated.patient) if stated.patient else None
-        if not one_line(stated.number).rpartition("|")[2]:
+        did = require_patient_did(self._services, stated.patient) if stated.patient else None
+        if not sanitise_text(stated.number).rpartition("|")[2]:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         async with self._stating:
-            number = await in_thread(names.whole_number, one_line(stated.number))
-            known = await in_thread(names.by_number, number)
+            number = await in_thread(names.qualify_mrn, sanitise_text(stated.number))
+            known = await in_thread(names.by_mrn, number)
             self._require_free(known.did if known else None, did)
             did = did or (known.did if known else None)
             own = await in_thread(names.by_did, did) if did else None
@@ -323,15 +329,15 @@ class PatientNameRoutes:
                 _require_same(await self._numbers.differences(did, [number], traits))
             mistyped = await in_thread(self._mistyped, stated.replaces, number, did) if stated.replaces else []
             if did:
-                await self._numbers.link(did, [number], cause_of(self._services, request, stated.by, "typed"))
+                await self._numbers.link(did, [number], attribute_change(self._services, request, stated.by, "typed"))
                 await self._numbers.learn(did, [number], traits)
-            await in_thread(partial(names.state, number, typed, is_new_link=known is None))
+            await in_thread(partial(names.store_typed, number, typed, is_new_link=known is None))
             for each in mistyped:
                 await in_thread(self._numbers.unlink, each)
             await in_thread(names.forget, mistyped)
         member = self._services.custodian.member
         return _show_match(
-            Match(
+            MatchedPatient(
                 did=did,
                 member=member,
                 name=typed.name,
@@ -355,18 +361,20 @@ class PatientNameRoutes:
 
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
         """Log the request as a search, because its response reveals what the hospital knew about these MRNs."""
-        cause = cause_of(self._services, request, stated.by or "operator", "")
-        member, number = self._services.custodian.member, one_line(stated.number)
-        note = SearchNote(time_ms=cause.time_ms, who=cause.by, member=member, number=number, found=found)
+        cause = attribute_change(self._services, request, stated.by or "operator", "")
+        member, number = self._services.custodian.member, sanitise_text(stated.number)
+        note = SearchLogEntry(time_ms=cause.time_ms, who=cause.by, member=member, number=number, found=found)
         await in_thread(self._search.notes.add, note)
 
     def _typed(self, stated: TypedName, known: list[Demographics]) -> Demographics:
         """Return what was typed, with the known parts that were left out."""
-        days = birth_dates(stated.birth_date, self._search.today)
+        days = parse_birth_dates(stated.birth_date, self._search.today)
         if stated.birth_date.strip() and len(days) != 1:
             detail = f"this can mean {' or '.join(days)}" if days else "this is not a possible birth date"
             raise ProblemError(400, "search.birth_date", detail, field="birth_date", hint="write it like 1951-02-09")
-        new = Demographics(one_line(stated.given), one_line(stated.family), "".join(days), one_line(stated.address))
+        new = Demographics(
+            sanitise_text(stated.given), sanitise_text(stated.family), "".join(days), sanitise_text(stated.address)
+        )
         for each in () if stated.same_person else known:
             _require_same(traits_of([each.resource()]).differences(traits_of([new.resource()])))
         before = known[0] if known else Demographics()
@@ -379,8 +387,8 @@ class PatientNameRoutes:
     def _mistyped(self, typed: str, right: str, did: bytes | None) -> list[str]:
         """Return the mistyped MRN that the correct one replaces; nothing if it is unknown."""
         names = self._search.names
-        number = names.whole_number(one_line(typed))
-        known = names.by_number(number)
+        number = names.qualify_mrn(sanitise_text(typed))
+        known = names.by_mrn(number)
         if known is None or number == right:
             return []
         if known.did not in (None, did):
@@ -396,7 +404,7 @@ class PatientNameRoutes:
         state = self._services.ledger.state
         found = PEOPLE.get(state, did)
         newest = found.newest_record if isinstance(found, Patient) else None
-        records = [record for record, _ in chain(newest, partial(RECORDS.get, state), RECORDS_MAX)]
+        records = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX)]
         return any(self._numbers.digests([number]) & each for each in self._numbers.deliveries(records).values())
 
     @route(
@@ -414,16 +422,24 @@ class PatientNameRoutes:
         respond.
         """
         search, asked = await read_body(request, NameSearch), request.scope.get("asked")
-        who = self._clinician(asked) if asked else cause_of(self._services, request, search.by or "operator", "").by
+        who = (
+            self._clinician(asked)
+            if asked
+            else attribute_change(self._services, request, search.by or "operator", "").by
+        )
         if search.everywhere:
             state, now_s = self._services.ledger.state, self._services.wall_ms() // 1000
-            if code := why_unfit(asked.caller.person, now_s, state) if asked else "identity.not_practitioner":
+            if (
+                code := emergency_opener_refusal_code(asked.caller.person, now_s, state)
+                if asked
+                else "identity.not_practitioner"
+            ):
                 detail = "only somebody who may open an emergency can ask other hospitals"
-                raise ProblemError(403, code, detail, field="everywhere", hint=hint_of(code))
-        query = patient_search.Query(*map(one_line, (search.number, search.name, search.birth_date)))
+                raise ProblemError(403, code, detail, field="everywhere", hint=hint_for_code(code))
+        query = patient_search.PatientQuery(*map(sanitise_text, (search.number, search.name, search.birth_date)))
         try:
             found, silent = await self._search.find(query, who, everywhere=search.everywhere)
-        except SearchError as error:
+        except PatientSearchError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
         return PatientMatches(patients=[_show_match(each) for each in found], unanswered=silent)
 
@@ -438,9 +454,9 @@ class PatientNameRoutes:
     async def show(self, request: Request) -> PatientMatches:
         """The names and birth dates of ``patients``, as far as they are known and the caller may learn them."""
         wanted = await read_body(request, PatientsToName)
-        dids = [person(each, "patients") for each in wanted.patients]
-        asked: Inquiry | None = request.scope.get("asked")
-        own = [each for each in dids if asked is None or asked.is_close(each)]
+        dids = [parse_did_param(each, "patients") for each in wanted.patients]
+        asked: AuthorizationContext | None = request.scope.get("asked")
+        own = [each for each in dids if asked is None or asked.is_trusted_by(each)]
         found, silent = await self._search.names_of(own, None)
         deaths = []
         if asked and self._is_own_clinician(asked):
@@ -451,11 +467,11 @@ class PatientNameRoutes:
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
         return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET)
 
-    def _is_own_clinician(self, asked: Inquiry) -> bool:
+    def _is_own_clinician(self, asked: AuthorizationContext) -> bool:
         who = asked.caller.person
         return isinstance(who, Practitioner) and is_clinician(who) and asked.is_own_staff
 
-    def _clinician(self, asked: Inquiry) -> bytes:
+    def _clinician(self, asked: AuthorizationContext) -> bytes:
         if not self._is_own_clinician(asked):
             raise ProblemError(403, "search.not_clinician", "only this hospital's clinicians can search for patients")
         return asked.caller.did
@@ -468,12 +484,12 @@ class PatientNameRoutes:
             raise ProblemError(400, "request.invalid", "give either an MRN or a patient", field="number")
         found: NamedPatient | None = await in_thread(
             lambda: (
-                names.by_number(names.whole_number(one_line(wish.number)))
+                names.by_mrn(names.qualify_mrn(sanitise_text(wish.number)))
                 if wish.number
-                else names.by_did(person(wish.patient, "patient"))
+                else names.by_did(parse_did_param(wish.patient, "patient"))
             )
         )
-        did = person(wish.patient, "patient") if wish.patient else found and found.did
+        did = parse_did_param(wish.patient, "patient") if wish.patient else found and found.did
         numbers = found.numbers if found else ()
         done = await self._forgetting.forget("names", did or b"", numbers) if did or found else None
         if done is None or not (found or done.found):
@@ -496,14 +512,14 @@ class PatientNameRoutes:
     ) -> PatientSearchNotes:
         """Who has searched for which patients, the newest first. ``damaged`` counts unreadable log entries."""
 
-        def read() -> list[SearchNote | None]:
-            zone = zone_of(zone_name(self._services.log_sources))
-            until = last or day_of(self._services.wall_ms(), zone)
+        def read() -> list[SearchLogEntry | None]:
+            zone = zone_of(hospital_zone_name(self._services.log_sources))
+            until = last or local_date(self._services.wall_ms(), zone)
             since = first or _days_later(until, -_DAYS_SHOWN)
             # The log files are split by UTC day.
             near = self._search.notes.read(_days_later(since, -1), _days_later(until, 1))
-            notes = (each for each in near if not each or since <= day_of(each.time_ms, zone) <= (last or date.max))
-            patients = self._search.names.by_typed_number(number) if number else []
+            notes = (each for each in near if not each or since <= local_date(each.time_ms, zone) <= (last or date.max))
+            patients = self._search.names.by_typed_mrn(number) if number else []
             numbers = {number, *(each for patient in patients for each in patient.numbers)}
             return list(islice((n for n in notes if not number or not n or numbers & {*n.found}), limit + 1))
 
@@ -511,9 +527,9 @@ class PatientNameRoutes:
         shown = [self._note(each) for each in notes[:limit] if each]
         return PatientSearchNotes(searches=shown, damaged=notes[:limit].count(None), more=len(notes) > limit)
 
-    def _note(self, note: SearchNote) -> PatientSearchNote:
+    def _note(self, note: SearchLogEntry) -> PatientSearchNote:
         line = PatientSearchNote(
-            time=show_time_ms(note.time_ms),
+            time=format_time_ms(note.time_ms),
             actor=note.who,
             member=note.member,
             number=note.number,
@@ -524,7 +540,7 @@ class PatientNameRoutes:
             found=list(note.found),
             forgotten=note.forgotten,
         )
-        return named(self._services, line, note.who, note.member) if note.who.startswith("did:key:") else line
+        return add_actor_names(self._services, line, note.who, note.member) if note.who.startswith("did:key:") else line
 
 
 def _require_same(differences: list[str]) -> None:
@@ -534,7 +550,7 @@ def _require_same(differences: list[str]) -> None:
         raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
 
 
-def _show_match(match: Match) -> PatientMatch:
+def _show_match(match: MatchedPatient) -> PatientMatch:
     return PatientMatch(
         patient=encode_did(match.did) if match.did else None,
         member=match.member,

@@ -27,42 +27,50 @@ from caretrace.protocol.people import AppointGuardian, FinishRecovery
 from caretrace.protocol.transaction import BODY, decode_transaction, encode_envelope, sign_body
 from node.hospital.member.threads import in_thread
 from node.hospital.people import emergency_links
-from node.hospital.people.devices import device_of
-from node.hospital.people.emergency_links import OpenedLink
-from node.hospital.people.key_backups import BoxUse, KeptBoxes, KeyBoxError
-from node.hospital.people.staff import StaffError, StaffList, find_by_name, has_words
+from node.hospital.people.devices import device_name_from_user_agent
+from node.hospital.people.emergency_links import DecryptedLink
+from node.hospital.people.key_backups import KeyBackupStatus, KeyBoxError, KeyBoxUsage
+from node.hospital.people.staff import StaffList, StaffListError, find_staff_by_name, name_matches
 from node.hospital.people.unclaimed import NOT_CHECKED
-from node.hospital.services import Services
-from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, Person, Practitioner, acts_for, present_name
-from node.ledger.contracts.signers import is_unclaimed, load_speaker, validity
-from node.ledger.execution.includable import window_refusal
-from node.ledger.views.people import (
-    list_practitioners,
-    list_recent,
-    page_of_patients,
-    show_moved,
-    show_named,
-    show_new_key,
-    show_person,
-    show_represented,
+from node.hospital.services import NodeServices
+from node.ledger.contracts.entries import (
+    MEMBER_NAMES,
+    MEMBERS,
+    PEOPLE,
+    Person,
+    Practitioner,
+    acts_for,
+    current_member_name,
 )
-from node.ledger.views.rendering import LIST_LENGTH_MAX, show_id, show_time_ms
+from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed, load_key_owner
+from node.ledger.execution.includable import expiry_refusal_code
+from node.ledger.views.people import (
+    list_moved_practitioners,
+    list_practitioners,
+    list_recent_patients,
+    page_of_patients,
+    show_consenting_patient,
+    show_person,
+    show_recovery_progress,
+    show_represented_patient,
+)
+from node.ledger.views.rendering import LIST_LENGTH_MAX, format_id, format_time_ms
 from node.servers.api import authorization
-from node.servers.api.authorization import StaffNames, is_close, viewer_of
+from node.servers.api.authorization import StaffNameLookupPolicy, caller_is_trusted_by, viewer_of
 from node.servers.api.responses import (
     OCTETS,
     Before,
-    Content,
     Limit,
     PathDid,
     PatientDid,
     ProblemError,
+    ResponseSpec,
     decode_json,
-    hint_of,
-    next_after,
-    not_found,
-    person,
-    words_of,
+    hint_for_code,
+    message_for_code,
+    next_page_cursor,
+    not_found_error,
+    parse_did_param,
 )
 from node.servers.api.routes import (
     BINARY,
@@ -71,11 +79,11 @@ from node.servers.api.routes import (
     OFFICER,
     PACKED,
     Reveals,
-    Scopes,
-    filtered,
+    SmartScopes,
+    filtered_view,
     route,
 )
-from node.servers.api.security_log import CHANGING_CALLS
+from node.servers.api.security_log import CHANGING_METHODS
 
 # --- Who people are, and whose patients -------------------------------------------------------------------------------
 
@@ -88,15 +96,15 @@ class PhysicianSearch(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     name: OneLine
 
 
-class People:
+class PeopleRoutes:
     """The routes that show people, their patients, and a patient's other DIDs. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._named = services.named
-        self._names = StaffNames(services)
+        self._names = StaffNameLookupPolicy(services)
 
     @property
     def _time_s(self) -> int:
@@ -105,10 +113,10 @@ class People:
     @route(
         operations.PERSON.name,
         reveals=Reveals.REGISTRATION,
-        people=authorization.acquaintances,
-        programs=Scopes("cu"),
+        people=authorization.may_look_up_person,
+        programs=SmartScopes("cu"),
         offices=[DESK, OFFICER],
-        view=filtered("did"),
+        view=filtered_view("did"),
     )
     async def person(
         self, request: Request, did: PathDid, keys: bool = False, choosing: bool = False
@@ -120,10 +128,10 @@ class People:
         People without a relation to a patient never get more about them. They get the ``name`` of a stranger only with
         ``choosing``, to choose a practitioner for a consent. Otherwise the response has ``name_withheld``.
         """
-        shown = show_person(self._ledger.state, person(did, "did"), self._time_s)
+        shown = show_person(self._ledger.state, parse_did_param(did, "did"), self._time_s)
         if shown is None:
-            raise not_found("person", "identity.unknown")
-        own = person(shown.did, "did")
+            raise not_found_error("person", "identity.unknown")
+        own = parse_did_param(shown.did, "did")
         if shown.kind == "practitioner":
             await self._add_name(shown, request, own, choosing)
         elif viewer := viewer_of(request):
@@ -131,14 +139,14 @@ class People:
             shown.delegates, shown.recovery, shown.successions, shown.moved_practitioners = [], None, [], []
         elif not keys:
             shown.moved_practitioners = await self._moved(request, own)
-        is_strange = shown.kind == "patient" and not is_close(request, own)
+        is_strange = shown.kind == "patient" and not caller_is_trusted_by(request, own)
         return _only_keys(shown) if keys or is_strange else shown
 
     async def _moved(self, request: Request, patient: bytes) -> list[answers.MovedPractitioner]:
         """List the practitioners who wait for a patient's answer, but only for a caller who may give it."""
-        if (asked := request.scope.get("asked")) and not asked.is_patients(patient, "consent"):
+        if (asked := request.scope.get("asked")) and not asked.acts_for_patient(patient, "consent"):
             return []
-        return await in_thread(show_moved, self._ledger.state, patient, self._time_s, reads_only=True)
+        return await in_thread(list_moved_practitioners, self._ledger.state, patient, self._time_s, reads_only=True)
 
     async def _add_name(self, shown: answers.Person, request: Request, did: bytes, is_choosing: bool) -> None:
         shown.name, asked = self._services.staff.name_of(did, shown.member), request.scope.get("asked")
@@ -157,13 +165,13 @@ class People:
     ) -> answers.PractitionerPage:
         """A member's practitioners, the newest first, a page at a time; by default those of this node's member."""
         state, name = self._ledger.state, member or self._services.custodian.member
-        last = person(before, "before") if before else None
+        last = parse_did_param(before, "before") if before else None
         entry = None if last is None else PEOPLE.get(state, last)
         if last is not None and not (isinstance(entry, Practitioner) and acts_for(name, entry.member, state)):
-            raise not_found("practitioner", "identity.unknown")
+            raise not_found_error("practitioner", "identity.unknown")
         listed = list_practitioners(state, name, self._time_s, limit + 1, last)
         return answers.PractitionerPage(
-            practitioners=listed[:limit], next=next_after(listed, limit, lambda each: each.did)
+            practitioners=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.did)
         )
 
     @route(
@@ -181,16 +189,22 @@ class People:
         state, staff = self._ledger.state, self._services.staff
         lists = [staff.of(member) for member in MEMBER_NAMES.get(state)]
         found = list[answers.Physician]()
-        for did in await in_thread(find_by_name, lists, typed, reads_only=True):
+        for did in await in_thread(find_staff_by_name, lists, typed, reads_only=True):
             who = PEOPLE.get(state, did)
-            if not isinstance(who, Practitioner) or who.role != "physician" or validity(who, self._time_s, state):
+            if (
+                not isinstance(who, Practitioner)
+                or who.role != "physician"
+                or enrolment_refusal_code(who, self._time_s, state)
+            ):
                 continue
             # Attack: a hospital's list gives a name to somebody of another hospital.
             name = staff.name_of(did, who.member)
-            if not name or not has_words(name, typed):
+            if not name or not name_matches(name, typed):
                 continue
             if asked is None or await self._names.may_learn(asked, did, who.member, is_choosing=True):
-                found.append(answers.Physician(did=encode_did(did), name=name, member=present_name(who.member, state)))
+                found.append(
+                    answers.Physician(did=encode_did(did), name=name, member=current_member_name(who.member, state))
+                )
         is_limit_reached = asked is not None and self._names.is_limit_reached(asked)
         return answers.Physicians(physicians=found, limit_reached=is_limit_reached)
 
@@ -203,15 +217,15 @@ class People:
         """
         raw, who = self._found(did)
         if not isinstance(who, Practitioner):
-            raise not_found("practitioner", "identity.unknown")
+            raise not_found_error("practitioner", "identity.unknown")
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
         named = await self._named.patients_of(raw)
-        show = partial(show_named, state, raw, who, time_ms=time_ms)
-        last = person(after, "after") if after else b""
+        show = partial(show_consenting_patient, state, raw, who, time_ms=time_ms)
+        last = parse_did_param(after, "after") if after else b""
         listed, following = await trio.to_thread.run_sync(lambda: page_of_patients(named, last, limit, show))
         page = answers.PatientPage(patients=listed, next=following)
         if not after:
-            page.recent = await trio.to_thread.run_sync(list_recent, self._ledger, raw, who)
+            page.recent = await trio.to_thread.run_sync(list_recent_patients, self._ledger, raw, who)
         return page
 
     @route(operations.REPRESENTED.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
@@ -222,31 +236,31 @@ class People:
         raw, _ = self._found(did)
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
         named = await self._named.patients_of(raw)
-        last = person(after, "after") if after else b""
+        last = parse_did_param(after, "after") if after else b""
 
         def show(patient: bytes) -> answers.RepresentedPatient | None:
-            return show_represented(state, patient, raw, time_ms)
+            return show_represented_patient(state, patient, raw, time_ms)
 
         listed, following = await trio.to_thread.run_sync(lambda: page_of_patients(named, last, limit, show))
         return answers.RepresentedPage(patients=listed, next=following)
 
     def _found(self, did: str) -> tuple[bytes, Person]:
-        speaker = load_speaker(self._ledger.state, person(did, "did"))
+        speaker = load_key_owner(self._ledger.state, parse_did_param(did, "did"))
         if speaker is None:
-            raise not_found("person", "identity.unknown")
+            raise not_found_error("person", "identity.unknown")
         return speaker
 
-    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.patient_or_readers)
+    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.patient_or_read_delegates)
     async def links(self, patient: PatientDid) -> answers.PatientLinks:
         """A patient's encrypted links; ``other`` is the other DID, if the patient has told this member."""
         found = [
             answers.PatientLink(
-                link=show_id("link", each.entry.link),
-                time=show_time_ms(each.entry.time_ms),
-                other=show_id("patient", each.other),
+                link=format_id("link", each.entry.link),
+                time=format_time_ms(each.entry.time_ms),
+                other=format_id("patient", each.other),
                 sealed=[sealed.hex() for sealed in each.entry.sealed],
             )
-            for each in links_of(self._services, person(patient, "patient"))
+            for each in list_patient_links(self._services, parse_did_param(patient, "patient"))
         ]
         return answers.PatientLinks(patient=patient, links=found)
 
@@ -264,9 +278,9 @@ def _only_keys(shown: answers.Person) -> answers.Person:
     )
 
 
-def links_of(services: Services, patient: bytes) -> Iterator[OpenedLink]:
+def list_patient_links(services: NodeServices, patient: bytes) -> Iterator[DecryptedLink]:
     """Yield a patient's links, with the data that this member may know."""
-    return emergency_links.links_of(services.custodian, services.ledger.state, patient)
+    return emergency_links.decrypt_chart_links(services.custodian, services.ledger.state, patient)
 
 
 # --- Guardians --------------------------------------------------------------------------------------------------------
@@ -274,10 +288,10 @@ def links_of(services: Services, patient: bytes) -> Iterator[OpenedLink]:
 _decode_appointment = msgspec.msgpack.Decoder(bytes).decode
 
 
-class Guardians:
+class AttestationRoutes:
     """The route by which a member attests a guardian, or the claim of a chart, as the first of two."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Sign with this member's service key."""
         self._services = services
         self._custodian = services.custodian
@@ -296,8 +310,8 @@ class Guardians:
             place = int(BODY.decode(body).method == "identity.finish_recovery")
             call = decode_transaction(encode_envelope(body, [bytes(64)] * (place + 2)))
         except (msgspec.DecodeError, DecodeError) as error:
-            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
-        expired = window_refusal(call.body.not_after_s, self._wall_ms() // 1000)
+            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
+        expired = expiry_refusal_code(call.body.not_after_s, self._wall_ms() // 1000)
         said, state = call.arguments, self._services.ledger.state
         is_claim = isinstance(said, FinishRecovery) and is_unclaimed(state, said.patient)
         for is_wrong, code, field, detail in (
@@ -322,10 +336,10 @@ class Guardians:
             (bool(expired), expired, "not_after_s", "the transaction must be valid now, and for at most 24 hours"),
         ):
             if is_wrong:
-                raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
-        if await self._services.registrar.lacks_check(call):
-            raise ProblemError(403, NOT_CHECKED, words_of(NOT_CHECKED), hint=hint_of(NOT_CHECKED))
-        request.scope["change"] = CHANGING_CALLS[call.method.name]
+                raise ProblemError(400, code, detail, field=field, hint=hint_for_code(code))
+        if await self._services.registrar.lacks_identity_check(call):
+            raise ProblemError(403, NOT_CHECKED, message_for_code(NOT_CHECKED), hint=hint_for_code(NOT_CHECKED))
+        request.scope["change"] = CHANGING_METHODS[call.method.name]
         return MemberSignature(signature=signature.hex())
 
 
@@ -342,11 +356,11 @@ _KEY_BOX_STATUSES = {
 }
 
 PatientInPath = Annotated[str, Path(max_length=64, description="the patient's DID")]
-SealedKey = Annotated[Response, Content(OCTETS, "The wrapped key.")]
+SealedKey = Annotated[Response, ResponseSpec(OCTETS, "The wrapped key.")]
 NewKey = Annotated[str, Query(max_length=64, description="the new key, written as a DID")]
 
 
-class WithoutKey:
+class KeyRecoveryRoutes:
     """The routes for patients who have no key that could sign a request: it is lost, or their phone is new.
 
     Only those who know a new key see its progress. Anybody who knows the patient's DID learns whether they have chosen
@@ -354,7 +368,7 @@ class WithoutKey:
     The lookup id (``place``) of a wrapped key is as hard to guess as a key.
     """
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
         self._boxes = services.key_boxes
@@ -365,8 +379,8 @@ class WithoutKey:
 
         ``unclaimed``: the patient has never had a key, and needs only the desk.
         """
-        about = person(patient, "patient"), person(new_key, "new_key")
-        shown = show_new_key(self._ledger.state, *about, self._ledger.head.header.time_ms)
+        about = parse_did_param(patient, "patient"), parse_did_param(new_key, "new_key")
+        shown = show_recovery_progress(self._ledger.state, *about, self._ledger.head.header.time_ms)
         shown.unclaimed = is_unclaimed(self._ledger.state, about[0])
         return shown
 
@@ -381,10 +395,10 @@ class WithoutKey:
         return Response(sealed, media_type=OCTETS, headers={"cache-control": "no-store"})
 
 
-class KeyBoxLists:
+class KeyBoxRoutes:
     """The routes with which patients list and change their key boxes: the wrapped backups of their key."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's key boxes."""
         self._boxes = services.key_boxes
 
@@ -392,7 +406,7 @@ class KeyBoxLists:
     async def key_boxes(self, did: PatientInPath) -> answers.KeyBackups:
         """A patient's key boxes, and whether the other hospital has the same."""
         with _key_box_problems():
-            return _show_boxes(await self._boxes.show(person(did, "did")))
+            return _show_boxes(await self._boxes.show(parse_did_param(did, "did")))
 
     @route(
         "POST /v1/people/{did}/key-boxes",
@@ -403,11 +417,13 @@ class KeyBoxLists:
     async def change_key_boxes(self, did: PatientInPath, request: Request) -> answers.KeyBackups:
         """Replace a patient's key boxes by a list that they have signed."""
         with _key_box_problems():
-            return _show_boxes(await self._boxes.change(person(did, "did"), await request.body(), _device(request)))
+            return _show_boxes(
+                await self._boxes.change(parse_did_param(did, "did"), await request.body(), _device(request))
+            )
 
 
 def _device(request: Request) -> str:
-    return device_of(request.headers.get("user-agent", ""))
+    return device_name_from_user_agent(request.headers.get("user-agent", ""))
 
 
 @contextmanager
@@ -418,7 +434,7 @@ def _key_box_problems() -> Iterator[None]:
         raise ProblemError(_KEY_BOX_STATUSES.get(error.code, 409), error.code, str(error)) from None
 
 
-def _show_boxes(kept: KeptBoxes) -> answers.KeyBackups:
+def _show_boxes(kept: KeyBackupStatus) -> answers.KeyBackups:
     boxes = [
         answers.KeyBackup(
             place=box.place.hex(),
@@ -428,7 +444,7 @@ def _show_boxes(kept: KeptBoxes) -> answers.KeyBackups:
             site=box.site,
             credential=box.credential.hex(),
             sealed=box.sealed.hex(),
-            **kept.uses.get(box.place, BoxUse())._asdict(),
+            **kept.uses.get(box.place, KeyBoxUsage())._asdict(),
         )
         for box in kept.boxes
     ]
@@ -450,16 +466,16 @@ def _show_boxes(kept: KeptBoxes) -> answers.KeyBackups:
 # --- Staff lists ------------------------------------------------------------------------------------------------------
 
 
-class StaffLists:
+class StaffListRoutes:
     """The routes about staff lists: the names that each member gives its own people in trails."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._staff = services.staff
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered("member", is_own_by_default=True))
+    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered_view("member", is_own_by_default=True))
     async def staff(
         self, request: Request, member: Annotated[str, Query(max_length=32, description="whose list")] = ""
     ) -> answers.StaffNames:
@@ -468,7 +484,7 @@ class StaffLists:
         A viewer gets no ``names`` from the lists of other members.
         """
         if member and MEMBERS.get(self._ledger.state, member) is None:
-            raise not_found("member", "member.unknown")
+            raise not_found_error("member", "member.unknown")
         shown = _show_staff(self._ledger.state, self._staff.of(member or self._member))
         if viewer_of(request) is not None:
             shown.names = {}
@@ -477,17 +493,17 @@ class StaffLists:
     @route(
         operations.CHANGE_STAFF.name,
         reveals=Reveals.STAFF,
-        view=filtered("member", is_own_by_default=True),
+        view=filtered_view("member", is_own_by_default=True),
         body=JSON.of(StaffChange),
     )
     async def change(self, request: Request) -> answers.StaffNames:
         """Change this member's staff list: ``hospital``, ``contact``, ``names`` by DID; an empty name removes one."""
         wish = decode_json(await request.body(), StaffChange)
-        names = {person(did, "names"): name.strip() for did, name in wish.names.items()}
+        names = {parse_did_param(did, "names"): name.strip() for did, name in wish.names.items()}
         try:
             return _show_staff(self._ledger.state, await self._staff.change(wish.hospital, wish.contact, names))
-        except StaffError as error:
-            raise ProblemError(403, error.code, str(error), field="names", hint=hint_of(error.code)) from None
+        except StaffListError as error:
+            raise ProblemError(403, error.code, str(error), field="names", hint=hint_for_code(error.code)) from None
 
 
 def _show_staff(state: StateReader, staff: StaffList) -> answers.StaffNames:
@@ -495,6 +511,6 @@ def _show_staff(state: StateReader, staff: StaffList) -> answers.StaffNames:
         member=staff.member,
         hospital=staff.hospital,
         contact=staff.contact,
-        time=show_time_ms(staff.time_ms) if staff.time_ms else None,
-        names={show_id("practitioner", did): name for did, name in staff.names if PEOPLE.get(state, did)},
+        time=format_time_ms(staff.time_ms) if staff.time_ms else None,
+        names={format_id("practitioner", did): name for did, name in staff.names if PEOPLE.get(state, did)},
     )

@@ -15,21 +15,27 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.goods import Receive, Unpack
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import Unit, is_placeholder
-from node.hospital.supply_chain.stock import Handover, Pack, TradeError
-from node.hospital.supply_chain.verification import Facts, Reading, answer_to, custody_of, may_give_unchecked
+from node.hospital.supply_chain.stock import Pack, PharmacyHandover, TradeError
+from node.hospital.supply_chain.verification import (
+    PackFacts,
+    Reading,
+    chain_of_custody,
+    decide_verdict,
+    may_dispense_offline,
+)
 from node.hospital.supply_chain.wiring import SupplyChain
 from node.ledger.contracts.entries import Patient
 from node.ledger.contracts.product import UNDO_DAYS
-from node.ledger.contracts.signers import load_speaker
-from node.ledger.views.rendering import show_time_s
+from node.ledger.contracts.signers import load_key_owner
+from node.ledger.views.rendering import format_time_s
 from node.servers.api import authorization
-from node.servers.api.product_operations import carry_out
-from node.servers.api.responses import ProblemError, decode_json, hint_of, person, words_of
+from node.servers.api.product_operations import submit_operation
+from node.servers.api.responses import ProblemError, decode_json, hint_for_code, message_for_code, parse_did_param
 from node.servers.api.routes import JSON, Reveals, route
-from node.servers.api.scanning import Barcodes, InQuery, Scanned, Verdicts, trying
+from node.servers.api.scanning import BarcodeReader, InQuery, PackFactCollector, Scanned, translate_trade_errors
 
 log = logging.getLogger("caretrace.trade")
 
@@ -55,7 +61,7 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     patient: str | None = None
     unchecked: bool = False
 
-    def checked(self) -> "CounterPack":
+    def normalised(self) -> "CounterPack":
         """Return the pack with its GTIN, lot and serial number validated and normalised."""
         if self.serial is None and self.lot is None:
             raise TradeError("request.invalid", "name the serial number, or at least the lot", "serial")
@@ -63,15 +69,15 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
         return msgspec.structs.replace(self, gtin=gs1.gtin(self.gtin), serial=serial, lot=lot and gs1.lot(lot))
 
 
-class PharmacyCounter:
+class DispensingRoutes:
     """The routes with which a pharmacist verifies and dispenses packs."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._trade = services.trade
-        self._barcodes = Barcodes(services.ledger, services.trade)
-        self._verdicts = Verdicts(services)
+        self._barcodes = BarcodeReader(services.ledger, services.trade)
+        self._verdicts = PackFactCollector(services)
 
     @route("GET /v1/counter/scan", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
     async def scan(
@@ -82,14 +88,14 @@ class PharmacyCounter:
         For a code without a serial number, ``handover`` identifies a pack that was dispensed.
         """
         try:
-            read, fault = await trying(self._barcodes.read(text))
+            read, fault = await translate_trade_errors(self._barcodes.read(text))
             is_guessed = fault not in (None, "scan.separators") or not (sure or text.upper() == text.lower())
             named = CounterPack(
                 gtin=read["01"], serial=read.get("21"), lot=read.get("10"), expiry=read.get("17"), handover=handover
             )
-            shown = await trying(self._verdict(named, self._pack(named), is_guessed=is_guessed))
+            shown = await translate_trade_errors(self._verdict(named, self._pack(named), is_guessed=is_guessed))
         except ProblemError as error:
-            return _show_verdict(Facts(reading=_reading_after(error.code)), error.code)
+            return _show_verdict(PackFacts(reading=_reading_after(error.code)), error.code)
         shown.fault = fault or (None if sure else "scan.caps_lock")
         return shown
 
@@ -106,10 +112,10 @@ class PharmacyCounter:
         is_same = given is not None and given.gtin == named.gtin and _name_of(given) == named.handover
         return Pack(named.gtin, given.serial, named.lot, named.expiry) if given and is_same else None
 
-    async def _facts(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> Facts:
+    async def _facts(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> PackFacts:
         if pack is not None:
             return await self._verdicts.facts(pack, is_guessed=is_guessed)
-        asked = self._verdicts.question(is_guessed=is_guessed)
+        asked = self._verdicts.request_facts(is_guessed=is_guessed)
         return await self._trade.verification.lot_facts(named.gtin, named.lot or "", named.expiry, asked)
 
     async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
@@ -119,11 +125,11 @@ class PharmacyCounter:
         shown.product = self._trade.book.product(named.gtin)
         if not (facts.is_known and facts.is_lot):
             return shown
-        shown.expires = show_time_s(facts.expiry_s)
+        shown.expires = format_time_s(facts.expiry_s)
         if pack is not None and facts.given_here_s is not None and facts.is_expiry:
             unit = self._trade.stock.unit(pack)
             given = self._trade.handovers.current(unit)
-            shown.given = show_time_s(facts.given_here_s)
+            shown.given = format_time_s(facts.given_here_s)
             shown.given_by = encode_did(given.pharmacist) if given and given.pharmacist else None
             shown.reported, shown.may_undo = not self._trade.book.unreported(unit), facts.is_undoable
             if given is not None and named.serial is None:
@@ -138,7 +144,7 @@ class PharmacyCounter:
         """The members that had a pack, or the packs of a lot without serial numbers, as far as this member knows."""
 
         async def work() -> Custody:
-            named = CounterPack(gtin=gtin, serial=serial, lot=lot).checked()
+            named = CounterPack(gtin=gtin, serial=serial, lot=lot).normalised()
             await self._facts(named, self._pack(named))  # Fetches missing lists.
             return await trio.to_thread.run_sync(find, named, self._trade)
 
@@ -152,11 +158,11 @@ class PharmacyCounter:
             ways = [way for each in packs[:WAYS_MAX] if (way := self._way(each))]
             return Custody(manufacturer=entry.member, ways=ways, more_ways=len(packs[WAYS_MAX:]))
 
-        return await trying(work())
+        return await translate_trade_errors(work())
 
     def _way(self, pack: Pack) -> list[CustodyStep]:
         try:
-            return custody_of(self._trade.trace.of(self._trade.stock.unit(pack)))
+            return chain_of_custody(self._trade.trace.of(self._trade.stock.unit(pack)))
         except TradeError:
             return []  # Another member has the pack.
 
@@ -177,22 +183,22 @@ class PharmacyCounter:
         patient = None if wish.patient is None else self._patient(wish.patient)
 
         async def work() -> CounterVerdict:
-            named = wish.checked()
+            named = wish.normalised()
             pack = self._pack(named)
             facts = await self._facts(named, pack)
-            answer, later = answer_to(facts), named.unchecked and may_give_unchecked(facts)
+            answer, later = decide_verdict(facts), named.unchecked and may_dispense_offline(facts)
             if answer.code != "genuine" and not later:
                 raise TradeError(
                     "product.not_usable", f"this pack cannot be dispensed: its verdict is {answer.code}", "serial"
                 )
-            pack = pack or self._trade.lot_stock.to_give(named.gtin, named.lot or "", 1)[0]
+            pack = pack or self._trade.lot_stock.choose_for_dispensing(named.gtin, named.lot or "", 1)[0]
             await self._trade.handovers.give(pack, pharmacist, patient, facts.latest_s, later=later)
             return await self._verdict(named, pack)
 
-        return await trying(work())
+        return await translate_trade_errors(work())
 
     def _patient(self, did: str) -> bytes:
-        found = load_speaker(self._services.ledger.state, person(did, "patient"))
+        found = load_key_owner(self._services.ledger.state, parse_did_param(did, "patient"))
         if found is None or not isinstance(found[1], Patient):
             raise ProblemError(400, "request.invalid", "this is not the code of a patient", field="patient")
         return found[0]
@@ -209,32 +215,32 @@ class PharmacyCounter:
         wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
 
         async def work() -> CounterVerdict:
-            named = wish.checked()
+            named = wish.normalised()
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             if pack is None or not facts.is_undoable:
                 raise TradeError("product.not_dispensed", "this member has not dispensed this pack in the last 10 days")
             if not facts.is_fresh and not self._trade.book.unreported(self._trade.stock.unit(pack)):
                 code = "product.cannot_say"
-                raise ProblemError(409, code, words_of(code), hint=hint_of(code))
+                raise ProblemError(409, code, message_for_code(code), hint=hint_for_code(code))
             await self._trade.handovers.undo(pack, pharmacist, facts.latest_s)
             return await self._verdict(named, self._pack(named))
 
-        return await trying(work())
+        return await translate_trade_errors(work())
 
 
-def _name_of(handover: Handover) -> str:
+def _name_of(handover: PharmacyHandover) -> str:
     """Return the id of a handover. Unlike a serial number, it says nothing about the pack."""
     return f"{handover.series.hex()}.{handover.number}.{handover.time_s}"
 
 
-def _show_verdict(facts: Facts, fault: Omittable[str] = UNSET) -> CounterVerdict:
-    answer = answer_to(facts)
+def _show_verdict(facts: PackFacts, fault: Omittable[str] = UNSET) -> CounterVerdict:
+    answer = decide_verdict(facts)
     return CounterVerdict(
         answer=answer.code,
         colour=answer.colour,
         may_give=answer.code == "genuine",
-        may_give_unchecked=may_give_unchecked(facts),
+        may_give_unchecked=may_dispense_offline(facts),
         may_undo=False,
         fault=fault,
     )
@@ -256,10 +262,10 @@ def _pharmacist(request: Request) -> bytes:
 # --- Receiving --------------------------------------------------------------------------------------------------------
 
 
-class PharmacyArrivals:
+class GoodsReceivingRoutes:
     """The routes of the page on which pharmacists receive and unpack goods."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._trade = services.trade
 
@@ -278,7 +284,7 @@ class PharmacyArrivals:
     async def receive(self, request: Request) -> Arrivals:
         """Accept a shipment or a part of it, or send it back. This waits for the commit."""
         wish = decode_json(await request.body(), Receive)
-        left = await self._after(carry_out(wish, self._trade))
+        left = await self._after(submit_operation(wish, self._trade))
         who = encode_did(pharmacist) if (pharmacist := _pharmacist(request)) else "the operator"
         log.info("%s %s goods of shipment %s", who, "received" if wish.accept else "sent back", wish.shipment)
         return left
@@ -292,11 +298,11 @@ class PharmacyArrivals:
     )
     async def unpack(self, request: Request) -> Arrivals:
         """Open a container. This waits for the commit."""
-        return await self._after(carry_out(decode_json(await request.body(), Unpack), self._trade))
+        return await self._after(submit_operation(decode_json(await request.body(), Unpack), self._trade))
 
     async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
-        for done in await trying(act):
-            await trying(self._trade.settlement.wait_for(done.transaction))
+        for done in await translate_trade_errors(act):
+            await translate_trade_errors(self._trade.settlement.wait_for(done.transaction))
         return await self.arrivals()
 
 
@@ -310,10 +316,10 @@ class TaskState(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     done: bool
 
 
-class PharmacyNotices:
+class PharmacyNoticeRoutes:
     """The routes about what a pharmacy must attend to."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._trade = services.trade
@@ -327,7 +333,7 @@ class PharmacyNotices:
         recalls = await trio.to_thread.run_sync(self._trade.recall_work.listed)
         return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
 
-    def _unreported(self, handover: Handover) -> UnreportedPack:
+    def _unreported(self, handover: PharmacyHandover) -> UnreportedPack:
         state = self._services.ledger.state
         series = SERIES.get(state, handover.series)
         lot = series and LOTS.get(state, series.lot)
@@ -335,7 +341,7 @@ class PharmacyNotices:
             gtin=handover.gtin,
             serial=None if is_placeholder(handover.serial) else handover.serial,
             lot=lot.lot if lot else None,
-            given=show_time_s(handover.time_s),
+            given=format_time_s(handover.time_s),
             refusal=handover.refusal,
         )
 
@@ -352,7 +358,9 @@ class PharmacyNotices:
         if not any(task.task == wish.task for recall in (await self.notices()).recalls for task in recall.tasks):
             raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")
         if wish.done:
-            self._trade.book.note_task(bytes.fromhex(wish.task), _pharmacist(request), self._services.wall_ms() // 1000)
+            self._trade.book.mark_task_done(
+                bytes.fromhex(wish.task), _pharmacist(request), self._services.wall_ms() // 1000
+            )
         else:
             self._trade.book.reopen_task(bytes.fromhex(wish.task))
         return await self.notices()

@@ -43,22 +43,37 @@ from caretrace.operations.product import ImplantSource, ProductTable
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import lot_id
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.hospital.supply_chain.stock import Pack
-from node.hospital.supply_chain.verification import Answer, answer_to, is_made_here
-from node.ledger.views.product import show_lot, show_rights
-from node.ledger.views.rendering import show_id, show_time_ms
+from node.hospital.supply_chain.verification import ScanVerdict, decide_verdict, is_made_by_a_member
+from node.ledger.views.product import show_lot, show_product_rights
+from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
-from node.servers.api.people import links_of
-from node.servers.api.product_operations import carry_out
-from node.servers.api.responses import ProblemError, decode_json, hint_of, not_found, person, typed, words_of
+from node.servers.api.people import list_patient_links
+from node.servers.api.product_operations import submit_operation
+from node.servers.api.responses import (
+    ProblemError,
+    decode_json,
+    hint_for_code,
+    message_for_code,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+)
 from node.servers.api.routes import (
     JSON,
-    OWN_FILES,
+    OWN_DATA,
     Reveals,
     route,
 )
-from node.servers.api.scanning import READ_AGAIN, Barcodes, InQuery, Scanned, Verdicts, trying
+from node.servers.api.scanning import (
+    READ_AGAIN,
+    BarcodeReader,
+    InQuery,
+    PackFactCollector,
+    Scanned,
+    translate_trade_errors,
+)
 
 # --- Operations, verification, history and stock ----------------------------------------------------------------------
 
@@ -68,18 +83,18 @@ ACTS = "/v1/products/acts"
 InPath = Annotated[str, Path(max_length=64)]
 
 
-class Products:
+class ProductRoutes:
     """The routes about products."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
         self._trade = services.trade
         self._member = services.custodian.member
         self._gln = services.gln
         self._wall_ms = services.wall_ms
-        self._barcodes = Barcodes(services.ledger, services.trade)
-        self._verdicts = Verdicts(services)
+        self._barcodes = BarcodeReader(services.ledger, services.trade)
+        self._verdicts = PackFactCollector(services)
 
     @route(
         ACT.name,
@@ -98,12 +113,12 @@ class Products:
                 404, "http.no_such_path", f"unknown operation; use one of {', '.join(FORMS)}", field="act"
             )
         wish = decode_json(await request.body(), form)
-        done = await trying(carry_out(wish, self._trade))
+        done = await translate_trade_errors(submit_operation(wish, self._trade))
         calls = [
             SubmittedAct(
                 transaction=each.transaction.hex(),
-                holding=show_id("holding", each.holding),
-                quarantine=show_id("quarantine", each.quarantine),
+                holding=format_id("holding", each.holding),
+                quarantine=format_id("quarantine", each.quarantine),
             )
             for each in done
         ]
@@ -138,11 +153,15 @@ class Products:
         asked = request.query_params
         pack = pack._replace(expiry=asked.get("exp"))
         is_guessed = asked.get("guessed") == "true"
-        facts = await trying(self._verdicts.facts(pack, is_guessed=is_guessed, in_hand=self._is_in_hand(request)))
-        answer = answer_to(facts)
+        facts = await translate_trade_errors(
+            self._verdicts.facts(pack, is_guessed=is_guessed, in_hand=self._is_in_hand(request))
+        )
+        answer = decide_verdict(facts)
         if "corrUUID" in asked:
             _refuse_message(answer)
-        shown = _with_answer(await trying(self._trade.verification.judge(pack, with_proof=proof)), answer)
+        shown = _with_answer(
+            await translate_trade_errors(self._trade.verification.judge(pack, with_proof=proof)), answer
+        )
         unit = next(iter(self._trade.serials.find(pack.gtin, pack.serial)), None)
         # Only the member that has the pack gets its holder and history. For other packs, neither the ledger nor this
         # node knows them. Attack: a patient or a competitor's staff asks every node, to learn who trades with whom.
@@ -151,7 +170,7 @@ class Products:
             if asked.get("history") == "true":
                 shown.history = await trio.to_thread.run_sync(self._trade.trace.of, unit)
         shown.height, shown.data = self._ledger.head.header.height, _gs1_data(answer)
-        shown.verification_timestamp = show_time_ms(self._wall_ms())
+        shown.verification_timestamp = format_time_ms(self._wall_ms())
         self._add_responder(shown, asked)
         return shown
 
@@ -165,8 +184,10 @@ class Products:
         """
         pack = self._pack(gtin, "0", lot)
         assert pack.lot is not None, "it was asked for"
-        asked = self._verdicts.question(is_guessed=guessed, in_hand=self._is_in_hand(request))
-        answer = answer_to(await trying(self._trade.verification.lot_facts(pack.gtin, pack.lot, exp, asked)))
+        asked = self._verdicts.request_facts(is_guessed=guessed, in_hand=self._is_in_hand(request))
+        answer = decide_verdict(
+            await translate_trade_errors(self._trade.verification.lot_facts(pack.gtin, pack.lot, exp, asked))
+        )
         shown = show_lot(self._ledger.state, lot_id(pack.gtin, pack.lot))
         return LotVerdict(
             gtin=pack.gtin,
@@ -191,8 +212,8 @@ class Products:
     @route("GET /checkConnectivity", reveals=Reveals.GOODS, people=authorization.anyone)
     async def check_connectivity(self, request: Request, gtin: InQuery) -> Gs1Responder:
         """Whether packs of this product can be verified here (GS1 Lightweight Messaging Standard)."""
-        if not is_made_here(self._ledger.state, self._pack(gtin, "0", None).gtin):
-            raise not_found("manufacturer of this product", "product.not_maker")
+        if not is_made_by_a_member(self._ledger.state, self._pack(gtin, "0", None).gtin):
+            raise not_found_error("manufacturer of this product", "product.not_maker")
         shown = Gs1Responder()
         self._add_responder(shown, request.query_params)
         return shown
@@ -206,12 +227,12 @@ class Products:
         If the scanner has changed it, the ledger helps to read it, and ``fault`` names the wrong scanner setting.
         Unless that is ``scan.separators``, verify the pack with ``guessed=true``.
         """
-        elements, fault = await trying(self._barcodes.read(text))
+        elements, fault = await translate_trade_errors(self._barcodes.read(text))
         shown = Barcode(
             gtin=elements.get("01"), serial=elements.get("21"), lot=elements.get("10"), expiry=elements.get("17")
         )
         if fault is not None:
-            shown.fault, shown.detail, shown.hint = fault, words_of(fault), hint_of(fault)
+            shown.fault, shown.detail, shown.hint = fault, message_for_code(fault), hint_for_code(fault)
         return shown
 
     def _pack(self, gtin: str, serial: str, lot: str | None) -> Pack:
@@ -228,7 +249,7 @@ class Products:
             unit = self._trade.stock.unit(self._pack(gtin, serial, None))
             return await trio.to_thread.run_sync(self._trade.trace.of, unit)
 
-        return PackHistory(gtin=gtin, serial=serial, history=await trying(found()))
+        return PackHistory(gtin=gtin, serial=serial, history=await translate_trade_errors(found()))
 
     @route(operations.STOCK.name, reveals=Reveals.GOODS)
     async def stock(self) -> StockList:
@@ -256,7 +277,7 @@ class Products:
                 added=added, corrected=len(changed) - added, unchanged=len(new) - len(changed), removed=len(removed)
             )
 
-        return await trying(trio.to_thread.run_sync(store))
+        return await translate_trade_errors(trio.to_thread.run_sync(store))
 
     @route(operations.SHIPMENTS.name, reveals=Reveals.GOODS)
     async def shipments(self) -> Shipments:
@@ -270,7 +291,7 @@ class Products:
     )
     async def trade_rights(self) -> ProductRights:
         """The members that make products, with their company prefixes, and the regulators."""
-        return show_rights(self._ledger.state)
+        return show_product_rights(self._ledger.state)
 
     @route(operations.LOT.name, reveals=Reveals.GOODS)
     async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
@@ -280,7 +301,7 @@ class Products:
         name = lot_id(pack.gtin, pack.lot)
         shown = show_lot(self._ledger.state, name)
         if shown is None:
-            raise not_found("lot", "product.no_lot")
+            raise not_found_error("lot", "product.no_lot")
         spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
         shown.holders, shown.here = spread.holders, spread.here
         shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
@@ -298,10 +319,10 @@ class Products:
     @route(operations.QUARANTINE.name, reveals=Reveals.GOODS)
     async def quarantine(self, quarantine: InPath) -> QuarantinedPacks:
         """Packs in quarantine: the reason, the time, and the decision."""
-        raw = typed(IdKind.QUARANTINE, quarantine, "quarantine")
+        raw = parse_id_param(IdKind.QUARANTINE, quarantine, "quarantine")
         shown = await trio.to_thread.run_sync(self._trade.cases.show, raw)
         if shown is None:
-            raise not_found("quarantine", "product.no_quarantine")
+            raise not_found_error("quarantine", "product.no_quarantine")
         return shown
 
 
@@ -315,18 +336,18 @@ def _is_insider(request: Request) -> bool:
 OptionalDid = Annotated[str | None, Query(alias="patient", max_length=64, description="the patient's DID")]
 
 
-class Implants:
+class ImplantRoutes:
     """The routes about implants. Implanting a device is one of the product operations."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._implants = services.trade.implants
 
-    @route(operations.IMPLANTS.name, reveals=Reveals.RECORDS, view=OWN_FILES)
+    @route(operations.IMPLANTS.name, reveals=Reveals.RECORDS, view=OWN_DATA)
     async def listed(self, patient: OptionalDid = None, recalled: bool = False) -> ImplantList:
         """The implants that this member follows. For a patient, it includes all DIDs that this member knows."""
-        named = None if patient is None else person(patient, "patient")
+        named = None if patient is None else parse_did_param(patient, "patient")
         return ImplantList(implants=await self._lines(named, recalled=recalled))
 
     @route(operations.FOLLOW_IMPLANTS.name, reveals=Reveals.RECORDS, body=JSON.of(ImplantSource))
@@ -336,15 +357,15 @@ class Implants:
         ``complete`` is false if that hospital did not say which devices it knows only by lot.
         """
         wish = decode_json(await request.body(), ImplantSource)
-        patient = person(wish.patient, "patient")
-        is_complete = await trying(self._implants.follow(patient, wish.hospital))
+        patient = parse_did_param(wish.patient, "patient")
+        is_complete = await translate_trade_errors(self._implants.import_from_hospital(patient, wish.hospital))
         return ImplantList(implants=await self._lines(patient), complete=is_complete)
 
     async def _lines(self, patient: bytes | None, *, recalled: bool = False) -> list[ImplantedDevice]:
         def found() -> list[ImplantedDevice]:
             if patient is None:
                 return self._implants.listed(recalled=recalled)
-            others = (each.other for each in links_of(self._services, patient))
+            others = (each.other for each in list_patient_links(self._services, patient))
             dids = dict.fromkeys([patient, *(other for other in others if other is not None)])
             return [line for did in dids for line in self._implants.listed(did, recalled=recalled)]
 
@@ -358,7 +379,7 @@ class Implants:
 _VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
 
 
-def _with_answer(shown: PackVerdict, answer: Answer) -> PackVerdict:
+def _with_answer(shown: PackVerdict, answer: ScanVerdict) -> PackVerdict:
     """Add the verification result to the ledger's verdict, which changes only if ``genuine`` would be wrong."""
     if shown.verdict == "genuine" and answer.colour != "green":
         shown.verdict, shown.reason = _VERDICTS.get(answer.code, answer.code), answer.code
@@ -366,7 +387,7 @@ def _with_answer(shown: PackVerdict, answer: Answer) -> PackVerdict:
     return shown
 
 
-def _gs1_data(answer: Answer) -> Gs1Verification:
+def _gs1_data(answer: ScanVerdict) -> Gs1Verification:
     """Return the field ``data`` of a verification message."""
     return Gs1Verification(
         verified=answer.failure is None,
@@ -375,14 +396,14 @@ def _gs1_data(answer: Answer) -> Gs1Verification:
     )
 
 
-def _refuse_message(answer: Answer) -> None:
+def _refuse_message(answer: ScanVerdict) -> None:
     """Refuse a verification message that this node cannot answer, since a partner takes "not verified" for a fake.
 
     Raises:
         ProblemError: no member makes the product (404), or this node may be out of date (503).
     """
     if answer.code == "not-covered":
-        raise not_found("manufacturer of this product", "product.not_maker")
+        raise not_found_error("manufacturer of this product", "product.not_maker")
     if answer.code == "cannot-say":
         code = "product.cannot_say"
-        raise ProblemError(503, code, words_of(code), hint=hint_of(code))
+        raise ProblemError(503, code, message_for_code(code), hint=hint_for_code(code))

@@ -9,29 +9,29 @@ from caretrace.operations import goods
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from node.hospital.supply_chain.lot_stock import Preference
-from node.hospital.supply_chain.operations import Agreement
+from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import is_placeholder, placeholders
+from node.hospital.supply_chain.serials import is_placeholder, placeholder_serials
 from node.hospital.supply_chain.stock import Pack, TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.servers.api.responses import person, typed
+from node.servers.api.responses import parse_did_param, parse_id_param
 
 ISSUED_MAX = 500
 MISPRINTS_SHOWN_MAX = 10
 
 
 @singledispatch
-async def carry_out(wish: goods.Form, _trade: SupplyChain) -> list[Submission]:
+async def submit_operation(wish: goods.Form, _trade: SupplyChain) -> list[Submission]:
     """Submit the transactions of a supply chain operation."""
     raise TypeError(f"{type(wish).__name__} is only a part of an operation")
 
 
-@carry_out.register
+@submit_operation.register
 async def _commission(wish: goods.Commission, trade: SupplyChain) -> list[Submission]:
     if wish.lot is None:
         raise TradeError("request.invalid", "name the lot of the packs", "lot")
     if wish.quantity is not None:
-        return [await trade.desk.commission(*_counted_lot(wish), wish.expiry_s, placeholders(wish.quantity))]
+        return [await trade.desk.commission(*_counted_lot(wish), wish.expiry_s, placeholder_serials(wish.quantity))]
     serials = [pack.serial for pack in _numbered(wish)]
     if any(map(is_placeholder, serials)):
         raise TradeError(
@@ -40,12 +40,12 @@ async def _commission(wish: goods.Commission, trade: SupplyChain) -> list[Submis
     return [await trade.desk.commission(gs1.gtin(wish.gtin), gs1.lot(wish.lot), wish.expiry_s, serials)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _packing(wish: goods.Packing, trade: SupplyChain) -> list[Submission]:
     return await trade.contents.put_in(_all_packs(wish, trade), _labels(wish), gs1.sscc(wish.sscc))
 
 
-@carry_out.register
+@submit_operation.register
 async def _unpack(wish: goods.Unpack, trade: SupplyChain) -> list[Submission]:
     labels, sscc = _labels(wish), gs1.sscc(wish.sscc)
     if wish.packs or labels:
@@ -54,15 +54,15 @@ async def _unpack(wish: goods.Unpack, trade: SupplyChain) -> list[Submission]:
     return [await trade.desk.unpack(sscc)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _ship(wish: goods.Ship, trade: SupplyChain) -> list[Submission]:
-    agreed = Agreement(tuple(wish.documents), wish.price, wish.until_s)
+    agreed = ShippingAgreement(tuple(wish.documents), wish.price, wish.until_s)
     return [await trade.desk.ship(_all_packs(wish, trade), _labels(wish), wish.to, agreed)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _receive(wish: goods.Receive, trade: SupplyChain) -> list[Submission]:
-    shipment = typed(IdKind.HOLDING, wish.shipment, "shipment")
+    shipment = parse_id_param(IdKind.HOLDING, wish.shipment, "shipment")
     packs, labels = _all_packs(wish, trade, shipment), _labels(wish)
     if not packs and not labels:
         return [await trade.desk.receive(shipment, accept=wish.accept)]
@@ -73,52 +73,54 @@ async def _receive(wish: goods.Receive, trade: SupplyChain) -> list[Submission]:
     return await trade.answers.receive(shipment, trade.answers.inside(shipment, packs, labels))
 
 
-@carry_out.register
+@submit_operation.register
 async def _cancel(wish: goods.Cancel, trade: SupplyChain) -> list[Submission]:
-    shipment = typed(IdKind.HOLDING, wish.shipment, "shipment")
+    shipment = parse_id_param(IdKind.HOLDING, wish.shipment, "shipment")
     goods = trade.answers.inside(shipment, _all_packs(wish, trade, shipment), _labels(wish))
     return await trade.answers.cancel(shipment, goods)
 
 
-@carry_out.register
+@submit_operation.register
 async def _loss(wish: goods.Loss, trade: SupplyChain) -> list[Submission]:
-    return await trade.answers.report_loss(typed(IdKind.HOLDING, wish.shipment, "shipment"))
+    return await trade.answers.report_loss(parse_id_param(IdKind.HOLDING, wish.shipment, "shipment"))
 
 
-@carry_out.register
+@submit_operation.register
 async def _dispense(wish: goods.Dispense, trade: SupplyChain) -> list[Submission]:
-    return [await trade.counter.dispense(_from_stock(wish, trade), person(wish.patient, "patient"))]
+    return [await trade.counter.dispense(_from_stock(wish, trade), parse_did_param(wish.patient, "patient"))]
 
 
-@carry_out.register
+@submit_operation.register
 async def _issue(wish: goods.Issue, trade: SupplyChain) -> list[Submission]:
     if (wish.quantity or len(wish.serials)) > ISSUED_MAX:
         raise TradeError("request.invalid", f"a ward gets at most {ISSUED_MAX} packs at once", "serials")
-    packs = trade.lot_stock.to_give(*_counted_lot(wish), wish.quantity) if wish.quantity else _numbered(wish)
+    packs = (
+        trade.lot_stock.choose_for_dispensing(*_counted_lot(wish), wish.quantity) if wish.quantity else _numbered(wish)
+    )
     return await trade.counter.issue(packs, wish.ward)
 
 
-@carry_out.register
+@submit_operation.register
 async def _implant(wish: goods.Implant, trade: SupplyChain) -> list[Submission]:
-    patient = person(wish.patient, "patient")
+    patient = parse_did_param(wish.patient, "patient")
     if wish.serial is None and wish.serial_unknown and trade.lot_stock.has_serials(*_lot_of_pack(wish)):
-        trade.implants.note_by_lot(*_lot_of_pack(wish), wish.expiry, patient)
+        trade.implants.record_by_lot(*_lot_of_pack(wish), wish.expiry, patient)
         return []
     return [await trade.implants.implant(_from_stock(wish, trade), patient)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _take_back(wish: goods.TakeBack, trade: SupplyChain) -> list[Submission]:
     if wish.serial is not None or wish.patient is None:
         return [await trade.counter.take_back(_one_pack(wish))]
-    patient = person(wish.patient, "patient")
+    patient = parse_did_param(wish.patient, "patient")
     if trade.implants.remove_by_lot(*_lot_of_pack(wish), patient):
         return []
     pack = _one_pack(wish, lambda gtin, lot: trade.lot_stock.given_to(gtin, lot, patient)[0])
     return [await trade.counter.take_back(pack)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _undo(wish: goods.Undo, trade: SupplyChain) -> list[Submission]:
     if len({wish.patient, wish.ward} - {None}) > (wish.quantity is not None):
         raise TradeError("request.invalid", "name a patient or a ward, and only with a quantity", "quantity")
@@ -126,7 +128,7 @@ async def _undo(wish: goods.Undo, trade: SupplyChain) -> list[Submission]:
         return await trade.mistakes.undo(_numbered(wish))
     lot = _counted_lot(wish)
     if wish.patient is not None:
-        recipient = person(wish.patient, "patient")
+        recipient = parse_did_param(wish.patient, "patient")
         if wish.quantity == 1 and trade.implants.remove_by_lot(*lot, recipient):
             return []
     elif wish.ward is not None:
@@ -136,48 +138,48 @@ async def _undo(wish: goods.Undo, trade: SupplyChain) -> list[Submission]:
     return await trade.mistakes.undo(trade.lot_stock.given_to(*lot, recipient, wish.quantity))
 
 
-@carry_out.register
+@submit_operation.register
 async def _uncommission(wish: goods.Uncommission, trade: SupplyChain) -> list[Submission]:
     return [await trade.mistakes.uncommission(_one_pack(wish, trade.lot_stock.commissioned_last))]
 
 
-@carry_out.register
+@submit_operation.register
 async def _correct_lot(wish: goods.CorrectLot, trade: SupplyChain) -> list[Submission]:
     pack = _one_pack(wish, trade.lot_stock.commissioned_last)
     return [await trade.lots.correct(pack, gs1.lot(wish.new_lot), wish.new_expiry_s)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _derive(wish: goods.Derive, trade: SupplyChain) -> list[Submission]:
     return await trade.lots.derive(_lot_name(wish), [_lot_name(source) for source in wish.sources])
 
 
-@carry_out.register
+@submit_operation.register
 async def _scan(wish: goods.Scan, trade: SupplyChain) -> list[Submission]:
     return [await trade.counter.scan(_one_pack(wish))]
 
 
-@carry_out.register
+@submit_operation.register
 async def _decommission(wish: goods.Decommission, trade: SupplyChain) -> list[Submission]:
     return await trade.counter.decommission(_each_pack(wish, trade, "quarantined first"), wish.ending)
 
 
-@carry_out.register
+@submit_operation.register
 async def _quarantine(wish: goods.Quarantine, trade: SupplyChain) -> list[Submission]:
     return await _without_misprints(
         trade,
         _each_pack(wish, trade, "usable only"),
-        lambda packs: trade.counter.put_aside(packs, wish.reason),
+        lambda packs: trade.counter.quarantine(packs, wish.reason),
         "in quarantine",
     )
 
 
-@carry_out.register
+@submit_operation.register
 async def _resolve(wish: goods.Resolve, trade: SupplyChain) -> list[Submission]:
-    return [await trade.counter.resolve(typed(IdKind.QUARANTINE, wish.quarantine, "quarantine"), wish.finding)]
+    return [await trade.counter.resolve(parse_id_param(IdKind.QUARANTINE, wish.quarantine, "quarantine"), wish.finding)]
 
 
-@carry_out.register
+@submit_operation.register
 async def _recall(wish: goods.Recall, trade: SupplyChain) -> list[Submission]:
     gtin, lot = gs1.gtin(wish.gtin), gs1.lot(wish.lot)
     packs = [Pack(gtin, gs1.serial(serial), lot) for serial in wish.serials]
@@ -245,7 +247,7 @@ def _one_pack(wish: goods.Single, of_lot: Callable[[str, str], Pack] | None = No
 
 def _from_stock(wish: goods.Single, trade: SupplyChain) -> Pack:
     """Return the pack, or any usable one of its lot if these have no serial numbers."""
-    return _one_pack(wish, lambda gtin, lot: trade.lot_stock.to_give(gtin, lot, 1)[0])
+    return _one_pack(wish, lambda gtin, lot: trade.lot_stock.choose_for_dispensing(gtin, lot, 1)[0])
 
 
 def _lot_name(wish: goods.Lot) -> tuple[str, str]:

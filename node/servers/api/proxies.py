@@ -10,7 +10,7 @@ from node.servers.api.responses import ProblemError
 _FOR_ANYBODY = ("/livez", "/readyz")
 
 
-class BehindProxies:
+class TrustedProxyMiddleware:
     """ASGI middleware that refuses all other addresses, except for health checks.
 
     The request's ``client`` becomes the address that the proxy states in ``X-Forwarded-For``.

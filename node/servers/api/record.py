@@ -22,19 +22,24 @@ from caretrace.protocol.codec import Bytes32, Bytes64
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.relevance import Relevance
 from node.formats.fhir.search import FILED_BY
-from node.hospital.ehr.gap_messages import FRESH_KINDS, Question
-from node.hospital.ehr.unserved import gaps_of_unserved
-from node.hospital.records.delayed_release import ReleaseError
+from node.hospital.ehr.gap_messages import FRESH_KINDS, CoverageQuery
+from node.hospital.ehr.unserved import gaps_of_departed_members
+from node.hospital.records.delayed_release import DelayedReleaseError
 from node.hospital.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
-from node.hospital.services import Services, made_by, mark_own
+from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
 from node.ledger.views.record import show_record
-from node.ledger.views.rendering import LIST_LENGTH_MAX, chain
+from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
 from node.servers.api import authorization
-from node.servers.api.authorization import asker, is_patients, not_yours, seen_records
-from node.servers.api.delegates import is_hidden, limited_caller, withheld
-from node.servers.api.people import links_of
+from node.servers.api.authorization import (
+    caller_acts_for_patient,
+    caller_did,
+    not_yours_error,
+    record_visibility_filter,
+)
+from node.servers.api.delegates import is_record_hidden, limited_caller, withheld_error
+from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     Limit,
     PatientDid,
@@ -42,10 +47,10 @@ from node.servers.api.responses import (
     RecordId,
     Refusal,
     TypedId,
-    hint_of,
-    not_found,
-    person,
-    typed,
+    hint_for_code,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
 )
 from node.servers.api.routes import PACKED, Reveals, route
 
@@ -57,7 +62,7 @@ Pass = Annotated[str, Query(alias="pass", max_length=512, description="shows tha
 _decode_release = msgspec.msgpack.Decoder(tuple[Bytes32, Bytes64]).decode
 
 
-def _filed_again(record: str) -> Response:
+def _redirect_to_new_id(record: str) -> Response:
     """Redirect from the id that a record had when it was accepted to the one that it has now."""
     detail = f"its registration had expired, and the record is now {record}"
     response = ProblemError(308, "record.not_found", detail, hint="use this id", facts={"record": record}).response()
@@ -65,10 +70,10 @@ def _filed_again(record: str) -> Response:
     return response
 
 
-class Records:
+class RecordRoutes:
     """The routes that show what the ledger knows of records, and by which a clinician releases one to its patient."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -92,27 +97,27 @@ class Records:
         The patient's own request makes hospitals synchronise the chart from their EHRs; in full with ``export``.
         Only a record's newest version names more than 64 ``versions``.
         """
-        did = person(patient, "patient")
-        is_own = is_patients(request, did)
+        did = parse_did_param(patient, "patient")
+        is_own = caller_acts_for_patient(request, did)
         is_for_patient = is_own or self._has_pass(request, did, signed_pass)
-        others = [link.other for link in links_of(self._services, did) if link.other] if linked else []
+        others = [link.other for link in list_patient_links(self._services, did) if link.other] if linked else []
         patients = list(dict.fromkeys([did, *others]))
-        question = Question(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
+        question = CoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
         files = [await self._services.gaps.find(each, question) for each in (() if before else patients)]
         gaps, is_seen = [gap for each in files for gap in each.gaps], _seen_by(request, self._services, did)
         for each in () if before else patients:
-            gaps += await gaps_of_unserved(self._ledger.state, each, is_seen)
+            gaps += await gaps_of_departed_members(self._ledger.state, each, is_seen)
         found = await _page_of_records(self._services, patients, is_seen, before, RECORDS_MAX if overview else limit)
         found.incomplete = gaps or UNSET
         found.ehr_copies = [copy for each in files for copy in each.ehr_copies] or UNSET
-        await mark_own(self._services, found.records)
+        await add_custodian_fields(self._services, found.records)
         if not is_for_patient:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
-            await self._services.listings.note(did, asker(request))
+            await self._services.listings.log_listing(did, caller_did(request))
         if not overview:
             found.withheld = bool(await limited_caller(request, self._services, did)) or UNSET
             return found
-        reader = None if is_own else asker(request)
+        reader = None if is_own else caller_did(request)
         shown = await _show_overview(self._services, did, reader, found.records, overview)
         shown.newest = found.records[0].record if found.records else UNSET
         shown.incomplete, shown.ehr_copies = found.incomplete, found.ehr_copies
@@ -121,23 +126,23 @@ class Records:
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:
         """Tell whether the patient or a delegate asks on the node's socket, where requests have no signature."""
         logs, member = self._services.patient_logs, self._services.custodian.member
-        return bool(signed_pass) and asker(request) is None and logs.patient_of(signed_pass, member) == patient
+        return bool(signed_pass) and caller_did(request) is None and logs.patient_of(signed_pass, member) == patient
 
     @route(operations.RECORD.name, reveals=Reveals.RECORDS, people=authorization.readers_of_record)
     async def record(self, request: Request, record: TypedId) -> Record | Refusal:
         """The ledger's data about a record; practitioners only get it if this member would let them read the record."""
-        raw = typed(IdKind.RECORD, record, "record")
+        raw = parse_id_param(IdKind.RECORD, record, "record")
         shown = show_record(self._ledger.state, raw)
         if shown is None:
             if (current := await self._services.deposits.current_id(raw)) == raw:
-                raise not_found("record", "record.not_found")
-            return _filed_again(IdKind.RECORD.id(current))
-        if not await seen_records(request, person(shown.patient, "patient"), self._services)(raw):
-            raise not_yours()
-        if await is_hidden(request, self._services, raw):
-            raise withheld()
-        await mark_own(self._services, [shown])
-        shown.transaction = await made_by(self._services, raw, shown.height)
+                raise not_found_error("record", "record.not_found")
+            return _redirect_to_new_id(IdKind.RECORD.id(current))
+        if not await record_visibility_filter(request, parse_did_param(shown.patient, "patient"), self._services)(raw):
+            raise not_yours_error()
+        if await is_record_hidden(request, self._services, raw):
+            raise withheld_error()
+        await add_custodian_fields(self._services, [shown])
+        shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
         return shown
 
     @route(operations.RELEASE_RECORD.name, reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=PACKED)
@@ -146,27 +151,33 @@ class Records:
         try:
             signing_key, signature = _decode_release(await request.body())
         except msgspec.DecodeError as error:
-            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
         try:
-            await self._services.waiting.release(typed(IdKind.RECORD, record, "record"), signing_key, signature)
-        except ReleaseError as error:
+            await self._services.waiting.release(
+                parse_id_param(IdKind.RECORD, record, "record"), signing_key, signature
+            )
+        except DelayedReleaseError as error:
             status = {"release.not_waiting": 404, "tx.not_committed": 504}.get(error.code, 403)
-            raise ProblemError(status, error.code, str(error), hint=hint_of(error.code)) from None
+            raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         return RecordRelease(record=record, released=True)
 
 
-def _seen_by(request: Request, services: Services, patient: bytes) -> Callable[[bytes], Awaitable[bool]]:
+def _seen_by(request: Request, services: NodeServices, patient: bytes) -> Callable[[bytes], Awaitable[bool]]:
     """Return a function that tells whether a record is in the caller's list of a patient's records."""
-    is_permitted = seen_records(request, patient, services)
+    is_permitted = record_visibility_filter(request, patient, services)
 
     async def is_seen(record: bytes) -> bool:
-        return await is_permitted(record) and not await is_hidden(request, services, record, patient)
+        return await is_permitted(record) and not await is_record_hidden(request, services, record, patient)
 
     return is_seen
 
 
 async def _page_of_records(
-    services: Services, patients: Sequence[bytes], is_seen: Callable[[bytes], Awaitable[bool]], before: str, limit: int
+    services: NodeServices,
+    patients: Sequence[bytes],
+    is_seen: Callable[[bytes], Awaitable[bool]],
+    before: str,
+    limit: int,
 ) -> RecordPage:
     """Return a page of the records of one patient, who may have several DIDs: at most ``limit`` of each, newest first.
 
@@ -178,15 +189,15 @@ async def _page_of_records(
     state, shown, goes_on = services.ledger.state, [], False
     last: dict[bytes, bytes] = {}
     for text in before.split(",") if before else ():
-        raw = typed(IdKind.RECORD, text, "before")
+        raw = parse_id_param(IdKind.RECORD, text, "before")
         entry = RECORDS.get(state, raw)
         if entry is None or entry.patient not in patients or not await is_seen(raw):
-            raise not_found("record", "record.not_found")
+            raise not_found_error("record", "record.not_found")
         last[entry.patient] = raw
     for patient in patients:
         person, told = PEOPLE.get(state, patient), 0
         newest = person.newest_record if isinstance(person, Patient) else None
-        for record, _ in chain(newest, partial(RECORDS.get, state), RECORDS_MAX, last.get(patient)):
+        for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX, last.get(patient)):
             # Checking many consents takes time, and consensus runs in the same loop.
             await trio.lowlevel.checkpoint()
             if not await is_seen(record):
@@ -221,7 +232,7 @@ _UNDATED = 10_000
 
 
 async def _show_overview(
-    services: Services, patient: bytes, reader: bytes | None, records: Sequence[Record], listed: str
+    services: NodeServices, patient: bytes, reader: bytes | None, records: Sequence[Record], listed: str
 ) -> RecordOverview:
     """Count a patient's current records by category. They are given as in a list, the newest first.
 
@@ -267,7 +278,7 @@ async def _show_overview(
 
 
 async def _relevances(
-    services: Services, patient: bytes, reader: bytes, kinds: Mapping[str, Sequence[Record]]
+    services: NodeServices, patient: bytes, reader: bytes, kinds: Mapping[str, Sequence[Record]]
 ) -> dict[str, Relevance]:
     """Ask the custodians for paperwork and lasting facts among the newest ``FOUND_MAX`` records of each category."""
     crowded = [kind for kind in _WITH_LASTING if len(kinds.get(kind, [])) > SUMMARY_COUNTS[kind]]
@@ -305,7 +316,9 @@ def _year(record: Record) -> int:
     return (record.years[-1] if record.years else None) or record.year or _UNDATED
 
 
-async def _sort_by_date(services: Services, patient: bytes, reader: bytes, category: str, same: list[Record]) -> None:
+async def _sort_by_date(
+    services: NodeServices, patient: bytes, reader: bytes, category: str, same: list[Record]
+) -> None:
     """Sort a category's records, which are in order by year, so that a summary gets the newest."""
     kind, most = _SORTED_TYPES[category], SUMMARY_COUNTS[category]
     since = _year(same[most - 1])

@@ -10,29 +10,37 @@ from caretrace.keys.encryption import Words, find_words
 from caretrace.operations import record as operations
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import decode_transaction
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import list_corrections, show_correction
 from node.ledger.views.rendering import PAGE_LENGTH_MAX
 from node.servers.api import authorization
-from node.servers.api.delegates import is_hidden, withheld
-from node.servers.api.responses import BeforeNumber, QueryDid, RecordId, ShortLimit, not_found, person, typed
+from node.servers.api.delegates import is_record_hidden, withheld_error
+from node.servers.api.responses import (
+    BeforeNumber,
+    QueryDid,
+    RecordId,
+    ShortLimit,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+)
 from node.servers.api.routes import Reveals, route
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 
 Open = Annotated[bool, Query(alias="open", description="only those without an answer")]
 
 
-class Corrections:
+class CorrectionRoutes:
     """The routes about corrections that patients ask for, and the hospitals' answers. They only read."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._custodian = services.custodian
 
-    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=authorization.patient_or_readers)
+    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=authorization.patient_or_read_delegates)
     async def corrections(
         self,
         request: Request,
@@ -46,22 +54,24 @@ class Corrections:
         Without a patient: the requests to this node's member.
         """
         state = self._ledger.state
-        subject = person(patient, "patient") if patient else self._organisation(self._custodian.member)
+        subject = parse_did_param(patient, "patient") if patient else self._organisation(self._custodian.member)
         listed, following = list_corrections(state, subject, before=before, limit=limit, is_open=is_open)
         listed = [
-            each for each in listed if not await is_hidden(request, self._services, IdKind.RECORD.parse(each.record))
+            each
+            for each in listed
+            if not await is_record_hidden(request, self._services, IdKind.RECORD.parse(each.record))
         ]
         return CorrectionPage(corrections=[self._with_reasons(each) for each in listed], next=following)
 
     @route(operations.CORRECTION.name, reveals=Reveals.RECORDS, people=authorization.patient_of_record)
     async def correction(self, request: Request, record: RecordId) -> Correction:
         """What a patient wants corrected in a record, and what the hospital has answered."""
-        raw = typed(IdKind.RECORD, record, "record")
-        if await is_hidden(request, self._services, raw):
-            raise withheld()
+        raw = parse_id_param(IdKind.RECORD, record, "record")
+        if await is_record_hidden(request, self._services, raw):
+            raise withheld_error()
         shown = show_correction(self._ledger.state, raw)
         if shown is None:
-            raise not_found("request for a correction", "correction.not_found")
+            raise not_found_error("request for a correction", "correction.not_found")
         return self._with_reasons(shown)
 
     def _organisation(self, member: str) -> bytes:
@@ -81,7 +91,7 @@ class Corrections:
             return None
         try:
             place = self._ledger.locate(bytes.fromhex(transaction))
-        except HistoryError:
+        except HistoryIncompleteError:
             return None  # Its block is not stored here. The request is still in the state.
         assert place is not None, "every state entry comes from a transaction"
         height, index = place

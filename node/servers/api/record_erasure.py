@@ -15,15 +15,22 @@ from caretrace.protocol.record import forget_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.threads import in_thread
 from node.hospital.records.copies import CopyError
-from node.hospital.services import Services
-from node.ledger.contracts.entries import PEOPLE, RECORDS, present_name
+from node.hospital.services import NodeServices
+from node.ledger.contracts.entries import PEOPLE, RECORDS, current_member_name
 from node.ledger.views.record import list_erasures, show_erasure
-from node.ledger.views.trail import audit, show_removal
+from node.ledger.views.trail import audit_trail, show_member_removal
 from node.servers.api import authorization
-from node.servers.api.delegates import excluded_caller, is_hidden, withheld
-from node.servers.api.responses import ProblemError, RecordId, hint_of, not_found, person, typed
+from node.servers.api.delegates import excluded_caller, is_record_hidden, withheld_error
+from node.servers.api.responses import (
+    ProblemError,
+    RecordId,
+    hint_for_code,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+)
 from node.servers.api.routes import PACKED, Reveals, route
-from node.servers.api.trail import named, take_turns
+from node.servers.api.trail import add_actor_names, yield_periodically
 
 log = logging.getLogger("caretrace.custody")
 
@@ -35,10 +42,10 @@ From = Annotated[int, Query(alias="from", ge=0, le=1 << 62, description="`next` 
 _decode_signature = msgspec.msgpack.Decoder(Bytes64).decode
 
 
-class Holders:
+class CopyAndErasureRoutes:
     """The routes about copies and erasure."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -51,17 +58,17 @@ class Holders:
 
         The body is the patient's signature, as MessagePack bytes.
         """
-        raw, known = typed(IdKind.RECORD, record, "record"), self._services.known
+        raw, known = parse_id_param(IdKind.RECORD, record, "record"), self._services.known
         entry = RECORDS.get(self._ledger.state, raw)
         patient = PEOPLE.get(self._ledger.state, entry.patient) if entry else None
         if entry is None or patient is None:
-            raise not_found("record", "record.not_found")
+            raise not_found_error("record", "record.not_found")
         try:
             signature = _decode_signature(await request.body())
             verify_signature(patient.signing_key, forget_preimage(self._services.custodian.chain_id, raw), signature)
         except (msgspec.DecodeError, SignatureError):
             raise ProblemError(403, "http.not_yours", "the patient has not signed this request") from None
-        if (custodian := present_name(entry.custodian, self._ledger.state)) != self._member:
+        if (custodian := current_member_name(entry.custodian, self._ledger.state)) != self._member:
             detail = f"only {custodian} has digests of this record; send the request to its node"
             raise ProblemError(409, "access.not_custodian", detail)
         if not known.is_erased(raw):
@@ -79,10 +86,12 @@ class Holders:
         fetched.
         """
         try:
-            size_bytes, come_bytes = await self._copies.fetch(typed(IdKind.RECORD, record, "record"), anew=anew)
+            size_bytes, come_bytes = await self._copies.fetch(
+                parse_id_param(IdKind.RECORD, record, "record"), anew=anew
+            )
         except CopyError as error:
             status = 503 if error.code == "custodian.unreachable" else 403
-            raise ProblemError(status, error.code, str(error), hint=hint_of(error.code)) from None
+            raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         return CopyProgress(record=record, member=self._member, bytes=size_bytes, fetched=come_bytes)
 
     @route(operations.ERASURES.name, reveals=Reveals.RECORDS)
@@ -98,21 +107,21 @@ class Holders:
     @route(operations.ERASURE.name, reveals=Reveals.RECORDS, people=authorization.patient_of_record)
     async def erasure(self, request: Request, record: RecordId) -> Erasure:
         """Each holder's answer to an erasure, the missing answers, and the people who had read the record."""
-        raw = typed(IdKind.RECORD, record, "record")
+        raw = parse_id_param(IdKind.RECORD, record, "record")
         shown = show_erasure(self._ledger.state, raw)
         if shown is None:
-            raise not_found("record", "record.not_found")
-        if await is_hidden(request, self._services, raw):
-            raise withheld()
-        is_excluded = excluded_caller(request, self._services, person(shown.patient, "patient"))
+            raise not_found_error("record", "record.not_found")
+        if await is_record_hidden(request, self._services, raw):
+            raise withheld_error()
+        is_excluded = excluded_caller(request, self._services, parse_did_param(shown.patient, "patient"))
         height, readers = self._ledger.head.header.height, []
         for holder in shown.holders:
             is_gone = holder.member in shown.never_answered
-            holder.removed = show_removal(self._ledger, holder.member, height) if is_gone else None
-        for number, line in enumerate(audit(self._ledger, raw, height)):
-            await take_turns(number)
+            holder.removed = show_member_removal(self._ledger, holder.member, height) if is_gone else None
+        for number, line in enumerate(audit_trail(self._ledger, raw, height)):
+            await yield_periodically(number)
             if line.action == "read" and line.served and not (is_excluded and line.study):
-                readers.append(_show_reader(named(self._services, line, line.actor, line.member)))
+                readers.append(_show_reader(add_actor_names(self._services, line, line.actor, line.member)))
         shown.readers, shown.height = readers, height
         return shown
 

@@ -17,40 +17,46 @@ from caretrace.answers.record import FiledRecord, FiledRecords
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES, category_of
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.identity_keys import NO_FACTS, Facts
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS, IdentityKeys
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
-from node.hospital.member.custodian import outcome_of
+from node.hospital.member.custodian import wait_for_outcome
 from node.hospital.member.threads import in_thread
-from node.hospital.records.filing import Filing, note_loosening
-from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
-from node.hospital.records.ingest_request import Entry, FilingResult, Wishes
+from node.hospital.records.ingest import IngestService, log_reclassification
+from node.hospital.records.ingest_planner import (
+    DeliveredContent,
+    DeliveryError,
+    IngestError,
+    IngestErrorKind,
+    pair_resources_with_records,
+)
+from node.hospital.records.ingest_request import IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.labels import LabelError, LabelKeyError
-from node.hospital.records.record_identity import How, Pairing
-from node.hospital.records.uploads import About, DepositError
-from node.hospital.services import Services
+from node.hospital.records.record_identity import DeliveryOptions, Pairing
+from node.hospital.records.uploads import RecordMetadata, UploadError
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
-from node.ledger.execution.includable import Rejection
-from node.ledger.views.rendering import show_id
-from node.servers.api.ledger import BULK_MIN, Wait, all_refused
+from node.ledger.execution.includable import TransactionRejection
+from node.ledger.views.rendering import format_id
+from node.servers.api.ledger import BULK_MIN, Wait, rejection_to_problem
 from node.servers.api.responses import (
     BY_CONTENT,
     RETRY_AFTER_S,
     STATED_BYTES_MAX,
+    JsonResponse,
     PatientDid,
     ProblemError,
-    Reply,
-    StatedRecord,
-    StatedRecords,
-    hint_of,
-    not_found,
-    patient_stamp,
-    person,
-    reply,
-    typed,
+    RecordUpload,
+    RecordUploads,
+    hint_for_code,
+    json_response,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+    patient_cache_stamp,
 )
-from node.servers.api.routes import BINARY, ONE_RECORD, OWN_FILES, PACKED, Reveals, Scopes, route
+from node.servers.api.routes import BINARY, ONE_RECORD, OWN_DATA, PACKED, Reveals, SmartScopes, route
 
 T = TypeVar("T")
 
@@ -105,20 +111,20 @@ class Pairings(msgspec.Struct):
     pairings: Sequence[Pairing]
 
 
-class NewRecords:
+class IngestRoutes:
     """The routes that add records."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._deposits = trio.CapacityLimiter(DEPOSITS_MAX)
-        self._filing = Filing(services.filing)
+        self._filing = IngestService(services.filing)
 
     @route(
         operations.FILE_RECORDS.name,
         reveals=Reveals.RECORDS,
-        programs=Scopes("cu", "record"),
-        view=OWN_FILES,
+        programs=SmartScopes("cu", "record"),
+        view=OWN_DATA,
         body=BINARY.up_to(ONE_RECORD),
         status=202,
         other_statuses=[200],
@@ -152,7 +158,7 @@ class NewRecords:
         number: NamedBy = (),
         stamp: Stamp = "",
         wait: Wait = 0,
-    ) -> Reply[FiledRecord] | Reply[FiledRecords]:
+    ) -> JsonResponse[FiledRecord] | JsonResponse[FiledRecords]:
         """Store the body in this member's vault, and register it as a record of the patient.
 
         With ``amends``, it corrects that record, and keeps its patient, labels, categories and days. With ``once``, the
@@ -168,7 +174,7 @@ class NewRecords:
         """
         system, wishes = (
             _system(request, system),
-            self._wishes(request, Wishes(go_on, dry_run, again, basis, by, number)),
+            self._wishes(request, IngestOptions(go_on, dry_run, again, basis, by, number)),
         )
         patient = await self._stamped(stamp, number) if stamp else patient
         if several:
@@ -177,47 +183,49 @@ class NewRecords:
             raise ProblemError(400, "request.invalid", "dry_run and go_on require several", field="several")
         about = replace(self._about(patient, category, sensitivity, _read_days(day), amends), guessed=guessed)
         about = _loosened(request, about, not_about) if amends else about
-        said = StatedRecord(content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put)
+        said = RecordUpload(content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put)
         said = msgspec.structs.replace(said, target=target, record=record, new=new, if_version=if_version)
         once = once or unless_named or category == BY_CONTENT or bool(put or record or if_version)
         filed = await self._take(request, _entry(said, about, system), wishes, once=once)
-        note_loosening(by, amends, about.not_about, about.overrides)
+        log_reclassification(by, amends, about.not_about, about.overrides)
         return ingest_response(filed, await self._status(filed, wait))
 
     async def _stamped(self, stamp: str, named_by: Sequence[str]) -> str:
-        """Return the DID in a ``patient_stamp`` that is still right."""
+        """Return the DID in a ``patient_cache_stamp`` that is still right."""
         did, numbers = stamp.partition("/")[0], self._services.patient_numbers
-        known = await numbers.find_patient(did=person(did, "patient"))
-        is_same = known is not None and stamp == patient_stamp(did, known.id, known.numbers)
+        known = await numbers.find_patient(did=parse_did_param(did, "patient"))
+        is_same = known is not None and stamp == patient_cache_stamp(did, known.id, known.numbers)
         if not is_same or not all(map(numbers.may_identify, named_by)):
             detail, hint = "the patient's MRNs have changed", "look the patient up again"
             raise ProblemError(412, "patient.unknown", detail, field="patient", hint=hint)
         return did
 
     async def _add_several(
-        self, request: Request, patient: str, system: str, wishes: Wishes, wait_s: float
-    ) -> Reply[FiledRecords]:
+        self, request: Request, patient: str, system: str, wishes: IngestOptions, wait_s: float
+    ) -> JsonResponse[FiledRecords]:
         if wait_s:
             raise ProblemError(400, "request.invalid", "wait cannot be combined with several", field="wait")
-        stated: list[StatedRecord] = await _read_msgpack(request, StatedRecords, STATED_BYTES_MAX)
+        stated: list[RecordUpload] = await _read_msgpack(request, RecordUploads, STATED_BYTES_MAX)
         if len(stated) >= BULK_MIN and not wishes.is_dry and (busy := self._services.refusal_of_bulk(())):
-            raise all_refused(busy)
+            raise rejection_to_problem(busy)
         entries = [_entry(each, self._stated(patient, each), system) for each in stated]
-        with custody_problems():
+        with translate_custody_errors():
             async with self._deposits:
-                made = await self._filing.deliver(entries, wishes)
-        return _filed_together_reply(made)
+                made = await self._filing.ingest(entries, wishes)
+        return _batch_ingest_response(made)
 
-    async def _status(self, filed: FilingResult, wait_s: float) -> str:
+    async def _status(self, filed: IngestResult, wait_s: float) -> str:
         """Wait for the transaction of a record, and return its outcome; empty if there is none by then."""
         transaction = filed.deposited.transaction if filed.deposited and wait_s else None
-        outcome = transaction and await outcome_of(self._services.ledger, self._services.commits, transaction, wait_s)
+        outcome = transaction and await wait_for_outcome(
+            self._services.ledger, self._services.commits, transaction, wait_s
+        )
         return outcome.code if outcome else ""
 
     @route(
         operations.PAIR_RECORDS.name,
         reveals=Reveals.RECORDS,
-        programs=Scopes("cu", "record"),
+        programs=SmartScopes("cu", "record"),
         body=PACKED.up_to(PAIRINGS_BYTES_MAX),
     )
     async def pair(self, request: Request, patient: PatientDid, system: System = "") -> Pairings:
@@ -226,23 +234,27 @@ class NewRecords:
         The body is a MessagePack array with the facts of each resource (``node.formats.analysis.identity_keys``). The
         response has the ``pairing`` for each of them.
         """
-        file, system = await _read_msgpack(request, list[Facts], PAIRINGS_BYTES_MAX), _system(request, system)
+        file, system = await _read_msgpack(request, list[IdentityKeys], PAIRINGS_BYTES_MAX), _system(request, system)
         file = [
             msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system)) for each in file
         ]
-        return Pairings(pairings=await in_thread(pair_file, self._services.known, person(patient, "patient"), file))
+        return Pairings(
+            pairings=await in_thread(
+                pair_resources_with_records, self._services.known, parse_did_param(patient, "patient"), file
+            )
+        )
 
-    async def _take(self, request: Request, entry: Entry, wishes: Wishes, *, once: bool) -> FilingResult:
+    async def _take(self, request: Request, entry: IngestEntry, wishes: IngestOptions, *, once: bool) -> IngestResult:
         try:
-            with custody_problems():
+            with translate_custody_errors():
                 async with self._deposits, aclosing(request.stream()) as stream:
-                    return await self._filing.take(stream, entry, wishes, once=once)
+                    return await self._filing.ingest_stream(stream, entry, wishes, once=once)
         except ClientDisconnect:
             raise ProblemError(
                 400, "http.body_cut_short", "the client disconnected before it had sent the whole body"
             ) from None
 
-    def _wishes(self, request: Request, wishes: Wishes) -> Wishes:
+    def _wishes(self, request: Request, wishes: IngestOptions) -> IngestOptions:
         if not wishes.again:
             return wishes
         _require_person(request, "again")
@@ -250,38 +262,42 @@ class NewRecords:
             detail = f"the parameter `again` requires `by`, and one of these as `basis`: {', '.join(RETENTION_BASES)}"
             raise ProblemError(400, "request.invalid", detail, field="basis" if wishes.by else "by")
         return wishes._replace(
-            again=tuple(self._services.known.first_of(typed(IdKind.RECORD, each, "again")) for each in wishes.again)
+            again=tuple(
+                self._services.known.first_of(parse_id_param(IdKind.RECORD, each, "again")) for each in wishes.again
+            )
         )
 
-    def _stated(self, patient: str, stated: StatedRecord) -> About:
+    def _stated(self, patient: str, stated: RecordUpload) -> RecordMetadata:
         about = self._about(patient, stated.category, stated.sensitivity, _read_days(stated.date), "")
         return replace(about, guessed=stated.guessed)
 
-    def _about(self, patient: str, category: str, labels: tuple[str, ...], days: tuple[int, int], amends: str) -> About:
-        raw = typed(IdKind.RECORD, amends, "amends") if amends else None
+    def _about(
+        self, patient: str, category: str, labels: tuple[str, ...], days: tuple[int, int], amends: str
+    ) -> RecordMetadata:
+        raw = parse_id_param(IdKind.RECORD, amends, "amends") if amends else None
         before = None if raw is None else RECORDS.get(self._services.ledger.state, raw)
         if raw is not None and before is None:
-            raise not_found("record", "record.not_found")
+            raise not_found_error("record", "record.not_found")
         is_stated = category != BY_CONTENT if before is None else bool(category)
         names = tuple(category_of(code) for code in category.split(",")) if is_stated else ()
         known = tuple(name for name in names if name is not None)
         if len(known) != len(names):
             detail = f"unknown category; use one of {', '.join(CATEGORIES)}, or a code of one"
             raise ProblemError(400, "category.unknown", detail, field="category")
-        did = person(patient, "patient") if before is None else before.patient
-        return About(patient=did, categories=known, sensitivities=labels, days=days, amends=raw)
+        did = parse_did_param(patient, "patient") if before is None else before.patient
+        return RecordMetadata(patient=did, categories=known, sensitivities=labels, days=days, amends=raw)
 
 
-def _entry(stated: StatedRecord, about: About, system: str) -> Entry:
+def _entry(stated: RecordUpload, about: RecordMetadata, system: str) -> IngestEntry:
     if stated.record:
-        typed(IdKind.RECORD, stated.record, "record")
+        parse_id_param(IdKind.RECORD, stated.record, "record")
     if (stated.put == "identifier") != bool(stated.target):
         raise ProblemError(400, "request.invalid", "put=identifier and target require each other", field="target")
-    how = How(put=stated.put, target=stated.target, record=stated.record, is_new=stated.new)
-    delivery = Delivery(
+    how = DeliveryOptions(put=stated.put, target=stated.target, record=stated.record, is_new=stated.new)
+    delivery = DeliveredContent(
         content=stated.content,
         resource=None,
-        facts=NO_FACTS,
+        facts=NO_IDENTITY_KEYS,
         about=about,
         how=how,
         pairing=stated.pairing,
@@ -292,7 +308,7 @@ def _entry(stated: StatedRecord, about: About, system: str) -> Entry:
         links=stated.links,
         is_unclassified=stated.category == BY_CONTENT,
     )
-    return Entry(delivery, system, stated.url)
+    return IngestEntry(delivery, system, stated.url)
 
 
 def _system(request: Request, stated: str) -> str:
@@ -301,7 +317,7 @@ def _system(request: Request, stated: str) -> str:
     return str(login.client) if login else stated or IMPORT
 
 
-def _loosened(request: Request, about: About, not_about: tuple[str, ...]) -> About:
+def _loosened(request: Request, about: RecordMetadata, not_about: tuple[str, ...]) -> RecordMetadata:
     """Let a person's correction remove labels, and replace categories and days. A service client can only add."""
     require_topics(not_about)
     if not_about:
@@ -334,7 +350,7 @@ async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
     try:
         return msgspec.msgpack.decode(body, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
 
 
 def require_topics(names: Sequence[str]) -> None:
@@ -366,49 +382,49 @@ def _read_days(text: str) -> tuple[int, int]:
 UNDECIDED_AGAIN_S = 30
 _DELIVERY_STATUSES = {"record.not_found": 404, "record.outdated": 412, "tx.not_committed": 504}
 _OBSTACLES = {
-    Obstacle.INVALID: (400, None),
-    Obstacle.UNKNOWN: (404, None),
-    Obstacle.CONFLICT: (409, None),
-    Obstacle.AMBIGUOUS: (412, None),
-    Obstacle.TOO_LARGE: (413, None),
-    Obstacle.BUSY: (429, RETRY_AFTER_S),
-    Obstacle.TIMED_OUT: (504, UNDECIDED_AGAIN_S),
+    IngestErrorKind.INVALID: (400, None),
+    IngestErrorKind.UNKNOWN: (404, None),
+    IngestErrorKind.CONFLICT: (409, None),
+    IngestErrorKind.AMBIGUOUS: (412, None),
+    IngestErrorKind.TOO_LARGE: (413, None),
+    IngestErrorKind.BUSY: (429, RETRY_AFTER_S),
+    IngestErrorKind.TIMED_OUT: (504, UNDECIDED_AGAIN_S),
 }
 """The status of each obstacle, and after how many seconds the client may try again."""
 
 
-def ingest_response(filed: FilingResult, status: str = "") -> Reply[FiledRecord]:
+def ingest_response(filed: IngestResult, status: str = "") -> JsonResponse[FiledRecord]:
     """Return the record's id, the record that it corrects, and its transaction, unless it existed before."""
-    shown = _show_filed(filed)
+    shown = _show_ingest_result(filed)
     shown.status = status or UNSET
-    return reply(shown, 202 if shown.transaction else 200)
+    return json_response(shown, 202 if shown.transaction else 200)
 
 
-def _filed_together_reply(filed: Sequence[FilingResult]) -> Reply[FiledRecords]:
+def _batch_ingest_response(filed: Sequence[IngestResult]) -> JsonResponse[FiledRecords]:
     """Return the results for several contents, in their order."""
-    shown = [_show_filed(each) for each in filed]
-    return reply(FiledRecords(records=shown), 202 if any(each.transaction for each in shown) else 200)
+    shown = [_show_ingest_result(each) for each in filed]
+    return json_response(FiledRecords(records=shown), 202 if any(each.transaction for each in shown) else 200)
 
 
-def _show_filed(filed: FilingResult) -> FiledRecord:
+def _show_ingest_result(filed: IngestResult) -> FiledRecord:
     shown = FiledRecord(
         answer=filed.answer,
         why=filed.why,
         guesses=list(filed.guesses),
-        amends=show_id("record", filed.amends) or UNSET,
+        amends=format_id("record", filed.amends) or UNSET,
         moved_from=filed.moved_from or UNSET,
         candidates=list(filed.candidates) or UNSET,
     )
     if made := filed.deposited:
-        shown.record, shown.bytes = show_id("record", made.record), made.size_bytes
+        shown.record, shown.bytes = format_id("record", made.record), made.size_bytes
         shown.first, shown.version, shown.inherited = filed.first, filed.version, list(filed.inherited)
         shown.transaction = made.transaction.hex() if made.transaction else UNSET
     return shown
 
 
-async def answer_filing_error(request: Request, error: Exception) -> Response:
+async def handle_ingest_error(request: Request, error: Exception) -> Response:
     """Return the error response for records that could not be ingested."""
-    assert isinstance(error, FilingError)
+    assert isinstance(error, IngestError)
     status, again_s = _OBSTACLES[error.obstacle]
     problem = ProblemError(
         status, error.code, str(error), field=error.field, hint=error.hint, retry_after_s=again_s, facts=error.facts
@@ -417,7 +433,7 @@ async def answer_filing_error(request: Request, error: Exception) -> Response:
 
 
 @contextmanager
-def custody_problems() -> Iterator[None]:
+def translate_custody_errors() -> Iterator[None]:
     """Convert the errors of ingest, upload and labelling into HTTP problems.
 
     Raises:
@@ -433,10 +449,10 @@ def custody_problems() -> Iterator[None]:
         raise ProblemError(
             _DELIVERY_STATUSES[error.code], error.code, str(error), retry_after_s=again_s, facts=facts
         ) from None
-    except DepositError as error:
+    except UploadError as error:
         if error.code == "mempool.full":
-            raise all_refused(Rejection(error.code, str(error))) from None
-        raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
+            raise rejection_to_problem(TransactionRejection(error.code, str(error))) from None
+        raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
     except LabelError as error:
         raise ProblemError(400, error.code, str(error), field="sensitivity") from None
     except LabelKeyError as error:
@@ -446,4 +462,4 @@ def custody_problems() -> Iterator[None]:
 def _label_problem(error: LabelKeyError) -> ProblemError:
     status = {"labels.not_permitted": 403, "labels.unreachable": 503}.get(error.code, 409)
     retry_after_s = RETRY_AFTER_S if status == 503 else None
-    return ProblemError(status, error.code, str(error), hint=hint_of(error.code), retry_after_s=retry_after_s)
+    return ProblemError(status, error.code, str(error), hint=hint_for_code(error.code), retry_after_s=retry_after_s)

@@ -24,17 +24,25 @@ from caretrace.protocol.ids import IdKind
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.classification import ReviewedRecord
-from node.hospital.records.filing import Filing
-from node.hospital.records.misfiled import Mixup, MixupReview
-from node.hospital.records.patient_check import is_about_another
-from node.hospital.services import Services
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.misfiled import MixupReviewer, RecordMixup
+from node.hospital.records.patient_check import is_about_other_patient
+from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
-from node.ledger.contracts.policy import UNDATED, show_day
+from node.ledger.contracts.policy import UNDATED, format_day_number
 from node.ledger.contracts.record_state import load_versions
-from node.ledger.views.rendering import show_id
-from node.servers.api.record_ingest import By, NotAbout, custody_problems, ingest_response, require_topics
-from node.servers.api.responses import PatientDid, ProblemError, RecordId, Reply, not_found, person, typed
+from node.ledger.views.rendering import format_id
+from node.servers.api.record_ingest import By, NotAbout, ingest_response, require_topics, translate_custody_errors
+from node.servers.api.responses import (
+    JsonResponse,
+    PatientDid,
+    ProblemError,
+    RecordId,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+)
 from node.servers.api.routes import Reveals, route
 
 # --- Misfiled records -------------------------------------------------------------------------------------------------
@@ -50,13 +58,13 @@ Unstated = Annotated[
 ]
 
 
-class FilingReview:
+class ClassificationReviewRoutes:
     """The routes that list and correct a hospital's misclassified records."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._filing = Filing(services.filing)
+        self._filing = IngestService(services.filing)
 
     @route(operations.MISFILED_RECORDS.name, reveals=Reveals.RECORDS)
     async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
@@ -65,7 +73,7 @@ class FilingReview:
         A page ends after 2 s.
         """
         _require_categories(unstated)
-        raw = typed(IdKind.RECORD, after, "after") if after else None
+        raw = parse_id_param(IdKind.RECORD, after, "after") if after else None
         records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))
         found, unreadable, checked, end_s = [], [], 0, trio.current_time() + PAGE_S
         for record in records:
@@ -75,11 +83,11 @@ class FilingReview:
             except VaultUnreachableError:
                 raise
             except (BlobError, SealError, VaultError, FhirError) as error:
-                unreadable.append(UnreadableRecord(record=show_id("record", record), code=error.code, why=str(error)))
+                unreadable.append(UnreadableRecord(record=format_id("record", record), code=error.code, why=str(error)))
             if trio.current_time() > end_s:
                 break
         is_last = checked == len(records) < PAGE_RECORDS
-        following = None if is_last else show_id("record", records[checked - 1])
+        following = None if is_last else format_id("record", records[checked - 1])
         entries = (RECORDS.get(self._services.ledger.state, each) for each in records[:checked])
         patients = sorted({encode_did(each.patient) for each in entries if each})
         return MisfiledPage(checked=checked, records=found, unreadable=unreadable, patients=patients, next=following)
@@ -87,15 +95,15 @@ class FilingReview:
     @route(operations.REFILE.name, reveals=Reveals.RECORDS, status=202, other_statuses=[200])
     async def refile(
         self, record: RecordId, unstated: Unstated = (), not_about: NotAbout = (), by: By = ""
-    ) -> Reply[FiledRecord]:
+    ) -> JsonResponse[FiledRecord]:
         """Replace a record by one with the same content and the right classification, unless it is already right."""
         _require_categories(unstated)
         require_topics(not_about)
-        raw = typed(IdKind.RECORD, record, "record")
+        raw = parse_id_param(IdKind.RECORD, record, "record")
         if RECORDS.get(self._services.ledger.state, raw) is None:
-            raise not_found("record", "record.not_found")
-        with custody_problems():
-            return ingest_response(await self._filing.refile(raw, unstated, not_about, by))
+            raise not_found_error("record", "record.not_found")
+        with translate_custody_errors():
+            return ingest_response(await self._filing.reclassify(raw, unstated, not_about, by))
 
     async def _found(self, record: bytes, unstated: tuple[str, ...]) -> list[MisfiledRecord]:
         """Return what is wrong with a record; empty if nothing is."""
@@ -103,8 +111,10 @@ class FilingReview:
         if reviewed is None:
             return []
         # The review of mixups, which comes next, passes a stay's labels on.
-        await in_thread(self._services.known.add_stays, record, reviewed.resource)
-        is_anothers = await is_about_another(self._services.patient_numbers, reviewed.entry.patient, reviewed.resource)
+        await in_thread(self._services.known.add_encounters, record, reviewed.resource)
+        is_anothers = await is_about_other_patient(
+            self._services.patient_numbers, reviewed.entry.patient, reviewed.resource
+        )
         if not (reviewed.wrong or reviewed.is_withdrawn or is_anothers):
             return []
         versions = load_versions(self._services.ledger.state, record)
@@ -117,7 +127,7 @@ class FilingReview:
 def _show_misfiled(record: bytes, reviewed: ReviewedRecord, *, is_anothers: bool) -> MisfiledRecord:
     stored, right = reviewed.stored, reviewed.right
     return MisfiledRecord(
-        record=show_id("record", record),
+        record=format_id("record", record),
         patient=encode_did(reviewed.entry.patient),
         type=str(reviewed.resource["resourceType"]),
         wrong=list(reviewed.wrong),
@@ -135,7 +145,7 @@ def _show_days(days: tuple[int, int]) -> str | None:
     """Format a day, or the first and the last with a slash between them; None if it is unknown."""
     if days == UNDATED:
         return None
-    return "/".join(str(show_day(day)) for day in dict.fromkeys(days))
+    return "/".join(str(format_day_number(day)) for day in dict.fromkeys(days))
 
 
 def _require_categories(names: tuple[str, ...]) -> None:
@@ -154,31 +164,31 @@ Join = Annotated[
 ]
 
 
-class Mixups:
+class RecordMixupRoutes:
     """The routes that find and repair a patient's duplicated, wrongly merged or wrongly replaced records."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._review = MixupReview(services.filing)
+        self._review = MixupReviewer(services.filing)
 
     @route(operations.MIXED_UP_RECORDS.name, reveals=Reveals.RECORDS)
     async def list_records(self, patient: PatientDid) -> MixedUpRecords:
         """A patient's records that are duplicated, merged or wrongly replaced, or lack labels or their medicine."""
-        found = await self._review.find(person(patient, "patient"))
+        found = await self._review.find(parse_did_param(patient, "patient"))
         return MixedUpRecords(records=[_show_mixup(each, is_corrected=False) for each in found])
 
     @route(operations.REPAIR_MIXUPS.name, reveals=Reveals.RECORDS)
     async def correct(self, patient: PatientDid, join: Join = (), split: Split = (), by: By = "") -> MixedUpRecords:
         """Correct those that are ``sure``, and those in ``join`` and ``split``. This waits for the commits."""
-        did = person(patient, "patient")
-        doubles = [typed(IdKind.RECORD, each, "join") for each in join]
-        merged = [typed(IdKind.RECORD, each, "split") for each in split]
-        with custody_problems():
+        did = parse_did_param(patient, "patient")
+        doubles = [parse_id_param(IdKind.RECORD, each, "join") for each in join]
+        merged = [parse_id_param(IdKind.RECORD, each, "split") for each in split]
+        with translate_custody_errors():
             found = await self._review.correct(did, doubles, merged, by)
         return MixedUpRecords(records=[_show_mixup(each, is_corrected=is_corrected) for each, is_corrected in found])
 
 
-def _show_mixup(mixup: Mixup, *, is_corrected: bool) -> MixedUpRecord:
+def _show_mixup(mixup: RecordMixup, *, is_corrected: bool) -> MixedUpRecord:
     return MixedUpRecord(
         record=mixup.record,
         kind=mixup.kind,

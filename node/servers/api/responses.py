@@ -32,7 +32,7 @@ from node.formats.fhir.elements import operation_outcome
 from node.hospital.records.record_identity import Pairing
 from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
-from storage.database import DatabaseCorruptError, DatabaseError, HistoryError
+from storage.database import DatabaseCorruptError, DatabaseError, HistoryIncompleteError
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.http")
@@ -93,11 +93,11 @@ class ProblemError(Exception):
         headers = {} if self.retry_after_s is None else {"retry-after": str(self.retry_after_s)}
         if f"{FHIR_PATH}/" in f"{path}/":
             said = "; ".join(filter(None, (self.detail, self._hint)))
-            outcome = operation_outcome(self.status, self.code, words_of(self.code), said, self._field)
+            outcome = operation_outcome(self.status, self.code, message_for_code(self.code), said, self._field)
             return Response(msgspec.json.encode(outcome), self.status, headers, FHIR_MEDIA_TYPE)
         problem = Problem(
             type=f"urn:caretrace:problem:{self.code}",
-            title=words_of(self.code),
+            title=message_for_code(self.code),
             status=self.status,
             detail=self.detail,
             code=self.code,
@@ -115,34 +115,34 @@ class ProblemError(Exception):
         await self.response(scope["path"])(scope, receive, send)
 
 
-def words_of(code: str) -> str:
+def message_for_code(code: str) -> str:
     """Return the text for a code; the code itself if the table of refusals does not have it."""
     refusal = REFUSALS.get(code)
     return refusal.words if refusal else code
 
 
-def hint_of(code: str) -> str:
+def hint_for_code(code: str) -> str:
     """Return the hint for a code; empty if there is none."""
     refusal = REFUSALS.get(code)
     return refusal.hint if refusal else ""
 
 
-def not_found(what: str, code: str) -> ProblemError:
+def not_found_error(what: str, code: str) -> ProblemError:
     """Return the 404 error for an object that this node does not know."""
-    return ProblemError(404, code, f"the ledger of this node has no {what} with this id", hint=hint_of(code))
+    return ProblemError(404, code, f"the ledger of this node has no {what} with this id", hint=hint_for_code(code))
 
 
 # --- Handlers that turn exceptions into responses ---------------------------------------------------------------------
 
 
-async def answer_problem(request: Request, problem: Exception) -> Response:
+async def handle_problem(request: Request, problem: Exception) -> Response:
     """Respond to an error that a route raised."""
     assert isinstance(problem, ProblemError)
     request.scope["problem"] = problem.code  # For the security log.
     return problem.response(request.url.path)
 
 
-async def answer_http_error(request: Request, error: Exception) -> Response:
+async def handle_http_error(request: Request, error: Exception) -> Response:
     """Respond to routing errors: an unknown path, or a wrong method."""
     assert isinstance(error, HTTPException)
     code = _STATUS_CODES.get(error.status_code, "http.refused")
@@ -151,7 +151,7 @@ async def answer_http_error(request: Request, error: Exception) -> Response:
     return response
 
 
-async def answer_invalid(request: Request, error: Exception) -> Response:
+async def handle_validation_error(request: Request, error: Exception) -> Response:
     """Respond to invalid arguments in the path or the query."""
     assert isinstance(error, RequestValidationError)
     first: dict[str, Any] = error.errors()[0]
@@ -159,14 +159,14 @@ async def answer_invalid(request: Request, error: Exception) -> Response:
     return ProblemError(400, "request.invalid", str(first["msg"]), field=field).response(request.url.path)
 
 
-async def answer_history_missing(request: Request, error: Exception) -> Response:
+async def handle_missing_history(request: Request, error: Exception) -> Response:
     """Respond that the data may be in blocks that are not stored here, and name the lowest stored one."""
-    assert isinstance(error, HistoryError)
+    assert isinstance(error, HistoryIncompleteError)
     problem = ProblemError(503, error.code, str(error), retry_after_s=HISTORY_RETRY_AFTER_S)
     return problem.response(request.url.path)
 
 
-async def answer_disk_error(
+async def handle_disk_error(
     request: Request, error: Exception, on_damage: Callable[[DatabaseCorruptError], None]
 ) -> Response:
     """Respond to a failure or damage of stored data: with its code, and what is damaged."""
@@ -182,7 +182,7 @@ async def answer_disk_error(
     return ProblemError(status, error.code, str(error), hint=hint).response(request.url.path)
 
 
-async def answer_bug(request: Request, error: Exception) -> Response:
+async def handle_internal_error(request: Request, error: Exception) -> Response:
     """Respond to an internal error; only the log has the details."""
     log.error("%s %s failed", request.method, request.url.path, exc_info=error)
     problem = ProblemError(500, "node.failed", "internal error in the node; see its log")
@@ -199,7 +199,7 @@ QueryDid = Annotated[str, Query(max_length=64, description="DID")]
 PatientDid = Annotated[str, Query(alias="patient", max_length=64, description="the patient's DID")]
 
 
-def hex_id(text: str, field: str) -> bytes:
+def parse_hex_id(text: str, field: str) -> bytes:
     """Parse 32 bytes written in hexadecimal."""
     try:
         raw = bytes.fromhex(text)
@@ -210,7 +210,7 @@ def hex_id(text: str, field: str) -> bytes:
     return raw
 
 
-def typed(thing: IdKind, text: str, field: str) -> bytes:
+def parse_id_param(thing: IdKind, text: str, field: str) -> bytes:
     """Parse a complete typed identifier, such as ``r-…``."""
     try:
         return thing.parse(text)
@@ -218,7 +218,7 @@ def typed(thing: IdKind, text: str, field: str) -> bytes:
         raise ProblemError(400, error.code, str(error), field=field) from None
 
 
-def person(text: str, field: str) -> bytes:
+def parse_did_param(text: str, field: str) -> bytes:
     """Parse a DID from a request. If it is invalid, the 400 error names ``field``."""
     try:
         return parse_did(text)
@@ -251,7 +251,7 @@ STATED_BYTES_MAX = 16 << 20
 _Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
 
 
-def patient_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
+def patient_cache_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
     """Return a patient's DID with a digest of what a sender has cached: the Patient's id, and all MRNs."""
     return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(numbers)])).hexdigest()}"
 
@@ -260,7 +260,7 @@ BY_CONTENT = "auto"
 """In the place of a category: the sender leaves the classification to the node."""
 
 
-class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+class RecordUpload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """One record's content, and its sender's metadata. ``POST /v1/records`` explains them.
 
     Attributes:
@@ -288,7 +288,7 @@ class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     links: dict[str, str] = {}
 
 
-StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
+RecordUploads = Annotated[list[RecordUpload], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
 
 
 # --- Responses --------------------------------------------------------------------------------------------------------
@@ -296,19 +296,19 @@ StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_len
 # with one, or ``Annotated[Response, Content(...)]``.
 
 
-class Reply(Response, Generic[T]):
+class JsonResponse(Response, Generic[T]):
     """A JSON response, for a route that chooses its status or sets headers. Other routes return the struct itself."""
 
     media_type = JSON_TYPE
 
 
-def reply(value: T, status: int = 200) -> Reply[T]:
+def json_response(value: T, status: int = 200) -> JsonResponse[T]:
     """Return a JSON response."""
-    return Reply(msgspec.json.encode(value), status)
+    return JsonResponse(msgspec.json.encode(value), status)
 
 
 @dataclass(frozen=True, eq=False)
-class Content:
+class ResponseSpec:
     """Describes a response that a route writes itself.
 
     Attributes:
@@ -324,7 +324,7 @@ class Content:
     is_error: bool = False
 
 
-def fhir_content(resource_type: str) -> Content:
+def fhir_response_spec(resource_type: str) -> ResponseSpec:
     """Describe a FHIR resource in outline. The standard defines its elements."""
     outline = {
         "type": "object",
@@ -332,18 +332,18 @@ def fhir_content(resource_type: str) -> Content:
         "properties": {"resourceType": {"type": "string", "enum": [resource_type]}},
         "externalDocs": {"url": f"https://hl7.org/fhir/R4/{resource_type.lower()}.html"},
     }
-    return Content(FHIR_MEDIA_TYPE, f"A FHIR R4 {resource_type}.", outline)
+    return ResponseSpec(FHIR_MEDIA_TYPE, f"A FHIR R4 {resource_type}.", outline)
 
 
-FhirPatient = Annotated[dict[str, Any], msgspec.Meta(extra_json_schema=fhir_content("Patient").form)]
+FhirPatient = Annotated[dict[str, Any], msgspec.Meta(extra_json_schema=fhir_response_spec("Patient").form)]
 Refusal = Annotated[Response, "a problem with headers of its own"]
 """In a return annotation: the route returns an error instead of raising it."""
 
 
-def found(shown: T | None, what: str, code: str) -> T:
+def require_found(shown: T | None, what: str, code: str) -> T:
     """Return ``shown``, or refuse with 404 if there is none."""
     if shown is None:
-        raise not_found(what, code)
+        raise not_found_error(what, code)
     return shown
 
 
@@ -356,7 +356,7 @@ BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="`next` from t
 ShortLimit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="how many at most")]
 
 
-def next_after(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str | None:
+def next_page_cursor(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str | None:
     """Return ``next`` of a page. ``found`` has one entry more than ``limit`` if there is another page."""
     return name(found[limit - 1]) if len(found) > limit else None
 
@@ -366,7 +366,7 @@ def next_after(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str 
 Write = Callable[[bytes], Awaitable[None]]
 
 
-class CutShortError(Exception):
+class TruncatedResponseError(Exception):
     """The rest of a response is unavailable. The connection is closed, so that the client notices the truncation."""
 
 
@@ -380,7 +380,7 @@ class StreamedResponse(Response):
         headers: Mapping[str, str] | None = None,
         status: int = 200,
     ) -> None:
-        """Let ``produce`` write the body; it may raise ``CutShortError``."""
+        """Let ``produce`` write the body; it may raise ``TruncatedResponseError``."""
         super().__init__(None, status, headers, media_type)
         self._produce = produce
         # Only if the length is known in advance.
@@ -399,16 +399,16 @@ class StreamedResponse(Response):
 
         async def produce() -> None:
             nonlocal is_whole
-            with suppress(CutShortError):
+            with suppress(TruncatedResponseError):
                 await self._produce(write)
                 is_whole = True
 
-        await while_listening(receive, produce)
+        await run_until_disconnect(receive, produce)
         if is_whole:
             await send({"type": "http.response.body", "body": b""})
 
 
-async def while_listening(receive: Receive, work: Callable[[], Awaitable[object]]) -> None:
+async def run_until_disconnect(receive: Receive, work: Callable[[], Awaitable[object]]) -> None:
     """Do some work for a client, and stop when the client leaves."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_cancel_when_gone, receive, nursery.cancel_scope)

@@ -23,11 +23,11 @@ from starlette.routing import BaseRoute, Match, compile_path
 from starlette.types import Receive, Scope, Send
 from typing_extensions import override
 
-from node.servers.api.responses import JSON_TYPE, MSGPACK, OCTETS, reply
-from node.servers.api.tags import tags_of
+from node.servers.api.responses import JSON_TYPE, MSGPACK, OCTETS, json_response
+from node.servers.api.tags import openapi_tags_of
 
 if TYPE_CHECKING:
-    from node.servers.api.authorization import Right
+    from node.servers.api.authorization import AuthorizationRule
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -38,7 +38,7 @@ ONE_RECORD = None
 """As the limit of a body: the size of a record that the node's settings allow."""
 
 
-class DeclarationError(Exception):
+class RouteDeclarationError(Exception):
     """A route lacks its declaration, or has one that is not safe. The program must not start."""
 
 
@@ -65,7 +65,7 @@ class Reveals(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class BodySpec:
     """The media type of a request's body, and its limit.
 
     Attributes:
@@ -92,15 +92,16 @@ class Body:
         return replace(self, media_type=self.media_type or JSON_TYPE, form=form)
 
 
-OPTIONAL, JSON, PACKED, BINARY = Body(is_required=False), Body(JSON_TYPE), Body(MSGPACK), Body(OCTETS)
-FORM = Body("application/x-www-form-urlencoded")
+OPTIONAL, JSON, PACKED, BINARY = BodySpec(is_required=False), BodySpec(JSON_TYPE), BodySpec(MSGPACK), BodySpec(OCTETS)
+FORM = BodySpec("application/x-www-form-urlencoded")
 
 
 @dataclass(frozen=True, slots=True)
-class Scopes:
+class SmartScopes:
     """The SMART scopes that open a route: one of ``acts`` on a resource type, or exactly the scope ``named``.
 
-    The type ``*`` means any type, and ``record`` any but Consent and AuditEvent. ``Scopes()`` opens it to any token.
+    The type ``*`` means any type, and ``record`` any but Consent and AuditEvent. ``SmartScopes()`` opens it to any
+    token.
     """
 
     acts: str = ""
@@ -109,7 +110,7 @@ class Scopes:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ViewPolicy:
     """How a route limits a member's staff and service clients to what concerns that member. See the values below."""
 
     kind: Literal["concerned", "own files", "whole ledger", "filtered"]
@@ -117,17 +118,17 @@ class View:
     is_own_by_default: bool = False
 
 
-CONCERNED = View("concerned")
+CONCERNED = ViewPolicy("concerned")
 """The middleware refuses the request unless each person and object in its parameters concerns the member."""
-OWN_FILES = View("own files")
+OWN_DATA = ViewPolicy("own files")
 """The response comes from the member's own data, so it may be about a patient of any hospital."""
-WHOLE_LEDGER = View("whole ledger")
+WHOLE_LEDGER = ViewPolicy("whole ledger")
 """The response can be about anybody, so the middleware refuses staff and service clients."""
 
 
-def filtered(*subject: str, is_own_by_default: bool = False) -> View:
+def filtered_view(*subject: str, is_own_by_default: bool = False) -> ViewPolicy:
     """The route omits what ``authorization.viewer_of`` may not see, unless the ``subject`` parameters are its own."""
-    return View("filtered", subject, is_own_by_default)
+    return ViewPolicy("filtered", subject, is_own_by_default)
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -153,16 +154,16 @@ class Route:
     name: str = field(kw_only=False)
     reveals: Reveals
     anybody: bool = False
-    people: "Right | None" = None
+    people: "AuthorizationRule | None" = None
     with_login: Literal["", "any app", "pages"] = ""
-    staff: Scopes | None = None
-    programs: Scopes | None = None
+    staff: SmartScopes | None = None
+    programs: SmartScopes | None = None
     offices: Sequence[str] = ()
     tokens: bool = False
     certified: bool = False
     fresh: str = ""
-    view: View = CONCERNED
-    body: Body = OPTIONAL
+    view: ViewPolicy = CONCERNED
+    body: BodySpec = OPTIONAL
     status: int = 200
     other_statuses: Sequence[int] = ()
     openapi: Mapping[str, Any] = field(default_factory=dict)
@@ -170,7 +171,7 @@ class Route:
     def __post_init__(self) -> None:
         """Refuse a declaration that would release a record without an entry in its patient's trail."""
         if self.reveals is Reveals.CONTENT and (self.anybody or self.programs or self.offices or self.certified):
-            raise DeclarationError(f"{self.name}: only people may get the content of records")
+            raise RouteDeclarationError(f"{self.name}: only people may get the content of records")
 
     @property
     def method(self) -> str:
@@ -202,11 +203,11 @@ def add_routes(app: FastAPI, part: object, dependencies: Sequence[Depends] = ())
     """Add an object's routes to an app, and return them.
 
     Raises:
-        DeclarationError: the object declares none, or has a router of its own.
+        RouteDeclarationError: the object declares none, or has a router of its own.
     """
     declared = list(routes_of(part))
     if not declared or hasattr(part, "router"):
-        raise DeclarationError(f"{type(part).__name__} must declare its routes with @route")
+        raise RouteDeclarationError(f"{type(part).__name__} must declare its routes with @route")
     app.routes.extend(_LazyRoute(each, handler, dependencies) for each, handler in declared)
     return [each for each, _ in declared]
 
@@ -232,7 +233,7 @@ class _LazyRoute(BaseRoute):
             response_model=None,
             methods=self.methods,
             status_code=self._declaration.status,
-            tags=[*tags_of(self._declaration.name)],
+            tags=[*openapi_tags_of(self._declaration.name)],
             dependencies=self._dependencies,
             openapi_extra=dict(self._declaration.openapi),
         )
@@ -252,12 +253,12 @@ def _answering(handler: Callable[..., Any], status: int) -> Callable[..., Any]:
     @wraps(handler)
     async def answer(**arguments: Any) -> Response:
         result = await handler(**arguments)
-        return result if isinstance(result, Response) else reply(result, status)
+        return result if isinstance(result, Response) else json_response(result, status)
 
     return answer
 
 
-class DescribedApp(FastAPI):
+class OpenApiApp(FastAPI):
     """An app whose ``/openapi.json`` has the responses and bodies that its routes declare."""
 
     login: Literal["", "signature", "token"] = ""
@@ -266,13 +267,13 @@ class DescribedApp(FastAPI):
     @override
     def openapi(self) -> dict[str, Any]:
         """Return the document. It is written at the first request for it."""
-        from node.servers.api.openapi import describe
+        from node.servers.api.openapi import complete_openapi_document
 
         self.routes[:] = [each.built if isinstance(each, _LazyRoute) else each for each in self.routes]
         known = self.openapi_schema
         document = super().openapi()
         if document is not known:
-            describe(self, document, self.login)
+            complete_openapi_document(self, document, self.login)
         return document
 
 
@@ -283,11 +284,11 @@ class RouteTable:
         """Take routes in their order.
 
         Raises:
-            DeclarationError: two have the same name.
+            RouteDeclarationError: two have the same name.
         """
         self.routes = tuple(routes)
         if twice := {name for name, count in Counter(each.name for each in self.routes).items() if count > 1}:
-            raise DeclarationError(f"{min(twice)} is declared twice")
+            raise RouteDeclarationError(f"{min(twice)} is declared twice")
         self._patterns = [(each, each.method, _pattern(each.path)) for each in self.routes]
 
     def find(self, method: str, path: str) -> tuple[Route | None, dict[str, str]]:
@@ -301,14 +302,14 @@ class RouteTable:
         """Return the methods that a path has."""
         return [method for _, method, pattern in self._patterns if pattern.match(path)]
 
-    def require_all_of(self, app: FastAPI) -> None:
+    def require_all_declared(self, app: FastAPI) -> None:
         """Check that an app has no other routes.
 
         Raises:
-            DeclarationError: it has one.
+            RouteDeclarationError: it has one.
         """
         names = {each.name for each in self.routes}
         for each in app.routes:
             for method in {*getattr(each, "methods", "*")} - {"HEAD"}:
                 if (name := f"{method} {getattr(each, 'path', each)}") not in names:
-                    raise DeclarationError(f"{name} has no declaration: see docs/contributing.md, Add a route")
+                    raise RouteDeclarationError(f"{name} has no declaration: see docs/contributing.md, Add a route")

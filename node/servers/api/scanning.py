@@ -22,11 +22,11 @@ from caretrace.protocol.barcodes import (
 )
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import LOTS
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.hospital.supply_chain.stock import Pack, TradeError
-from node.hospital.supply_chain.verification import Facts, is_made_here
+from node.hospital.supply_chain.verification import PackFacts, is_made_by_a_member
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.servers.api.responses import ProblemError, hint_of, words_of
+from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
 from storage.ledger import Ledger
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ InQuery = Annotated[str, Query(max_length=64)]
 Scanned = Annotated[str, Query(max_length=CARRIER_LENGTH_MAX)]
 
 
-async def trying(work: Awaitable[T]) -> T:
+async def translate_trade_errors(work: Awaitable[T]) -> T:
     """Wait for a product operation, and turn this node's own refusals into HTTP errors."""
     try:
         return await work
@@ -50,29 +50,29 @@ async def trying(work: Awaitable[T]) -> T:
         raise ProblemError(400, error.code, str(error), field=error.field, hint=READ_AGAIN) from None
     except TradeError as error:
         status = next((status for status, codes in _STATUSES.items() if error.code in codes), 409)
-        raise ProblemError(status, error.code, str(error), field=error.field, hint=hint_of(error.code)) from None
+        raise ProblemError(status, error.code, str(error), field=error.field, hint=hint_for_code(error.code)) from None
 
 
-class Verdicts:
+class PackFactCollector:
     """Adds this node's clock and connection to what the ledger knows of a pack."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
 
-    async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> Facts:
+    async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> PackFacts:
         """Return the facts for ``node.hospital.supply_chain.verification``.
 
         Raises:
             TradeError: some lists of this product's serial numbers are missing here.
             Gs1Error: the expiry date on the pack is not a date.
         """
-        asked = self.question(is_guessed=is_guessed, in_hand=in_hand)
+        asked = self.request_facts(is_guessed=is_guessed, in_hand=in_hand)
         return await self._services.trade.verification.facts(pack, asked)
 
-    def question(self, *, is_guessed: bool = False, in_hand: bool = True) -> Facts:
+    def request_facts(self, *, is_guessed: bool = False, in_hand: bool = True) -> PackFacts:
         """Return the facts about the request and this node, without any about the pack."""
-        return Facts(
+        return PackFacts(
             reading="guessed" if is_guessed else "exact",
             in_hand=in_hand,
             now_s=self._services.wall_ms() // 1000,
@@ -89,7 +89,7 @@ _NO_SUCH_PACK = frozenset(("unknown", "wrong-lot", "wrong-expiry"))
 """Verdicts that mean: the ledger has no pack with exactly these data."""
 
 
-class Barcodes:
+class BarcodeReader:
     """Reads what scanners send. If they have damaged a barcode, it guesses by what the ledger knows of packs."""
 
     def __init__(self, ledger: Ledger, trade: SupplyChain) -> None:
@@ -122,7 +122,7 @@ class Barcodes:
             if len({tuple(map(guess.elements.get, ("01", "10", "21"))) for guess in known}) > 1:
                 raise _scan_problem("scan.unclear")
             return known[0]
-        is_made = any(is_made_here(self._ledger.state, each["01"]) for each in exact)
+        is_made = any(is_made_by_a_member(self._ledger.state, each["01"]) for each in exact)
         if not is_made and (other := foreign(text)):
             raise _scan_problem(other)
         if exact and not exact[-1].keys() & {"10", "21"}:
@@ -157,7 +157,7 @@ class Barcodes:
 
     async def _lots_in_other_case(self, readings: list[Elements]) -> AsyncIterator[Guess]:
         """Yield the same for readings that have a lot and no serial number."""
-        lots_of = cache(self._trade.lot_stock.numbers)
+        lots_of = cache(self._trade.lot_stock.lot_numbers)
         for elements in readings:
             if "10" in elements and "21" not in elements:
                 for lot in sorted(lots_of(elements["01"])):
@@ -181,7 +181,7 @@ class Barcodes:
     async def _is_known(self, elements: Elements) -> bool:
         """Tell whether the ledger knows a pack, or of a device without serial number its lot, exactly as it is read."""
         gtin, lot, expiry = elements["01"], elements.get("10"), elements.get("17")
-        if not is_made_here(self._ledger.state, gtin):
+        if not is_made_by_a_member(self._ledger.state, gtin):
             return False
         if serial := elements.get("21"):
             judge = partial(self._trade.verification.judge, with_proof=False)
@@ -191,7 +191,7 @@ class Barcodes:
 
 
 def _scan_problem(code: str) -> ProblemError:
-    return ProblemError(400, code, words_of(code), field="barcode", hint=hint_of(code))
+    return ProblemError(400, code, message_for_code(code), field="barcode", hint=hint_for_code(code))
 
 
 def _unreadable(text: str) -> ProblemError:

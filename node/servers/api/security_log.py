@@ -27,7 +27,7 @@ CHANGING_ROUTES = {
     "POST /v1/audit/forget": "forget",
     "POST /v1/patient-numbers/moves": "move-number",
 }
-CHANGING_CALLS = {
+CHANGING_METHODS = {
     "identity.finish_recovery": "claim-or-recovery",
     "identity.appoint_guardian": "appoint-guardian",
     "identity.end_guardianship": "end-guardianship",

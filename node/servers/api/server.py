@@ -4,7 +4,7 @@ hypercorn 0.18 handles HTTP, in the node's nursery and with our own accept loop.
 own worker: a client that stops reading does not delay the shutdown, the number of connections is limited, and an
 address in use gives one clear error.
 
-A request is rejected if it exceeds ``Limits``, or if the node is out of service.
+A request is rejected if it exceeds ``RequestLimitMiddleware``, or if the node is out of service.
 """
 
 import errno
@@ -29,7 +29,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from typing_extensions import override
 
 from caretrace.keys.server_certificate import ServerCertificate
-from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_of, words_of
+from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_for_code, message_for_code
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
@@ -271,7 +271,7 @@ HEADERS_MAX = 64
 LINGER_S = 2.0
 
 
-class Limits:
+class RequestLimitMiddleware:
     """ASGI middleware that refuses requests above a limit with 429 or 431. ``middleware`` limits bodies."""
 
     def __init__(self, app: ASGIApp, *, requests_max: int) -> None:
@@ -384,4 +384,4 @@ def require_in_service(code: str, path: str) -> None:
         ProblemError: the node is out of service.
     """
     if code and not path.startswith(_ANSWERED[code]):
-        raise ProblemError(503, code, words_of(code), hint=hint_of(code), retry_after_s=BACK_IN_SERVICE_S)
+        raise ProblemError(503, code, message_for_code(code), hint=hint_for_code(code), retry_after_s=BACK_IN_SERVICE_S)

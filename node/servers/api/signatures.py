@@ -30,9 +30,9 @@ from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.entries import (
     Practitioner,
 )
-from node.ledger.contracts.signers import is_unclaimed, load_speaker, validity
+from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed, load_key_owner
 from node.servers.api.authorization import Caller
-from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_of
+from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_for_code
 
 AGE_S_MAX = 60
 CLOCK_SKEW_S_MAX = 30
@@ -44,7 +44,7 @@ _COVERED = ("@method", "@target-uri")
 _HOW = "docs/http.md says how a request is signed"
 
 
-class Places:
+class CallerConcurrencyLimiter:
     """Limits the concurrent requests of each person."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Places:
         self._busy: Counter[bytes] = Counter()
 
     @contextmanager
-    def one_more(self, did: bytes) -> Iterator[None]:
+    def slot(self, did: bytes) -> Iterator[None]:
         """Count one more request of a person while it is being answered.
 
         Attack: a person sends many requests that wait for a transaction that never comes, and so blocks everybody else.
@@ -113,7 +113,7 @@ class SignatureProblemError(ProblemError):
         return response
 
 
-class Signatures:
+class RequestSignatureVerifier:
     """Checks signed requests. Each method raises ``ProblemError`` for a request that fails."""
 
     def __init__(self, urls: Sequence[str], state: Callable[[], StateReader], wall_ms: Callable[[], int]) -> None:
@@ -159,8 +159,10 @@ class Signatures:
         Attack: somebody fills the memory with nonces, signed with new keys. So this comes after ``caller``.
         """
         person, result = caller.person, signed.result
-        if isinstance(person, Practitioner) and (code := validity(person, self._wall_ms() // 1000, self._state())):
-            raise ProblemError(403, code, "your enrolment is not valid at this time", hint=hint_of(code))
+        if isinstance(person, Practitioner) and (
+            code := enrolment_refusal_code(person, self._wall_ms() // 1000, self._state())
+        ):
+            raise ProblemError(403, code, "your enrolment is not valid at this time", hint=hint_for_code(code))
         if not result.nonce:
             raise SignatureProblemError("signature.invalid", "the request has no nonce", hint=_HOW)
         if int(result.parameters["created"]) < self._since_s:
@@ -187,7 +189,7 @@ class Signatures:
     def caller(self, signed: SignedRequest) -> Caller:
         """Return the person whose current key has signed a request."""
         key = parse_did(str(signed.result.parameters["keyid"]))
-        spoken = load_speaker(self._state(), key)
+        spoken = load_key_owner(self._state(), key)
         if spoken is None or spoken[1].signing_key != key:
             detail = "nobody is registered under this key" if spoken is None else "this key has been replaced"
             raise SignatureProblemError("signature.unknown_key", detail)

@@ -14,59 +14,61 @@ from starlette.requests import Request
 from caretrace.keys.did import DidError, encode_did, parse_did
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
 from node.hospital.access_log.entries import LIST, OFFICES_SOURCE, Access, Line
-from node.hospital.access_log.ingest import clean
-from node.hospital.access_log.officer import Note, Officer, Reviews
+from node.hospital.access_log.ingest import sanitise_text
+from node.hospital.access_log.officer import AccessReviewLog, OfficerActivity, OfficerIdentity
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Patient
-from node.ledger.contracts.signers import load_speaker
+from node.ledger.contracts.signers import load_key_owner
 from node.servers.api.routes import OFFICER, Reveals, Route
 
-SAME_LOOK_MS = 10 * 60_000
+SAME_ACCESS_MS = 10 * 60_000
 """Pages repeat their requests. The same access is logged once in this time."""
 _DID = re.compile(r"did:key:z[1-9A-HJ-NP-Za-km-z]+")
 _NUMBER_FIELDS = ("number", "numbers", "found")
 
 
-class OfficeHolder(NamedTuple):
+class StaffRoleUser(NamedTuple):
     """A user with a staff role. On the operator's socket, they only state their name."""
 
     office: str
-    person: Officer
+    person: OfficerIdentity
 
 
-def officer_of(request: Request, by: str) -> Officer:
+def calling_officer(request: Request, by: str) -> OfficerIdentity:
     """Return the calling officer. On the operator's socket that is ``by``, whose accesses are then logged too."""
-    name = clean(by) or "operator"
-    stated = OfficeHolder(OFFICER, Officer(name, name, logged_in=False))
+    name = sanitise_text(by) or "operator"
+    stated = StaffRoleUser(OFFICER, OfficerIdentity(name, name, logged_in=False))
     request.scope.setdefault("who", {"user": name})
-    holder: OfficeHolder = request.scope.setdefault("office", stated)
+    holder: StaffRoleUser = request.scope.setdefault("office", stated)
     return holder.person
 
 
-class OfficeLooks:
+class StaffAccessLogger:
     """Writes an access log entry for each patient in a response to a user with a staff role."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
-        self._reviews = Reviews(services.own_log, services.custodian, services.ledger, services.wall_ms)
+        self._reviews = AccessReviewLog(services.own_log, services.custodian, services.ledger, services.wall_ms)
         self._period = 0
         self._noted = set[tuple[object, ...]]()
 
-    async def note(self, holder: OfficeHolder, route: Route, parameters: Mapping[str, str], answer: bytes) -> None:
+    async def log_access(
+        self, holder: StaffRoleUser, route: Route, parameters: Mapping[str, str], answer: bytes
+    ) -> None:
         """Store the entries. They are on disk when this returns.
 
         Raises:
             VaultError: they cannot be stored. The response must then not be sent.
         """
         now_ms = self._services.wall_ms()
-        if self._period != now_ms // SAME_LOOK_MS:
-            self._period, self._noted = now_ms // SAME_LOOK_MS, set()
+        if self._period != now_ms // SAME_ACCESS_MS:
+            self._period, self._noted = now_ms // SAME_ACCESS_MS, set()
         await in_thread(self._note, holder, route, parameters, answer, now_ms)
 
     def _note(
-        self, holder: OfficeHolder, route: Route, parameters: Mapping[str, str], answer: bytes, now_ms: int
+        self, holder: StaffRoleUser, route: Route, parameters: Mapping[str, str], answer: bytes, now_ms: int
     ) -> None:
         log, person, noted = self._services.own_log, holder.person, self._noted
         chosen = self._patients(dict(parameters))
@@ -78,10 +80,10 @@ class OfficeLooks:
         # The officer's own routes log more detail. For other routes, this entry shows the access to other officers.
         look = holder, route, frozenset(chosen)
         if holder.office == OFFICER and not route.path.startswith(OFFICERS_PATH) and look not in noted:
-            note = Note(person, patients=tuple(log.numbers_in_log(sorted(chosen))))
-            self._reviews.note("patient" if chosen else "list", note)
+            note = OfficerActivity(person, patients=tuple(log.ensure_row_ids(sorted(chosen))))
+            self._reviews.record_activity("patient" if chosen else "list", note)
         lines = [Access(each, _line(person, what, now_ms), holder.office) for each, what in new.items()]
-        log.take(lines, now_ms, is_delivery=False)
+        log.ingest(lines, now_ms, is_delivery=False)
         noted.update((look, *((holder, *each) for each in new.items())))
 
     def _patients(self, value: object) -> set[str]:
@@ -94,7 +96,7 @@ class OfficeLooks:
                 continue
             # Users' text may only look like a DID.
             with suppress(DidError):
-                speaker = load_speaker(state, parse_did(text))
+                speaker = load_key_owner(state, parse_did(text))
                 if speaker and isinstance(speaker[1], Patient):
                     found.add(encode_did(speaker[0]))
         return found
@@ -118,11 +120,11 @@ def _ids_in(value: object, field: str = "") -> Iterator[str]:
         yield from [value] if field in _NUMBER_FIELDS and "|" in value else _DID.findall(value)
 
 
-def _line(person: Officer, what: str, now_ms: int) -> Line:
+def _line(person: OfficerIdentity, what: str, now_ms: int) -> Line:
     return Line(
         time_ms=now_ms,
-        who=clean(person.id),
-        name=clean(person.name),
+        who=sanitise_text(person.id),
+        name=sanitise_text(person.name),
         act="read",
         what=what,
         purpose="",

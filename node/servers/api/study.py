@@ -30,25 +30,25 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import REFUSALS, refusal_of
 from node.hospital.member.custodian import WithheldError
 from node.hospital.member.threads import in_thread
-from node.hospital.people.staff import StaffError
+from node.hospital.people.staff import StaffListError
 from node.hospital.research.encrypted_extracts import Pseudonym
-from node.hospital.research.encrypted_rules import FileView, ResearchFile
-from node.hospital.research.export_lines import hospitals_of
+from node.hospital.research.encrypted_rules import ResearchProfile, ResearchProfileView
+from node.hospital.research.export_participants import participating_hospitals
 from node.hospital.research.exports import ExportRequest
-from node.hospital.research.study import Lists, load_file
-from node.hospital.services import Services
-from node.ledger.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, present_name
+from node.hospital.research.study import EncryptedParticipantLists, load_research_profile
+from node.hospital.services import NodeServices
+from node.ledger.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, current_member_name
 from node.ledger.contracts.study import (
     hospital_of,
-    is_named,
-    is_open,
+    is_known_participant,
+    is_study_open,
     needs_ticket,
     sealed_rules_by_member,
     with_admission,
 )
-from node.ledger.views.rendering import PAGE_LENGTH_MAX, show_id, show_time_ms
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms
 from node.ledger.views.study import (
-    list_boards,
+    list_ethics_boards,
     list_sealed_results,
     list_studies,
     show_participation,
@@ -57,19 +57,19 @@ from node.ledger.views.study import (
     show_study,
 )
 from node.servers.api import authorization
-from node.servers.api.delegates import refuse_excluded
+from node.servers.api.delegates import refuse_excluded_delegate
 from node.servers.api.responses import (
     MSGPACK,
-    Content,
     PathDid,
     ProblemError,
+    ResponseSpec,
     ShortLimit,
     TypedId,
     decode_json,
-    hint_of,
-    not_found,
-    person,
-    typed,
+    hint_for_code,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
 )
 from node.servers.api.routes import (
     JSON,
@@ -88,13 +88,13 @@ class ExportStep(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     after: Pseudonym | None = None
 
 
-PackedResearchFile = Annotated[Response, Content(MSGPACK, "The sealed rule, the withdrawals and the studies.")]
+PackedResearchFile = Annotated[Response, ResponseSpec(MSGPACK, "The sealed rule, the withdrawals and the studies.")]
 
 
-class Studies:
+class StudyRoutes:
     """The routes about research. None of them writes to the ledger."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -123,7 +123,7 @@ class Studies:
     def _described(self, shown: Study) -> Study:
         """Add what the leading member says about a study. Without a contact of its own, people ask the hospital's."""
         staff = self._staff.of(shown.member)
-        texts = self._staff.about_study(typed(IdKind.STUDY, shown.study, "study"), staff.member)
+        texts = self._staff.about_study(parse_id_param(IdKind.STUDY, shown.study, "study"), staff.member)
         shown.title, shown.summary = texts["title"], texts["summary"]
         shown.contact, shown.hospital = texts["contact"] or staff.contact or None, staff.hospital or None
         return shown
@@ -135,14 +135,14 @@ class Studies:
         texts = {name: text.strip() for name, text in given.items() if text is not None}
         try:
             await self._staff.describe_study(self._known(study), texts)
-        except StaffError as error:
+        except StaffListError as error:
             raise ProblemError(403, error.code, str(error)) from None
         return await self.study(study)
 
     def _known(self, study: str, field: str = "study") -> bytes:
-        raw = typed(IdKind.STUDY, study, field)
+        raw = parse_id_param(IdKind.STUDY, study, field)
         if STUDIES.get(self._ledger.state, raw) is None:
-            raise not_found("study", "study.not_found")
+            raise not_found_error("study", "study.not_found")
         return raw
 
     @route(operations.STUDY.name, reveals=Reveals.NETWORK, people=authorization.anyone)
@@ -155,32 +155,32 @@ class Studies:
     @route(operations.PARTICIPATION.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def participant(self, request: Request, study: TypedId, did: PathDid) -> Participation:
         """A patient's current or past part in a study, and the reasons."""
-        state, raw, patient = self._ledger.state, self._known(study), person(did, "did")
-        refuse_excluded(request, self._services, patient)
-        shown, file = show_participation(state, raw, patient), load_file(state, patient, self._time_s, raw)
+        state, raw, patient = self._ledger.state, self._known(study), parse_did_param(did, "did")
+        refuse_excluded_delegate(request, self._services, patient)
+        shown, file = show_participation(state, raw, patient), load_research_profile(state, patient, self._time_s, raw)
         if file is not None and not (shown and shown.takes_part):
             filed = next(each for each in file.studies if each.study == raw)
-            if file.rule is not None and (sealed := self._view(file).show_part(filed)):
+            if file.rule is not None and (sealed := self._view(file).show_participation(filed)):
                 shown, sealed.results = sealed, show_results(state, raw, patient)
         if shown is None:
-            raise not_found("participant", "study.not_participant")
+            raise not_found_error("participant", "study.not_participant")
         return shown
 
     @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def research(self, request: Request, did: PathDid) -> PatientResearch:
         """A patient's research rule, and their open studies. Only the patient's hospital decrypts a sealed rule."""
-        state, patient = self._ledger.state, person(did, "did")
-        refuse_excluded(request, self._services, patient)
-        file = load_file(state, patient, self._time_s)
+        state, patient = self._ledger.state, parse_did_param(did, "did")
+        refuse_excluded_delegate(request, self._services, patient)
+        file = load_research_profile(state, patient, self._time_s)
         if file is None or file.rule is None:
             return show_research_of(state, patient, self._time_s)
         shown = self._view(file).show()
         for part in shown.studies:
-            part.results = show_results(state, typed(IdKind.STUDY, part.study, "study"), patient)
+            part.results = show_results(state, parse_id_param(IdKind.STUDY, part.study, "study"), patient)
         return shown
 
-    def _view(self, file: ResearchFile) -> FileView:
-        return FileView(file, self._matching.choices(self._ledger.state, file.patient), show_time_ms)
+    def _view(self, file: ResearchProfile) -> ResearchProfileView:
+        return ResearchProfileView(file, self._matching.choices(self._ledger.state, file.patient), format_time_ms)
 
     @route(operations.SEALED_CHOICES.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def file(
@@ -190,21 +190,21 @@ class Studies:
         study: Annotated[str, Query(max_length=64, description="a study that is not open")] = "",
     ) -> PackedResearchFile:
         """A patient's sealed rule and withdrawals with the open studies, as MessagePack, for a wallet to decrypt."""
-        patient = person(did, "did")
-        refuse_excluded(request, self._services, patient)
-        file = load_file(self._ledger.state, patient, self._time_s, self._known(study) if study else None)
+        patient = parse_did_param(did, "did")
+        refuse_excluded_delegate(request, self._services, patient)
+        file = load_research_profile(self._ledger.state, patient, self._time_s, self._known(study) if study else None)
         if file is None:
-            raise not_found("patient", "identity.not_patient")
+            raise not_found_error("patient", "identity.not_patient")
         return Response(encode(file), media_type=MSGPACK)
 
     @route(operations.SECRETS.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def secrets(self, request: Request, did: PathDid, reader: PathDid) -> ChoiceSecrets:
         """The secrets of a patient's choices, which their hospital wraps for the patient or a delegate."""
-        state, patient = self._ledger.state, person(did, "did")
+        state, patient = self._ledger.state, parse_did_param(did, "did")
         if not isinstance(PEOPLE.get(state, patient), Patient):
-            raise not_found("patient", "identity.not_patient")
-        refuse_excluded(request, self._services, patient)
-        secrets = await self._matching.secrets(patient, person(reader, "reader"))
+            raise not_found_error("patient", "identity.not_patient")
+        refuse_excluded_delegate(request, self._services, patient)
+        secrets = await self._matching.secrets(patient, parse_did_param(reader, "reader"))
         if secrets is None:
             raise _refused(503, "research.unreachable", f"no response from {hospital_of(state, patient)}")
         return ChoiceSecrets(
@@ -214,14 +214,16 @@ class Studies:
     @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
     async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
         """Whether a patient with a sealed rule takes part: their hospital's response, encrypted for the researcher."""
-        state, patient = self._ledger.state, person(did, "did")
+        state, patient = self._ledger.state, parse_did_param(did, "did")
         raw, entry = self._entry(study)
         sealed = None
-        if is_open(entry, self._time_s) and needs_ticket(state, raw, entry, patient):
+        if is_study_open(entry, self._time_s) and needs_ticket(state, raw, entry, patient):
             sealed = await self._matching.ticket(raw, patient)
             if sealed is None:
                 raise _refused(503, "research.unreachable", f"no response from {hospital_of(state, patient)}")
-        return StudyTicket(is_named=is_named(state, raw, patient), sealed=None if sealed is None else sealed.hex())
+        return StudyTicket(
+            is_named=is_known_participant(state, raw, patient), sealed=None if sealed is None else sealed.hex()
+        )
 
     @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
     async def cohort(self, study: TypedId) -> SealedCohort:
@@ -229,11 +231,11 @@ class Studies:
         lists = await self._lists(*self._entry(study))
         return SealedCohort(sealed=[each.hex() for each in lists.sealed], missing=lists.missing)
 
-    async def _lists(self, raw: bytes, entry: StudyEntry) -> Lists:
+    async def _lists(self, raw: bytes, entry: StudyEntry) -> EncryptedParticipantLists:
         """Return the hospitals' lists of participants, unless too few take part."""
         if not sealed_rules_by_member(self._ledger.state):
-            return Lists([], 0, [])
-        if (leader := present_name(entry.member, self._ledger.state)) != self._member:
+            return EncryptedParticipantLists([], 0, [])
+        if (leader := current_member_name(entry.member, self._ledger.state)) != self._member:
             detail = f"hospitals list their participants only for the node of {leader}"
             raise ProblemError(403, "access.other_member", detail, hint=f"use --node with the node of {leader}")
         lists = await self._matching.lists(raw)
@@ -251,7 +253,9 @@ class Studies:
         raw, entry = self._entry(study)
         if count:
             await self._lists(raw, entry)
-        return ExportHospitals(hospitals=await in_thread(hospitals_of, self._ledger.state, raw, entry, reads_only=True))
+        return ExportHospitals(
+            hospitals=await in_thread(participating_hospitals, self._ledger.state, raw, entry, reads_only=True)
+        )
 
     @route(
         operations.EXPORT_STEP.name,
@@ -287,18 +291,18 @@ class Studies:
     @route(operations.ETHICS_BOARDS.name, reveals=Reveals.NETWORK, people=authorization.anyone)
     async def boards(self) -> EthicsBoards:
         """The practitioners whom the members have appointed as ethics boards."""
-        return EthicsBoards(ethics_boards=list_boards(self._ledger.state))
+        return EthicsBoards(ethics_boards=list_ethics_boards(self._ledger.state))
 
 
 _EXPORT_STATUSES = {"refused": 403, "unreachable": 503}
 
 
 def _refused(status: int, code: str, detail: str) -> ProblemError:
-    return ProblemError(status, code, detail, hint=hint_of(code))
+    return ProblemError(status, code, detail, hint=hint_for_code(code))
 
 
 def check_with_sealed_rule(
-    services: Services, study_id: bytes, patient: bytes | None, check: Callable[[StateReader], ReadCheck]
+    services: NodeServices, study_id: bytes, patient: bytes | None, check: Callable[[StateReader], ReadCheck]
 ) -> ReadCheck:
     """Check a read for a study. If a sealed rule decides, add the result for the case that the patient takes part."""
     state = services.ledger.state
@@ -312,6 +316,6 @@ def check_with_sealed_rule(
         return shown
     is_decided = member == services.custodian.member
     sealed = SealedCheck(
-        patient=show_id("patient", patient), member=member, if_participant=if_participant, is_decided=is_decided
+        patient=format_id("patient", patient), member=member, if_participant=if_participant, is_decided=is_decided
     )
     return msgspec.structs.replace(shown, sealed=sealed)

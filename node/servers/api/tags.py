@@ -21,6 +21,6 @@ _TAGS = {
 }
 
 
-def tags_of(name: str) -> list[str]:
+def openapi_tags_of(name: str) -> list[str]:
     """Return the first group that fits ``METHOD /path``, if there is one."""
     return [tag for tag, pattern in _TAGS.items() if re.fullmatch(pattern, name)][:1]

@@ -17,7 +17,7 @@ from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONE
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,
@@ -26,23 +26,32 @@ from node.ledger.contracts.entries import (
     MemberEntry,
     Patient,
     Practitioner,
-    present_name,
+    current_member_name,
 )
 from node.ledger.contracts.signers import KEPT_KEYS
 from node.ledger.views.delegates import DelegateViewer
-from node.ledger.views.rendering import show_time_ms
-from node.ledger.views.trail import HIDDEN, audit_for, audit_network
+from node.ledger.views.rendering import format_time_ms
+from node.ledger.views.trail import HIDDEN, audit_trail_for_viewer, network_audit_trail
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
-from node.servers.api.delegates import is_hidden, refuse_limited, trail_viewer, withheld
-from node.servers.api.responses import MSGPACK, Content, PathDid, ProblemError, TypedId, not_found, person, typed
+from node.servers.api.delegates import is_record_hidden, refuse_limited_delegate, trail_viewer, withheld_error
+from node.servers.api.responses import (
+    MSGPACK,
+    PathDid,
+    ProblemError,
+    ResponseSpec,
+    TypedId,
+    not_found_error,
+    parse_did_param,
+    parse_id_param,
+)
 from node.servers.api.routes import (
     OFFICER,
     Reveals,
-    filtered,
+    filtered_view,
     route,
 )
-from storage.ledger import Ledger, TrailPages
+from storage.ledger import Ledger, TrailProofBuilder
 
 # --- Reading a trail --------------------------------------------------------------------------------------------------
 # A trail is read in batches, so that a long one does not delay other work.
@@ -67,7 +76,7 @@ class Period:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class TrailPageRequest:
     """A page of a trail: about ``limit`` entries in a period, above the height ``after``."""
 
     period: Period
@@ -79,15 +88,17 @@ async def _period(since: From = "", until: To = "") -> Period:
     return Period(_moment_ms(since, "from") or 0, _moment_ms(until, "to"))
 
 
-async def _part(period: Annotated[Period, Depends(_period)], after: After = 0, limit: Limit = PAGE_LENGTH_MAX) -> Part:
-    return Part(period, after, limit)
+async def _part(
+    period: Annotated[Period, Depends(_period)], after: After = 0, limit: Limit = PAGE_LENGTH_MAX
+) -> TrailPageRequest:
+    return TrailPageRequest(period, after, limit)
 
 
-AskedPeriod = Annotated[Period, Depends(_period)]
-AskedPart = Annotated[Part, Depends(_part)]
+RequestedPeriod = Annotated[Period, Depends(_period)]
+RequestedPage = Annotated[TrailPageRequest, Depends(_part)]
 
 
-async def take_turns(number: int) -> None:
+async def yield_periodically(number: int) -> None:
     """Yield to other tasks every few entries, by the entry's index: consensus runs on the same loop."""
     if number % LINES_PER_TURN == 0:
         await trio.lowlevel.checkpoint()
@@ -106,7 +117,7 @@ async def _page_of(ledger: Ledger, lines: Iterable[tuple[int, TrailLine | None]]
     count = last = 0
     following: int | None = None
     for number, (height, line) in enumerate(lines):
-        await take_turns(number)
+        await yield_periodically(number)
         if (height, line) == HIDDEN:
             continue
         if count >= limit and height > last:
@@ -115,7 +126,7 @@ async def _page_of(ledger: Ledger, lines: Iterable[tuple[int, TrailLine | None]]
         count, last = count + 1, height
         if line is not None:
             entries.append(line)
-    return TrailPage(entries=entries, next=following, height=head.height, time=show_time_ms(head.time_ms))
+    return TrailPage(entries=entries, next=following, height=head.height, time=format_time_ms(head.time_ms))
 
 
 def _moment_ms(text: str, field: str) -> int | None:
@@ -136,13 +147,13 @@ Name = Annotated[str, Path(max_length=32, description="member")]
 BytesMax = Annotated[int | None, Query(ge=1, description="end the newest page at about this size")]
 Outcomes = Annotated[int, Query(ge=1, le=1000, description="how many outcomes at most")]
 Before = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the newer page")]
-TrailProof = Annotated[Response, Content(MSGPACK, "A page of outcomes with its proof: docs/spec/trail.md.")]
+TrailProof = Annotated[Response, ResponseSpec(MSGPACK, "A page of outcomes with its proof: docs/spec/trail.md.")]
 
 
-class Audits:
+class AuditTrailRoutes:
     """The routes that show audit trails, the oldest entry first."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
@@ -152,14 +163,16 @@ class Audits:
         reveals=Reveals.TRAIL,
         people=authorization.patient_in_path,
         offices=[OFFICER],
-        view=filtered("did"),
+        view=filtered_view("did"),
     )
-    @route(PRACTITIONER_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.person_in_path, view=filtered("did"))
-    async def person(self, request: Request, did: PathDid, part: AskedPart) -> TrailPage:
+    @route(
+        PRACTITIONER_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.person_in_path, view=filtered_view("did")
+    )
+    async def person(self, request: Request, did: PathDid, part: RequestedPage) -> TrailPage:
         """Who read or changed a patient's data; or what a practitioner read, requested, and was refused."""
-        subject = person(did, "did")
+        subject = parse_did_param(did, "did")
         viewer = await trail_viewer(request, self._services, subject)
-        page = await self._page(partial(audit_for, viewer, self._ledger, subject), part)
+        page = await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, subject), part)
         page.withheld = isinstance(viewer, DelegateViewer) or UNSET
         return page
 
@@ -168,11 +181,11 @@ class Audits:
         self, request: Request, did: PathDid, limit: Outcomes = 150, before: Before = None, bytes_max: BytesMax = None
     ) -> TrailProof:
         """A patient's newest outcomes, and the proof that none is missing; in MessagePack (spec/trail.md)."""
-        patient = person(did, "did")
+        patient = parse_did_param(did, "did")
         if not isinstance(PEOPLE.get(self._ledger.state, patient), Patient):
-            raise not_found("patient", "identity.unknown")
-        await refuse_limited(request, self._services, patient)
-        pages = TrailPages(self._ledger, patient)
+            raise not_found_error("patient", "identity.unknown")
+        await refuse_limited_delegate(request, self._services, patient)
+        pages = TrailProofBuilder(self._ledger, patient)
         if before is None:
             return Response(
                 encode(await in_thread(pages.newest, limit, bytes_max, reads_only=True)), media_type=MSGPACK
@@ -188,65 +201,72 @@ class Audits:
         RECORD_TRAIL.name,
         reveals=Reveals.TRAIL,
         people=authorization.patient_of_record,
-        view=filtered("record"),
+        view=filtered_view("record"),
     )
-    async def record(self, request: Request, record: TypedId, part: AskedPart) -> TrailPage:
+    async def record(self, request: Request, record: TypedId, part: RequestedPage) -> TrailPage:
         """Who read or changed a record."""
-        raw = typed(IdKind.RECORD, record, "record")
-        if await is_hidden(request, self._services, raw):
-            raise withheld()
+        raw = parse_id_param(IdKind.RECORD, record, "record")
+        if await is_record_hidden(request, self._services, raw):
+            raise withheld_error()
         entry = RECORDS.get(self._ledger.state, raw)
         viewer = await trail_viewer(request, self._services, entry.patient if entry else None)
-        return await self._page(partial(audit_for, viewer, self._ledger, raw), part)
+        return await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, raw), part)
 
-    @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered())
-    async def study(self, request: Request, study: TypedId, part: AskedPart) -> TrailPage:
+    @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered_view())
+    async def study(self, request: Request, study: TypedId, part: RequestedPage) -> TrailPage:
         """What happened to a study."""
-        raw = typed(IdKind.STUDY, study, "study")
+        raw = parse_id_param(IdKind.STUDY, study, "study")
         if STUDIES.get(self._ledger.state, raw) is None:
-            raise not_found("study", "study.not_found")
+            raise not_found_error("study", "study.not_found")
         return await self._trail(request, raw, part)
 
     @route("GET /v1/audit/proposals/{proposal}", reveals=Reveals.NETWORK)
-    async def proposal(self, proposal: TypedId, part: AskedPart) -> TrailPage:
+    async def proposal(self, proposal: TypedId, part: RequestedPage) -> TrailPage:
         """What happened to a proposal. It concerns every member."""
         return await self._page(
-            partial(audit_for, None, self._ledger, typed(IdKind.PROPOSAL, proposal, "proposal")), part
+            partial(audit_trail_for_viewer, None, self._ledger, parse_id_param(IdKind.PROPOSAL, proposal, "proposal")),
+            part,
         )
 
-    @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered("name"))
-    async def member(self, request: Request, name: Name, part: AskedPart) -> TrailPage:
+    @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered_view("name"))
+    async def member(self, request: Request, name: Name, part: RequestedPage) -> TrailPage:
         """The transactions of a member's organisation, and the decisions about the member."""
         return await self._trail(request, self._known(name).organisation_key, part)
 
-    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered("member"))
+    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered_view("member"))
     async def network(
         self,
         request: Request,
-        part: AskedPart,
+        part: RequestedPage,
         member: Annotated[str, Query(max_length=32, description="whom it concerns")] = "",
     ) -> TrailPage:
         """Everything that happened. With ``member``, only what concerns its people, its patients, and its records."""
         name = self._known(member).name if member else None
-        return await self._page(partial(audit_network, self._ledger, member=name, viewer=viewer_of(request)), part)
+        return await self._page(
+            partial(network_audit_trail, self._ledger, member=name, viewer=viewer_of(request)), part
+        )
 
     def _known(self, name: str) -> MemberEntry:
         member = MEMBERS.get(self._ledger.state, name)
         if member is None:
-            raise not_found("member", "member.unknown")
+            raise not_found_error("member", "member.unknown")
         return member
 
-    async def _trail(self, request: Request, subject: bytes, part: Part) -> TrailPage:
-        return await self._page(partial(audit_for, viewer_of(request), self._ledger, subject), part)
+    async def _trail(self, request: Request, subject: bytes, part: TrailPageRequest) -> TrailPage:
+        return await self._page(partial(audit_trail_for_viewer, viewer_of(request), self._ledger, subject), part)
 
-    async def _page(self, find: Callable[..., Iterator[tuple[int, TrailLine | None]]], part: Part) -> TrailPage:
+    async def _page(
+        self, find: Callable[..., Iterator[tuple[int, TrailLine | None]]], part: TrailPageRequest
+    ) -> TrailPage:
         head, period = self._ledger.head.header.height, part.period
         lines = find(head, from_ms=period.from_ms, until_ms=period.until_ms, after=part.after)
-        shown = ((height, line and named(self._services, line, line.actor, line.member)) for height, line in lines)
+        shown = (
+            (height, line and add_actor_names(self._services, line, line.actor, line.member)) for height, line in lines
+        )
         return await _page_of(self._ledger, shown, part.limit)
 
 
-def named(services: Services, answer: N, actor: str, member: str) -> N:
+def add_actor_names(services: NodeServices, answer: N, actor: str, member: str) -> N:
     """Add the names of somebody who acted at a member to a response, and return it.
 
     If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
@@ -258,16 +278,16 @@ def named(services: Services, answer: N, actor: str, member: str) -> N:
         answer.actor_name, answer.actor_role = services.staff.name_of(did, person.member), person.role
         answer.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
     # After a merger, the entry keeps the old hospital's name, and the successor answers questions about it.
-    answer.ask = services.staff.of(present_name(member, state)).contact or None
+    answer.ask = services.staff.of(current_member_name(member, state)).contact or None
     return answer
 
 
-class NameCache:
+class ActorNameCache:
     """Caches ``add_actor_names`` for one response, whose thousands of entries are about a few people."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
-        self._names = cache(lambda actor, member: named(services, ActorNames(), actor, member))
+        self._names = cache(lambda actor, member: add_actor_names(services, ActorNames(), actor, member))
 
     def add(self, line: TrailLine) -> None:
         """Add the names of an entry's actor."""

@@ -14,21 +14,21 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.member.custodian import why_refused
-from node.hospital.services import Services
+from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.services import NodeServices
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import load_speaker
+from node.ledger.contracts.signers import load_key_owner
 from node.ledger.contracts.treatment import TREATMENT_GROUND, load_treatment
-from node.ledger.views.rendering import show_id
+from node.ledger.views.rendering import format_id
 from node.ledger.views.treatment import list_treatments, show_treatment
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
-from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_of, person
+from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
 from node.servers.api.routes import (
     JSON,
     Reveals,
-    Scopes,
-    filtered,
+    SmartScopes,
+    filtered_view,
     route,
 )
 
@@ -37,10 +37,10 @@ _STATUS = {"refused": 403, "not_found": 404, "not_committed": 504, "unreachable"
 T = TypeVar("T")
 
 
-class Treatments:
+class TreatmentRoutes:
     """The routes about declared treatments."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._member = services.custodian.member
@@ -54,8 +54,8 @@ class Treatments:
         operations.TREATMENTS.name,
         reveals=Reveals.CONSENTS,
         people=authorization.patient_or_delegates,
-        programs=Scopes(named="__declare-treatments"),
-        view=filtered("patient"),
+        programs=SmartScopes(named="__declare-treatments"),
+        view=filtered_view("patient"),
     )
     async def treatments(self, request: Request, patient: QueryDid) -> answers.Treatments:
         """A patient's treatments that permit reads now or later. `is_ground` says whether the network has this rule.
@@ -69,8 +69,8 @@ class Treatments:
     @route(
         DECLARE_TREATMENT.name,
         reveals=Reveals.CONSENTS,
-        programs=Scopes(named="__declare-treatments"),
-        view=filtered("patient"),
+        programs=SmartScopes(named="__declare-treatments"),
+        view=filtered_view("patient"),
         body=JSON.of(TreatmentToDeclare),
     )
     async def declare(self, request: Request) -> answers.TreatmentDeclaration:
@@ -92,7 +92,7 @@ class Treatments:
     @route(
         END_TREATMENT.name,
         reveals=Reveals.CONSENTS,
-        programs=Scopes(named="__declare-treatments"),
+        programs=SmartScopes(named="__declare-treatments"),
         body=JSON.of(TreatmentToEnd),
     )
     async def end(self, request: Request) -> answers.TreatmentEnd:
@@ -100,12 +100,12 @@ class Treatments:
         patient = self._patient((await _read_json(request, TreatmentToEnd)).patient)
         sent = await self._commit(EndTreatment(patient), unchanged="treatment.not_found")
         return answers.TreatmentEnd(
-            patient=show_id("patient", patient), member=self._member, changed=bool(sent), transaction=sent
+            patient=format_id("patient", patient), member=self._member, changed=bool(sent), transaction=sent
         )
 
     def _patient(self, text: str) -> bytes:
-        key = person(text, "patient")
-        speaker = load_speaker(self._services.ledger.state, key)
+        key = parse_did_param(text, "patient")
+        speaker = load_key_owner(self._services.ledger.state, key)
         return key if speaker is None else speaker[0]
 
     async def _commit(self, call: Value, unchanged: str) -> str | None:
@@ -118,7 +118,7 @@ class Treatments:
         (sent,) = await services.submit((envelope,))
         if not isinstance(sent, bytes):
             raise _refused(sent.code, sent.detail)
-        refusal = await why_refused(services.ledger, services.commits, sent)
+        refusal = await wait_for_refusal(services.ledger, services.commits, sent)
         if refusal and refusal[0] != unchanged:
             raise _refused(*refusal)
         return None if refusal else sent.hex()
@@ -126,7 +126,7 @@ class Treatments:
 
 def _refused(code: str, detail: str) -> ProblemError:
     kind = REFUSALS[code].kind if code in REFUSALS else "error"
-    return ProblemError(_STATUS.get(kind, 400), code, detail, hint=hint_of(code))
+    return ProblemError(_STATUS.get(kind, 400), code, detail, hint=hint_for_code(code))
 
 
 async def _read_json(request: Request, form: type[T]) -> T:

@@ -18,19 +18,19 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
-from node.formats.fhir.patient_matching import demographics_of, one_line
+from node.formats.fhir.patient_matching import demographics_of, sanitise_text
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import Cause
-from node.hospital.people.protections import marks_of_delivery
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import IdentityCheck, RegistrationError
-from node.hospital.services import Services
-from node.ledger.contracts.entries import all_names
-from node.ledger.contracts.people import CLAIMS, concerned_members
+from node.hospital.services import NodeServices
+from node.ledger.contracts.entries import member_and_predecessors
+from node.ledger.contracts.people import CLAIMS, sponsor_and_custodians
 from node.ledger.contracts.signers import is_unclaimed
-from node.ledger.views.rendering import show_time_ms
-from node.servers.api.patient_index import cause_of, known_patient
-from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
-from node.servers.api.routes import DESK, JSON, OFFICER, OWN_FILES, Reveals, Scopes, route
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.patient_index import attribute_change, require_patient_did
+from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
+from node.servers.api.routes import DESK, JSON, OFFICER, OWN_DATA, Reveals, SmartScopes, route
 
 
 class FileToRegister(msgspec.Struct, forbid_unknown_fields=True):
@@ -40,10 +40,10 @@ class FileToRegister(msgspec.Struct, forbid_unknown_fields=True):
     people: tuple[FhirPatient, ...] = ()
 
 
-class UnclaimedFiles:
+class UnclaimedChartRoutes:
     """The routes that register patients without a key, and prepare the claim of their charts."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._services = services
         self._registrar = services.registrar
@@ -52,9 +52,9 @@ class UnclaimedFiles:
     @route(
         operations.REGISTER_FILE.name,
         reveals=Reveals.IDENTITY,
-        programs=Scopes("cu", "Patient"),
+        programs=SmartScopes("cu", "Patient"),
         offices=[DESK],
-        view=OWN_FILES,
+        view=OWN_DATA,
         body=JSON.of(FileToRegister),
     )
     async def register(self, request: Request) -> FileRegistration:
@@ -64,37 +64,37 @@ class UnclaimedFiles:
         """
         wish = await read_body(request, FileToRegister)
         numbers = [await self._whole(each) for each in wish.numbers]
-        known = await in_thread(lambda: next(filter(None, map(self._names.by_number, numbers)), None))
+        known = await in_thread(lambda: next(filter(None, map(self._names.by_mrn, numbers)), None))
         stated = known.person if known and not wish.people else demographics_of(wish.people)
         own = self._services.patient_numbers.identifying(numbers)
-        await self._registrar.protections.learn(own, marks_of_delivery(wish.people))
+        await self._registrar.protections.learn(own, protection_flags_from_delivery(wish.people))
         try:
             did, is_new = await self._registrar.register(numbers, stated)
         except RegistrationError as error:
             status = 503 if error.is_passing else 409
-            raise ProblemError(status, error.code, str(error), hint=hint_of(error.code)) from None
+            raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         unclaimed = is_unclaimed(self._services.ledger.state, did)
         return FileRegistration(patient=encode_did(did), new=is_new, unclaimed=unclaimed)
 
-    @route(operations.PATIENT_FILE.name, reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_FILES)
+    @route(operations.PATIENT_FILE.name, reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_DATA)
     async def file(self, patient: PatientDid) -> PatientFile:
         """Whether a chart is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
 
         An unclaimed chart has its patient's name, birth date and MRN, to compare with the person who claims it.
         """
-        did, state = known_patient(self._services, patient), self._services.ledger.state
-        unclaimed, own = is_unclaimed(state, did), {*all_names(self._services.custodian.member, state)}
+        did, state = require_patient_did(self._services, patient), self._services.ledger.state
+        unclaimed, own = is_unclaimed(state, did), {*member_and_predecessors(self._services.custodian.member, state)}
         known = await in_thread(self._names.by_did, did) if unclaimed else None
         checks = [
             IdentityCheckNote(
                 key=encode_did(each.key),
                 evidence=each.evidence,
                 by=each.cause.by,
-                time=show_time_ms(each.cause.time_ms),
+                time=format_time_ms(each.cause.time_ms),
             )
             for each in await in_thread(self._registrar.checks.of, did)
         ]
-        obstacle = self._registrar.obstacle()
+        obstacle = self._registrar.why_unavailable()
         return PatientFile(
             patient=patient,
             unclaimed=unclaimed,
@@ -102,7 +102,7 @@ class UnclaimedFiles:
             birth_date=(known.person.birth_date or None) if known else None,
             number=known.number if known else None,
             claimed_height=CLAIMS.get(state, did),
-            second_member_needed=unclaimed and not concerned_members(state, did) <= own,
+            second_member_needed=unclaimed and not sponsor_and_custodians(state, did) <= own,
             objected=await self._registrar.has_objected(did),
             private_from_age=self._services.guardian_limits.topics_age,
             checks=checks,
@@ -114,7 +114,7 @@ class UnclaimedFiles:
         operations.NOTE_CHECK.name,
         reveals=Reveals.NOTHING,
         offices=[DESK],
-        view=OWN_FILES,
+        view=OWN_DATA,
         body=JSON.of(CheckedIdentity),
     )
     async def check(self, request: Request) -> NewIdentityCheck:
@@ -123,19 +123,19 @@ class UnclaimedFiles:
         For one hour, the member then signs the claim or the appointment with this key.
         """
         stated = await read_body(request, CheckedIdentity)
-        did, key = known_patient(self._services, stated.patient), person(stated.key, "key")
+        did, key = require_patient_did(self._services, stated.patient), parse_did_param(stated.key, "key")
         if not is_unclaimed(self._services.ledger.state, did):
             hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
             raise ProblemError(409, "claim.has_key", "this patient already has a key", field="patient", hint=hint)
         check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))
         await in_thread(self._registrar.checks.add, did, check)
-        return NewIdentityCheck(patient=stated.patient, by=check.cause.by, time=show_time_ms(check.cause.time_ms))
+        return NewIdentityCheck(patient=stated.patient, by=check.cause.by, time=format_time_ms(check.cause.time_ms))
 
     @route(
         operations.CHANGE_OBJECTION.name,
         reveals=Reveals.IDENTITY,
         offices=[DESK],
-        view=OWN_FILES,
+        view=OWN_DATA,
         body=JSON.of(ObjectionChange),
     )
     async def object(self, request: Request) -> ObjectionStatus:
@@ -146,11 +146,11 @@ class UnclaimedFiles:
         """
         wish, objections = await read_body(request, ObjectionChange), self._registrar.objections
         number, cause = await self._whole(wish.number), self._cause(request, wish.by)
-        known = await in_thread(self._names.by_number, number)
+        known = await in_thread(self._names.by_mrn, number)
         numbers = known.numbers if known and wish.withdraw else [number]
         if wish.withdraw and not await in_thread(objections.find, numbers):
             raise ProblemError(404, "objection.not_found", "there is no objection for this MRN", field="number")
-        kept_by = await self._services.forgetting.note_objection(numbers, cause.by, is_withdrawn=wish.withdraw)
+        kept_by = await self._services.forgetting.record_objection(numbers, cause.by, is_withdrawn=wish.withdraw)
         request.scope["change"] = "withdraw-objection" if wish.withdraw else ""
         did = known.did if known else None
         return ObjectionStatus(
@@ -169,18 +169,18 @@ class UnclaimedFiles:
         found = await in_thread(self._registrar.objections.all, reads_only=True)
         return ObjectionNotes(
             objections=[
-                ObjectionNote(number=each.number, by=each.cause.by, time=show_time_ms(each.cause.time_ms))
+                ObjectionNote(number=each.number, by=each.cause.by, time=format_time_ms(each.cause.time_ms))
                 for each in found
             ]
         )
 
     async def _whole(self, typed: str) -> str:
-        if not one_line(typed).rpartition("|")[2]:
+        if not sanitise_text(typed).rpartition("|")[2]:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
-        return await in_thread(self._names.whole_number, one_line(typed))
+        return await in_thread(self._names.qualify_mrn, sanitise_text(typed))
 
-    def _cause(self, request: Request, by: str) -> Cause:
-        cause = cause_of(self._services, request, one_line(by), "")
+    def _cause(self, request: Request, by: str) -> ChangeCause:
+        cause = attribute_change(self._services, request, sanitise_text(by), "")
         if not cause.by:
             raise ProblemError(400, "request.invalid", "give your name, for the log", field="by")
         name = getattr(request.scope.get("login"), "name", "")

@@ -4,17 +4,17 @@ from caretrace.answers.record import RefusedRegistration, RefusedRegistrations
 from caretrace.keys.did import encode_did
 from caretrace.operations import record as operations
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.registrations import Registration
-from node.hospital.services import Services
-from node.ledger.views.rendering import show_time_ms
-from node.servers.api.responses import words_of
+from node.hospital.records.registrations import PendingRegistration
+from node.hospital.services import NodeServices
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.responses import message_for_code
 from node.servers.api.routes import Reveals, route
 
 
-class RefusedRecords:
+class RefusedRecordRoutes:
     """The routes that list, retry or destroy refused records. Each response lists those that are left."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._registrations = services.deposits.registrations
 
@@ -36,12 +36,12 @@ class RefusedRecords:
         await self._registrations.discard_refused()
         return await self.refused_records()
 
-    def _show(self, record: bytes, owed: Registration) -> RefusedRegistration:
+    def _show(self, record: bytes, owed: PendingRegistration) -> RefusedRegistration:
         patient = self._registrations.patient_of(owed)
         return RefusedRegistration(
             record=IdKind.RECORD.id(record),
             patient=encode_did(patient) if patient else None,
-            accepted=show_time_ms(owed.accepted_ms),
+            accepted=format_time_ms(owed.accepted_ms),
             code=owed.refusal,
-            why=words_of(owed.refusal),
+            why=message_for_code(owed.refusal),
         )

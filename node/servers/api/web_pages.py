@@ -70,7 +70,7 @@ def _files() -> dict[str, _File]:
     return served | {"/": served[FIRST]}
 
 
-class WebPages:
+class WebPagesMiddleware:
     """ASGI middleware: serves the paths of the web pages, and passes all others to the node."""
 
     def __init__(self, app: ASGIApp) -> None:
@@ -90,7 +90,7 @@ class WebPages:
         await response(scope, receive, send)
 
 
-class CompressedLists:
+class ListCompressionMiddleware:
     """ASGI middleware: compresses the long lists that the pages load, if the client accepts that.
 
     Attack: another site guesses a secret from the lengths of compressed bodies. It cannot sign the requests for that.

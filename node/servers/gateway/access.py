@@ -20,12 +20,12 @@ from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobError, decrypt_stream
 from caretrace.protocol.access import READS_MAX
-from node.formats.analysis.unsearchable import ALL_KINDS, unsearched_kinds
+from node.formats.analysis.unsearchable import ALL_KINDS, unsearchable_types
 from node.formats.fhir.elements import FhirError, values_at
-from node.formats.fhir.file_formats import is_markup, resource_in
+from node.formats.fhir.file_formats import is_markup, read_file_as_resource
 from node.formats.fhir.search import DOCUMENT
 from node.formats.fhir.xml_resources import json_of_xml
-from node.hospital.member.batching import Batcher, all_at_once
+from node.hospital.member.batching import RequestBatcher, run_concurrently
 from node.hospital.sso.schemas import (
     CANDIDATES,
     CANDIDATES_MAX,
@@ -50,23 +50,23 @@ from node.hospital.sso.schemas import (
     RefusedRead,
     VouchRequest,
 )
-from node.ledger.views.rendering import show_time_s
+from node.ledger.views.rendering import format_time_s
 from node.servers.api.responses import FHIR_MEDIA_TYPE, OCTETS, ProblemError
-from node.servers.gateway.capabilities import RECORD_TYPES, subject_of
-from node.servers.gateway.large_records import LargeRecord, Pieces, length_of, streamed
-from node.servers.gateway.medicines import lacks_medicine, medicine_records, with_medicine
-from node.servers.gateway.people import Patient, find_patient
+from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
+from node.servers.gateway.large_records import ChunkSource, LargeRecord, measure_content_length, stream_response
+from node.servers.gateway.medicines import has_unresolved_medication, inline_medication, referenced_medication_records
+from node.servers.gateway.people import LocalPatient, find_patient
 from node.servers.gateway.requests import (
     FhirRequest,
     Json,
-    References,
+    ReferenceRewriter,
     Resource,
+    fhir_response,
+    in_thread_if_large,
     objects_in,
     read_resource,
-    reply,
-    untyped_records,
+    untyped_record_references,
     version_headers,
-    with_thread,
     write_json,
 )
 
@@ -78,7 +78,7 @@ log = logging.getLogger("caretrace.gateway")
 NO_CONSENT = "the patient has not let you read this"
 
 
-class Record(msgspec.Struct, frozen=True, kw_only=True):
+class LedgerRecordEntry(msgspec.Struct, frozen=True, kw_only=True):
     """The ledger's entry for a record, as the node shows it."""
 
     record: str
@@ -96,14 +96,14 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     years: tuple[int | None, int | None] | None = None
 
 
-async def find_record(asked: FhirRequest, record: str) -> Record:
+async def find_record(asked: FhirRequest, record: str) -> LedgerRecordEntry:
     """Return the ledger's entry for a record that the caller may read.
 
     Raises:
         ProblemError: there is no such record, or the caller may not read it. This leaves no trace on the ledger.
     """
     with _refused_as(asked, "http.not_yours" if asked.kind == DOCUMENT else "consent.denied"):
-        return await asked.get(f"/v1/records/{quote(record, safe='')}", Record)
+        return await asked.get(f"/v1/records/{quote(record, safe='')}", LedgerRecordEntry)
 
 
 async def find_candidates(asked: FhirRequest, request: CandidateRequest) -> Candidates:
@@ -124,10 +124,10 @@ def _refused_as(asked: FhirRequest, code: str) -> Iterator[None]:
     except ProblemError as problem:
         if problem.code != "http.not_yours":
             raise
-        raise no_consent(asked, code) from None
+        raise no_consent_error(asked, code) from None
 
 
-def no_consent(asked: FhirRequest, code: str, detail: str = NO_CONSENT) -> ProblemError:
+def no_consent_error(asked: FhirRequest, code: str, detail: str = NO_CONSENT) -> ProblemError:
     """Return the refusal for a clinician whom no consent permits something."""
     return ProblemError(403, code, detail, hint=_how_to_ask(asked))
 
@@ -164,7 +164,7 @@ _MEDIA_TYPE = re.compile(r"[\w.+-]{1,64}/[\w.+-]{1,64}(; ?charset=[\w-]{1,32})?"
 
 
 @dataclass(frozen=True, slots=True)
-class Content:
+class RecordContent:
     """The content of a record, with the node's data about the record and its patient.
 
     If it is ``large``, ``data`` is only its outline.
@@ -172,12 +172,12 @@ class Content:
 
     data: bytes
     record: ReadRecord
-    patient: Patient
+    patient: LocalPatient
     large: LargeRecord | None = None
 
 
 @dataclass(slots=True)
-class OpenedRecords:
+class SearchReadResults:
     """The results of reading records for a search, each by its id.
 
     Attributes:
@@ -193,14 +193,14 @@ class OpenedRecords:
     unnamed: set[str] = field(default_factory=set)
 
 
-class Reading:
+class FhirRecordReader:
     """Reads records for the gateway's clients."""
 
     def __init__(self) -> None:
         """Combine the reads that one person sends at the same time."""
-        self._readings = Batcher[str, tuple[ReadRecord, Patient] | RefusedRead](AT_ONCE)
+        self._readings = RequestBatcher[str, tuple[ReadRecord, LocalPatient] | RefusedRead](AT_ONCE)
 
-    async def content(self, asked: FhirRequest, *, newest: bool = False) -> Content:
+    async def content(self, asked: FhirRequest, *, newest: bool = False) -> RecordContent:
         """Return the content of the requested record, or of its newest version.
 
         Raises:
@@ -208,7 +208,7 @@ class Reading:
         """
         purpose = asked.headers.get(PURPOSE_HEADER, "")
 
-        async def send(records: Sequence[str]) -> Mapping[str, tuple[ReadRecord, Patient] | RefusedRead]:
+        async def send(records: Sequence[str]) -> Mapping[str, tuple[ReadRecord, LocalPatient] | RefusedRead]:
             request = ReadingRequest(records=tuple(records), purpose=purpose, newest=newest)
             found = await asked.post(READINGS, Readings, request, confirm="true")
             read = {each.permit.record: (each, _patient_in(each, found)) for each in found.read}
@@ -217,18 +217,18 @@ class Reading:
 
         found = await self._readings.ask((asked.token, purpose, newest), asked.id, send)
         if isinstance(found, RefusedRead):
-            raise denied(asked, found)
+            raise refused_read_to_problem(asked, found)
         content = await _opened(asked, *found)
         await _confirm(asked, [content.record])
         return content
 
     async def resources(
-        self, asked: FhirRequest, patient: Patient, records: Sequence[str], *, are_counted: bool
-    ) -> OpenedRecords:
+        self, asked: FhirRequest, patient: LocalPatient, records: Sequence[str], *, are_counted: bool
+    ) -> SearchReadResults:
         """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
-        opened, stored = OpenedRecords(), list[tuple[Resource, ReadRecord]]()
+        opened, stored = SearchReadResults(), list[tuple[Resource, ReadRecord]]()
 
-        async def take(record: str, content: Content) -> None:
+        async def take(record: str, content: RecordContent) -> None:
             resource = await _resource_in(asked, content)
             if resource.get("resourceType") == asked.kind:
                 stored.append((resource, content.record))
@@ -242,15 +242,15 @@ class Reading:
         kinds = await _kinds_referred_to(asked, patient, resources)
         for resource, (_, record) in zip(resources, stored, strict=True):
             opened.resources[record.permit.record] = _shown(asked, resource, record, patient, kinds)
-            opened.unnamed |= {record.permit.record} if lacks_medicine(resource) else set()
+            opened.unnamed |= {record.permit.record} if has_unresolved_medication(resource) else set()
         return opened
 
     async def _open_all(
         self,
         asked: FhirRequest,
-        patient: Patient,
+        patient: LocalPatient,
         records: Sequence[str],
-        take: Callable[[str, Content], Awaitable[None]],
+        take: Callable[[str, RecordContent], Awaitable[None]],
         *,
         newest: bool = False,
         at_once: int = 1,
@@ -268,7 +268,7 @@ class Reading:
                 await take_all(found)
 
         async def take_all(found: Readings) -> None:
-            problems.update({each.record: denied(asked, each) for each in found.refused})
+            problems.update({each.record: refused_read_to_problem(asked, each) for each in found.refused})
             read, received = {each.permit.record: each for each in found.read}, list[ReadRecord]()
             for record, version in found.versions.items():
                 try:
@@ -280,22 +280,22 @@ class Reading:
             await _confirm(asked, received)
 
         for first in range(0, len(groups), at_once):
-            await all_at_once([partial(open_group, each) for each in groups[first : first + at_once]])
+            await run_concurrently([partial(open_group, each) for each in groups[first : first + at_once]])
         return problems
 
     async def _with_medicines(
-        self, asked: FhirRequest, patient: Patient, resources: Sequence[Resource]
+        self, asked: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
     ) -> list[Resource]:
         """Inline the Medications that are separate records. One that cannot be read stays a reference."""
         medicines = dict[str, Resource]()
 
-        async def take(record: str, content: Content) -> None:
+        async def take(record: str, content: RecordContent) -> None:
             found = await _resource_in(asked, content)
             if found.get("resourceType") == "Medication" and content.record.patient == patient.patient:
                 medicines[record] = found
 
-        await self._open_all(asked, patient, medicine_records(resources), take, newest=True)
-        return [with_medicine(each, medicines) for each in resources]
+        await self._open_all(asked, patient, referenced_medication_records(resources), take, newest=True)
+        return [inline_medication(each, medicines) for each in resources]
 
     async def binary(self, asked: FhirRequest) -> Response:
         """Return the content as it was stored, or as a Binary resource if the client asks for JSON."""
@@ -306,7 +306,7 @@ class Reading:
             if content.record.permit.case:
                 resource["meta"] = {"security": [EMERGENCY]}
             data = b64encode(document).decode() if isinstance(document, bytes) else asked.large.as_base64(document[0])
-            return reply(resource | {"data": data})
+            return fhir_response(resource | {"data": data})
         headers = {
             "cache-control": "no-store",
             # Attack: a record contains a web page, whose script would run with the rights of the EHR's own pages.
@@ -315,11 +315,11 @@ class Reading:
         }
         if isinstance(document, bytes):
             return Response(document, 200, headers, media_type)
-        return streamed(*document, dict(Response(None, 200, headers, media_type).headers))
+        return stream_response(*document, dict(Response(None, 200, headers, media_type).headers))
 
     async def resource(self, asked: FhirRequest) -> Response:
         """Return a version of a resource, or else the newest: reports still refer to the first version."""
-        name = asked.id if asked.version is None else (await find_to_read(asked)).record
+        name = asked.id if asked.version is None else (await find_requested_record(asked)).record
         content = await self.content(replace(asked, id=name), newest=asked.version is None)
         found = await _resource_in(asked, content)
         if found.get("resourceType") != asked.kind:
@@ -328,17 +328,19 @@ class Reading:
             raise ProblemError(404, "record.other_type", detail)
         (found,) = await self._with_medicines(asked, content.patient, [found])
         kinds = await _kinds_referred_to(asked, content.patient, [found])
-        return version_reply(_shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id})
+        return versioned_resource_response(
+            _shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id}
+        )
 
 
-def version_reply(resource: Resource) -> Response:
+def versioned_resource_response(resource: Resource) -> Response:
     """Return a resource, with its version and time in the headers too."""
-    return reply(resource, 200, version_headers(resource["meta"]))
+    return fhir_response(resource, 200, version_headers(resource["meta"]))
 
 
-async def _resource_in(asked: FhirRequest, content: Content) -> Resource:
+async def _resource_in(asked: FhirRequest, content: RecordContent) -> Resource:
     """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
-    found = await with_thread(content.data, _stored_resource, content.data)
+    found = await in_thread_if_large(content.data, _stored_resource, content.data)
     if attachment := _only_attachment(found):
         del attachment["data"]
         attachment["url"] = f"{asked.base}/Binary/{content.record.permit.record}"
@@ -355,20 +357,22 @@ def _stored_resource(content: bytes) -> Resource:
         return {}
 
 
-def _unsearched(content: Content) -> frozenset[str]:
+def _unsearched(content: RecordContent) -> frozenset[str]:
     """Return the types that a content may hold, also its own. A custodian that could not tell has offered it."""
     if content.large:
         return ALL_KINDS
     try:
-        resource = resource_in(content.data)
+        resource = read_file_as_resource(content.data)
     except FhirError:
         return ALL_KINDS
-    return unsearched_kinds(resource, ()) | {str((resource or {}).get("resourceType"))}
+    return unsearchable_types(resource, ()) | {str((resource or {}).get("resourceType"))}
 
 
-async def _kinds_referred_to(asked: FhirRequest, patient: Patient, resources: Sequence[Resource]) -> dict[str, str]:
+async def _kinds_referred_to(
+    asked: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
+) -> dict[str, str]:
     """Return the FHIR types of the records that resources refer to, as far as the caller may read these."""
-    records, kinds = tuple(dict.fromkeys(untyped_records(list(resources)))), dict[str, str]()
+    records, kinds = tuple(dict.fromkeys(untyped_record_references(list(resources)))), dict[str, str]()
     for first in range(0, len(records), CANDIDATES_MAX):
         some = records[first : first + CANDIDATES_MAX]
         found = await find_candidates(asked, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some))
@@ -377,16 +381,16 @@ async def _kinds_referred_to(asked: FhirRequest, patient: Patient, resources: Se
 
 
 def _shown(
-    asked: FhirRequest, stored: Resource, record: ReadRecord, patient: Patient, kinds: Mapping[str, str]
+    asked: FhirRequest, stored: Resource, record: ReadRecord, patient: LocalPatient, kinds: Mapping[str, str]
 ) -> Resource:
     """Return a stored resource as this server shows it: with its ids, versions, patient and references."""
     meta: Json = {**next(iter(objects_in(stored, "meta")), {}), "versionId": str(record.version)}
     meta["lastUpdated"] = record.time
     if record.permit.case:
         meta["security"] = [*objects_in(meta, "security"), EMERGENCY]
-    subject = subject_of(asked.kind)
+    subject = patient_element_of(asked.kind)
     called = {str(each["reference"]): patient.reference for each in objects_in(stored, subject) if "reference" in each}
-    references = References("" if record.custodian == asked.about.member else record.custodian, kinds, called)
+    references = ReferenceRewriter("" if record.custodian == asked.about.member else record.custodian, kinds, called)
     return {**references.rewritten(stored), "id": record.permit.record, "meta": meta, subject: patient.reference}
 
 
@@ -397,7 +401,7 @@ async def request_permits(asked: FhirRequest, records: Sequence[str], purpose: s
     return found | {each.record: each for each in decided.refused}
 
 
-async def find_to_read(asked: FhirRequest) -> Record:
+async def find_requested_record(asked: FhirRequest) -> LedgerRecordEntry:
     """Return the ledger's entry for the record, or the version, that a read names.
 
     Raises:
@@ -411,7 +415,7 @@ async def find_to_read(asked: FhirRequest) -> Record:
     return await _find_or_trace(asked, found.versions[version - 1])
 
 
-async def _find_or_trace(asked: FhirRequest, record: str) -> Record:
+async def _find_or_trace(asked: FhirRequest, record: str) -> LedgerRecordEntry:
     try:
         return await find_record(asked, record)
     except ProblemError as problem:
@@ -421,18 +425,18 @@ async def _find_or_trace(asked: FhirRequest, record: str) -> Record:
         raise
 
 
-def denied(asked: FhirRequest, refused: RefusedRead) -> ProblemError:
+def refused_read_to_problem(asked: FhirRequest, refused: RefusedRead) -> ProblemError:
     """Convert a refusal of the ledger into the problem that the client gets."""
     hint = _how_to_ask(asked) if refused.code == "consent.denied" else refused.hint
     detail, wait_s = refused.detail or NO_CONSENT, refused.retry_after_s
     return ProblemError(refused.status, refused.code, detail, hint=hint, retry_after_s=wait_s)
 
 
-def _patient_in(read: ReadRecord, found: Readings) -> Patient:
-    return Patient(read.patient, found.patients.get(read.patient, ""))
+def _patient_in(read: ReadRecord, found: Readings) -> LocalPatient:
+    return LocalPatient(read.patient, found.patients.get(read.patient, ""))
 
 
-async def _opened(asked: FhirRequest, read: ReadRecord, patient: Patient) -> Content:
+async def _opened(asked: FhirRequest, read: ReadRecord, patient: LocalPatient) -> RecordContent:
     permit = read.permit
     key, commitment = bytes.fromhex(read.key), bytes.fromhex(permit.commitment)
     try:
@@ -440,13 +444,17 @@ async def _opened(asked: FhirRequest, read: ReadRecord, patient: Patient) -> Con
             fetch = partial(asked.fetch, CONTENT.format(access=quote(permit.access, safe="")))
             found = await asked.large.open(key, commitment, fetch)
         else:
-            found = await with_thread(read.content, _decrypt, key, read.content, commitment)
+            found = await in_thread_if_large(read.content, _decrypt, key, read.content, commitment)
     except BlobError as error:
         raise ProblemError(502, error.code, str(error)) from None
     # The trail shows one read for each login and permit. This log shows every read, with its client.
     client, token = asked.who.client or "a client without client_id", asked.who.token_id
     log.info("%s read under %s by %s, token %s", permit.record, permit.access, client, token)
-    return Content(found, read, patient) if isinstance(found, bytes) else Content(found.outline, read, patient, found)
+    return (
+        RecordContent(found, read, patient)
+        if isinstance(found, bytes)
+        else RecordContent(found.outline, read, patient, found)
+    )
 
 
 def _decrypt(key: bytes, sealed: bytes, commitment: bytes) -> bytes:
@@ -464,20 +472,22 @@ async def _confirm(asked: FhirRequest, received: Sequence[ReadRecord]) -> None:
         log.warning("could not confirm the receipt of a record on the ledger: %s", problem)
 
 
-async def _document_of(asked: FhirRequest, content: Content) -> tuple[bytes | tuple[Pieces, int], str]:
-    """Like ``document_in``. Of a large document, return the chunks and the length."""
+async def _document_of(asked: FhirRequest, content: RecordContent) -> tuple[bytes | tuple[ChunkSource, int], str]:
+    """Like ``extract_document``. Of a large document, return the chunks and the length."""
     if content.large is None:
-        return await with_thread(content.data, document_in, content.data)
-    if attachment := _only_attachment(await with_thread(content.data, _stored_resource, content.data)):
+        return await in_thread_if_large(content.data, extract_document, content.data)
+    if attachment := _only_attachment(await in_thread_if_large(content.data, _stored_resource, content.data)):
         with suppress(ValueError):
             if pieces := asked.large.attachment(attachment["data"]):
-                return (pieces, await length_of(pieces)), _media_type_of(attachment)
+                return (pieces, await measure_content_length(pieces)), _media_type_of(attachment)
             return b64decode(attachment["data"]), _media_type_of(attachment)
-    media_type = FHIR_MEDIA_TYPE if attachment else (await with_thread(content.data, document_in, content.data))[1]
+    media_type = (
+        FHIR_MEDIA_TYPE if attachment else (await in_thread_if_large(content.data, extract_document, content.data))[1]
+    )
     return (content.large.pieces, content.large.size_bytes), media_type
 
 
-def document_in(content: bytes) -> tuple[bytes, str]:
+def extract_document(content: bytes) -> tuple[bytes, str]:
     """Return the document in a record, such as the letter in a DocumentReference, and its media type."""
     for beginning, media_type in _BEGINNINGS.items():
         if content.startswith(beginning):
@@ -517,8 +527,8 @@ async def request_access(asked: FhirRequest) -> Response:
     decided = await request_permits(asked, [asked.id], asked.headers.get(PURPOSE_HEADER, ""))
     found = decided[asked.id]
     if isinstance(found, RefusedRead):
-        raise denied(asked, found)
-    return reply(_parameters({"access": found.access, "purpose": found.purpose}))
+        raise refused_read_to_problem(asked, found)
+    return fhir_response(_parameters({"access": found.access, "purpose": found.purpose}))
 
 
 async def break_the_glass(asked: FhirRequest) -> Response:
@@ -527,7 +537,7 @@ async def break_the_glass(asked: FhirRequest) -> Response:
     said = _said(asked, "reason", "words")
     request = EmergencyRequest(patient=patient, reason=said["reason"], words=said["words"])
     opened = await asked.post(EMERGENCIES, Emergency, request)
-    return reply(_parameters({"case": opened.case}), 201)
+    return fhir_response(_parameters({"case": opened.case}), 201)
 
 
 async def declare_treatment(asked: FhirRequest) -> Response:
@@ -535,13 +545,13 @@ async def declare_treatment(asked: FhirRequest) -> Response:
     body = _said(asked, "reason", "end", optional=("start",)) | {"patient": await _patient(asked)}
     done = await asked.post("/v1/treatments", Json, body)
     shown = {name: str(done[name]) for name in ("status", "reason", "start", "end")}
-    return reply(_parameters(shown), 201 if done["changed"] else 200)
+    return fhir_response(_parameters(shown), 201 if done["changed"] else 200)
 
 
 async def end_treatment(asked: FhirRequest) -> Response:
     """End this hospital's treatment of a patient, if there is one."""
     done = await asked.post("/v1/treatments/end", Json, {"patient": await _patient(asked)})
-    return reply(_parameters({"status": "ended" if done["changed"] else "none"}))
+    return fhir_response(_parameters({"status": "ended" if done["changed"] else "none"}))
 
 
 async def _patient(asked: FhirRequest) -> str:
@@ -554,7 +564,7 @@ async def _patient(asked: FhirRequest) -> str:
 
 async def refused_emergency(asked: FhirRequest) -> Response:
     """Show who needs a second hospital for an emergency, about whom, and why."""
-    return reply(_parameters(await _refused(asked)))
+    return fhir_response(_parameters(await _refused(asked)))
 
 
 async def vouch(asked: FhirRequest) -> Response:
@@ -562,7 +572,7 @@ async def vouch(asked: FhirRequest) -> Response:
     refused = await _refused(asked)
     request = VouchRequest(patient=refused["patient"], practitioner=refused["practitioner"])
     vouched = await asked.post(VOUCHES, Agreement, request)
-    return reply(_parameters(refused | {"until": show_time_s(vouched.until_s)}), 201)
+    return fhir_response(_parameters(refused | {"until": format_time_s(vouched.until_s)}), 201)
 
 
 async def _refused(asked: FhirRequest) -> dict[str, str]:

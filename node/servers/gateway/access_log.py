@@ -12,11 +12,11 @@ from node.hospital.access_log.ingest import (
     Receipt,
     Refusal,
     Result,
-    unplaced_text,
+    format_unmatched_counts,
 )
-from node.servers.api.responses import ProblemError, words_of
-from node.servers.gateway.requests import FhirRequest, Json, information, reply
-from node.servers.gateway.token_socket import decoded, refusal
+from node.servers.api.responses import ProblemError, message_for_code
+from node.servers.gateway.requests import FhirRequest, Json, fhir_response, information_outcome
+from node.servers.gateway.token_socket import decode_response, response_to_problem
 
 _REFUSED = "log.event_refused"
 _WORDS = {
@@ -39,7 +39,7 @@ class _Bundle(msgspec.Struct):
     entry: list[_Entry]
 
 
-def has_only_events(body: bytes, media_type: str) -> bool:
+def is_audit_event_bundle(body: bytes, media_type: str) -> bool:
     """Tell whether a Bundle is for the access log. No other Bundle may be in XML."""
     if b"AuditEvent" not in body and b"\0" not in body[:4]:
         return False
@@ -52,7 +52,7 @@ def has_only_events(body: bytes, media_type: str) -> bool:
     return {each.resource.resource_type for each in entries} == {"AuditEvent"}
 
 
-async def take_events(asked: FhirRequest) -> Response:
+async def ingest_audit_events(asked: FhirRequest) -> Response:
     """Add one AuditEvent, a Bundle or NDJSON to the access log. Only a transaction is refused as a whole."""
     if asked.who.is_person:
         raise ProblemError(
@@ -60,28 +60,33 @@ async def take_events(asked: FhirRequest) -> Response:
         )
     answer = await asked.node.send(asked.token, "POST", EVENTS, None, asked.body, "application/octet-stream")
     if answer.status >= 300:
-        raise refusal(answer)
-    receipt = decoded(answer, Receipt)
+        raise response_to_problem(answer)
+    receipt = decode_response(answer, Receipt)
     report, kind = receipt.report, receipt.bundle_type
     if kind == "batch" or (kind == "transaction" and not report.refused):
         entries = [{"response": _response(each)} for each in receipt.results]
-        return reply({"resourceType": "Bundle", "type": f"{kind}-response"} | ({"entry": entries} if entries else {}))
+        return fhir_response(
+            {"resourceType": "Bundle", "type": f"{kind}-response"} | ({"entry": entries} if entries else {})
+        )
     counts = f"{report.taken} taken, {report.repeated} repeated, {report.ignored} ignored, {report.refused} refused"
     if report.unplaced:
-        counts += f"; not stored, because their patient was not found: {unplaced_text(report)}"
+        counts += f"; not stored, because their patient was not found: {format_unmatched_counts(report)}"
     if kind == "transaction":
         counts = f"{report.refused} refused, so nothing of this transaction is stored"
     issues = [issue for each in report.refusals for issue in _outcome(each)["issue"]]
-    issues += information("; ".join([f"events: {counts}", *report.doubts]))["issue"]
+    issues += information_outcome("; ".join([f"events: {counts}", *report.doubts]))["issue"]
     status = 400 if report.refused else 201 if report.taken else 200
-    return reply({"resourceType": "OperationOutcome", "issue": issues}, status)
+    return fhir_response({"resourceType": "OperationOutcome", "issue": issues}, status)
 
 
 def _response(result: Result | Refusal) -> Json:
     if isinstance(result, Refusal):
         status, outcome = HTTPStatus.BAD_REQUEST, _outcome(result)
     else:
-        status, outcome = HTTPStatus.CREATED if result == "taken" else HTTPStatus.OK, information(_WORDS[result])
+        status, outcome = (
+            HTTPStatus.CREATED if result == "taken" else HTTPStatus.OK,
+            information_outcome(_WORDS[result]),
+        )
     return {"status": f"{status.value} {status.phrase}", "outcome": outcome}
 
 
@@ -89,4 +94,4 @@ def _outcome(refused: Refusal) -> Json:
     more = f", and {refused.count - 1} more" if refused.count > 1 else ""
     detail = f"{refused.first}{more}: {refused.element}: {refused.reason}"
     element = refused.element if refused.element.startswith("AuditEvent.") else ""
-    return operation_outcome(400, _REFUSED, words_of(_REFUSED), detail, element)
+    return operation_outcome(400, _REFUSED, message_for_code(_REFUSED), detail, element)

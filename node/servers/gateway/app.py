@@ -16,18 +16,27 @@ from starlette.types import Message, Receive, Scope, Send
 from typing_extensions import override
 
 from node.formats.fhir.elements import URI_SYSTEM
-from node.hospital.member.batching import Batcher
+from node.hospital.member.batching import RequestBatcher
 from node.hospital.sso.schemas import CONFIGURATION, NAMED_SCOPES, TOKEN, WHO, Configuration, Who
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 from node.servers.api import routes
-from node.servers.api.middleware import Entrance, Gate
+from node.servers.api.middleware import AccessControlMiddleware, Authenticator
 from node.servers.api.responses import ProblemError
-from node.servers.api.responses import reply as json_reply
-from node.servers.api.routes import OPTIONAL, Body, DeclarationError, Reveals, Route, RouteTable, route, routes_of
+from node.servers.api.responses import json_response as json_reply
+from node.servers.api.routes import (
+    OPTIONAL,
+    BodySpec,
+    Reveals,
+    Route,
+    RouteDeclarationError,
+    RouteTable,
+    route,
+    routes_of,
+)
 from node.servers.api.security_log import SecurityLog
-from node.servers.api.server import Limits
+from node.servers.api.server import RequestLimitMiddleware
 from node.servers.gateway.access import (
-    Reading,
+    FhirRecordReader,
     break_the_glass,
     declare_treatment,
     end_treatment,
@@ -35,7 +44,7 @@ from node.servers.gateway.access import (
     request_access,
     vouch,
 )
-from node.servers.gateway.access_log import has_only_events, take_events
+from node.servers.gateway.access_log import ingest_audit_events, is_audit_event_bundle
 from node.servers.gateway.capabilities import (
     OF_EVERY_READ,
     RECORD_TYPES,
@@ -45,19 +54,25 @@ from node.servers.gateway.capabilities import (
     Interaction,
     NotSupportedError,
     RequestTarget,
-    capabilities,
-    check_sent,
-    is_offered,
-    wanted_by,
+    build_capability_statement,
+    check_content_headers,
+    is_supported_media_type,
+    parse_request_target,
 )
-from node.servers.gateway.consent import Consents, Drafts
-from node.servers.gateway.large_records import LargeRecords
-from node.servers.gateway.people import RecentPatients, create_patient, read_patient, search_patients, update_patient
-from node.servers.gateway.record import store_record, transact
-from node.servers.gateway.requests import FORM, FhirRequest, Search, check_format, read_search, reply
-from node.servers.gateway.searches import RecordSearches
-from node.servers.gateway.staff_pages import StaffPages
-from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.consent import ConsentDraftStore, ConsentHandlers
+from node.servers.gateway.large_records import LargeRecordSpool
+from node.servers.gateway.people import (
+    PatientReferenceCache,
+    create_patient,
+    read_patient,
+    search_patients,
+    update_patient,
+)
+from node.servers.gateway.record import process_bundle, store_record
+from node.servers.gateway.requests import FORM, FhirRequest, FhirSearch, check_format, fhir_response, parse_search
+from node.servers.gateway.searches import RecordSearchHandlers
+from node.servers.gateway.staff_pages import StaffPagesMiddleware
+from node.servers.gateway.token_socket import TokenSocketClient
 from node.servers.gateway.trail import read_event, search_events
 
 log = logging.getLogger("caretrace.gateway")
@@ -71,7 +86,7 @@ _NEW_EVENTS = RequestTarget("AuditEvent", "create")
 
 Handler = Callable[[FhirRequest], Awaitable[Response]]
 
-_RESOURCES = Body("application/fhir+json", BODY_BYTES_MAX)
+_RESOURCES = BodySpec("application/fhir+json", BODY_BYTES_MAX)
 _PARAMETERS = OPTIONAL.up_to(1 << 20)
 """Of an operation, or of a search by POST, which may list a whole value set."""
 _REQUESTS: Mapping[Interaction, str] = {
@@ -83,15 +98,15 @@ _REQUESTS: Mapping[Interaction, str] = {
 }
 
 
-def interactions(reading: Reading, consents: Consents) -> dict[Route, Handler]:
+def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) -> dict[Route, Handler]:
     """Declare the FHIR interactions. ``capabilities`` has their scopes, and ``{type}`` is any type of record."""
 
-    def fhir(name: str, reveals: Reveals, body: Body = _PARAMETERS) -> Route:
+    def fhir(name: str, reveals: Reveals, body: BodySpec = _PARAMETERS) -> Route:
         return Route(name, reveals=reveals, tokens=True, body=body)
 
-    searches, store = RecordSearches(reading), partial(store_record, RecentPatients())
+    searches, store = RecordSearchHandlers(reading), partial(store_record, PatientReferenceCache())
     return {
-        fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): transact,
+        fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): process_bundle,
         fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
         fhir("PUT /fhir/{type}/{id}", Reveals.IDENTITY, _RESOURCES): store,
         fhir("GET /fhir/{type}", Reveals.CONTENT): searches.search,
@@ -114,32 +129,36 @@ def interactions(reading: Reading, consents: Consents) -> dict[Route, Handler]:
         fhir("POST /fhir/Consent", Reveals.CONSENTS, _RESOURCES): consents.create,
         fhir("GET /fhir/Consent", Reveals.CONSENTS): consents.search,
         fhir("GET /fhir/Consent/{id}", Reveals.CONSENTS): consents.read,
-        fhir("POST /fhir/AuditEvent", Reveals.NOTHING, _RESOURCES): take_events,
+        fhir("POST /fhir/AuditEvent", Reveals.NOTHING, _RESOURCES): ingest_audit_events,
         fhir("GET /fhir/AuditEvent", Reveals.TRAIL): search_events,
         fhir("GET /fhir/AuditEvent/{id}", Reveals.TRAIL): read_event,
     }
 
 
-class Gateway(Entrance):
+class FhirGateway(Authenticator):
     """An ASGI app that answers FHIR R4 requests with data from a node. It is its own authenticator."""
 
-    def __init__(self, node: TokenSocket, consents: Consents, folder: Path, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, node: TokenSocketClient, consents: ConsentHandlers, folder: Path, wall_ms: Callable[[], int]
+    ) -> None:
         """Ask ``node`` with each caller's token. Large records pass through ``folder``.
 
         Raises:
-            DeclarationError: a supported interaction has no declaration.
+            RouteDeclarationError: a supported interaction has no declaration.
         """
-        self._open, self._handlers = dict(routes_of(self)), interactions(Reading(), consents)
+        self._open, self._handlers = dict(routes_of(self)), declare_fhir_routes(FhirRecordReader(), consents)
         super().__init__(RouteTable([*self._open, *self._handlers]), SecurityLog("fhir", wall_ms))
         self._by_name = {each.name: each for each in self.table.routes}
         self._node = node
         self._wall_ms = wall_ms
         self._folder = folder
-        self._who = Batcher[str, Who]()
+        self._who = RequestBatcher[str, Who]()
         self._holders: dict[str, Who] = {}
         self._holders_since_ms = 0
         self._about: tuple[Configuration, int] | None = None
-        self._gate = Gate(self._answer, self, {ProblemError: self._answer_error, Exception: self._answer_error})
+        self._gate = AccessControlMiddleware(
+            self._answer, self, {ProblemError: self._answer_error, Exception: self._answer_error}
+        )
         for kind, supported in SUPPORTED.items():
             for interaction in supported.interactions:
                 self._route_of(RequestTarget(kind, interaction))
@@ -157,7 +176,7 @@ class Gateway(Entrance):
         for name in names:
             if name in self._by_name:
                 return self._by_name[name]
-        raise DeclarationError(f"{names[0]} has no declaration")
+        raise RouteDeclarationError(f"{names[0]} has no declaration")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request. Refusals are OperationOutcomes."""
@@ -169,7 +188,7 @@ class Gateway(Entrance):
             await self._gate(scope, receive, without_body if scope["method"] == "HEAD" else send)
 
     @override
-    async def find(self, request: Request) -> Route:
+    async def find_route(self, request: Request) -> Route:
         """Return the declaration of a request. The node's settings say where the server is.
 
         Raises:
@@ -192,7 +211,7 @@ class Gateway(Entrance):
                 _check_accepted(request, is_document=parts[:1] == ["Binary"])
                 if (found := self._by_name.get(f"GET /fhir/{'/'.join(parts)}")) and found.anybody:
                     return found
-                scope["wanted"] = wanted_by(request.method, parts)
+                scope["wanted"] = parse_request_target(request.method, parts)
                 return self._route_of(scope["wanted"])
         raise ProblemError(404, "http.no_such_path", f"the FHIR server is at {about.fhir_url}")
 
@@ -226,9 +245,9 @@ class Gateway(Entrance):
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
         request, declared = Request(scope, receive), scope["declared"]
-        with closing(LargeRecords(self._folder)) as large:
+        with closing(LargeRecordSpool(self._folder)) as large:
             response = await (self._open[declared](request) if declared.anybody else self._interact(request, large))
-            await (await large.completed(response))(scope, receive, send)
+            await (await large.expand_placeholders(response))(scope, receive, send)
 
     async def _answer_error(self, request: Request, error: Exception) -> Response:
         if not isinstance(error, ProblemError):
@@ -255,13 +274,13 @@ class Gateway(Entrance):
     @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True)
     async def _ready(self, _: Request) -> Response:
         # A load balancer must learn at once that the node is gone.
-        await self._node.ask("", "GET", CONFIGURATION, Configuration)
+        await self._node.request_json("", "GET", CONFIGURATION, Configuration)
         return json_reply({"ready": True})
 
     async def _configuration(self) -> Configuration:
         now_s = self._wall_ms() // 1000
         if self._about is None or now_s > self._about[1] + REFRESH_S:
-            self._about = await self._node.ask("", "GET", CONFIGURATION, Configuration), now_s
+            self._about = await self._node.request_json("", "GET", CONFIGURATION, Configuration), now_s
         return self._about[0]
 
     @route("POST /services/token", reveals=Reveals.NOTHING, anybody=True, body=routes.FORM)
@@ -272,13 +291,13 @@ class Gateway(Entrance):
         kept = {name: value for name, value in answer.headers.items() if name == "retry-after"}
         return Response(answer.body, answer.status, {"cache-control": "no-store", **kept}, "application/json")
 
-    async def _interact(self, request: Request, large: LargeRecords) -> Response:
+    async def _interact(self, request: Request, large: LargeRecordSpool) -> Response:
         scope = request.scope
         wanted, body, media_type = scope["wanted"], await request.body(), request.headers.get("content-type", "")
-        if wanted.kind == TRANSACTION and await trio.to_thread.run_sync(has_only_events, body, media_type):
+        if wanted.kind == TRANSACTION and await trio.to_thread.run_sync(is_audit_event_bundle, body, media_type):
             wanted = _NEW_EVENTS  # A Bundle of AuditEvents is not a transaction of records.
             _require_permitted(scope["holder"], wanted)
-        check_sent(request.headers, takes_xml=wanted == _NEW_EVENTS)
+        check_content_headers(request.headers, takes_xml=wanted == _NEW_EVENTS)
         asked = FhirRequest(
             node=self._node,
             about=scope["about"],
@@ -298,7 +317,7 @@ class Gateway(Entrance):
         return await self._handlers[self._route_of(wanted)](asked)
 
     async def _ask_who(self, token: str, paths: Sequence[str]) -> dict[str, Who]:
-        return {path: await self._node.ask(token, "GET", path, Who) for path in paths}
+        return {path: await self._node.request_json(token, "GET", path, Who) for path in paths}
 
     @route("GET /fhir/.well-known/smart-configuration", reveals=Reveals.NETWORK, anybody=True)
     async def _smart(self, request: Request) -> Response:
@@ -309,8 +328,8 @@ class Gateway(Entrance):
     async def _metadata(self, request: Request) -> Response:
         about, base = request.scope["about"], request.scope["base"]
         endpoints = _login_endpoints(about, for_programs=_is_for_programs(about, base))
-        said = base, about.member, version("caretrace"), show_time_ms(self._wall_ms()), endpoints
-        return reply(capabilities(*said, registers_together=about.registers_together))
+        said = base, about.member, version("caretrace"), format_time_ms(self._wall_ms()), endpoints
+        return fhir_response(build_capability_statement(*said, registers_together=about.registers_together))
 
 
 def _require_permitted(who: Who, wanted: RequestTarget) -> None:
@@ -342,39 +361,43 @@ def _check_accepted(request: Request, *, is_document: bool) -> None:
             check_format(each)
         return
     accepted = request.headers.get("accept", "")
-    if not any(is_offered(each) or (is_document and "fhir+" not in each.lower()) for each in accepted.split(",")):
+    if not any(
+        is_supported_media_type(each) or (is_document and "fhir+" not in each.lower()) for each in accepted.split(",")
+    ):
         detail = f"{accepted[:100]}: responses are FHIR R4 in JSON: application/fhir+json"
         raise ProblemError(406, "http.not_acceptable", detail)
 
 
-def _search(request: Request, wanted: RequestTarget, body: bytes) -> Search:
+def _search(request: Request, wanted: RequestTarget, body: bytes) -> FhirSearch:
     """Read the parameters in the URL. A search by POST also has parameters in its body."""
     query = request.url.query
     if wanted.interaction == "search-type":
         if request.method == "POST" and request.headers.get("content-type", "").partition(";")[0].strip() != FORM:
             raise ProblemError(415, "http.media_type", f"a search by POST must be {FORM}")
-        return read_search(wanted.kind, query, body if request.method == "POST" else b"")
+        return parse_search(wanted.kind, query, body if request.method == "POST" else b"")
     given = tuple(request.query_params.multi_items())
     conditions = {"identifier"} if wanted.interaction == "update" and not wanted.id else set[str]()
     if unknown := sorted({name for name, _ in given} - OF_EVERY_READ - conditions):
         raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not supported here")
-    return Search(wanted.kind, given)
+    return FhirSearch(wanted.kind, given)
 
 
 def create_gateway(
     node_socket: Path,
-    drafts: Drafts,
+    drafts: ConsentDraftStore,
     folder: Path,
     wall_ms: Callable[[], int],
     client_secret: str = "",
-) -> Limits:
+) -> RequestLimitMiddleware:
     """Return the app of a gateway in front of the node that listens at ``node_socket``.
 
     Large records pass through ``folder``, encrypted. ``client_secret`` is that of the pages for staff.
     """
-    node = TokenSocket(node_socket)
-    gateway = StaffPages(Gateway(node, Consents(drafts), folder, wall_ms), node, wall_ms, client_secret)
-    return Limits(gateway, requests_max=REQUESTS_MAX)
+    node = TokenSocketClient(node_socket)
+    gateway = StaffPagesMiddleware(
+        FhirGateway(node, ConsentHandlers(drafts), folder, wall_ms), node, wall_ms, client_secret
+    )
+    return RequestLimitMiddleware(gateway, requests_max=REQUESTS_MAX)
 
 
 # --- Where clients get their tokens (SMART App Launch 2) --------------------------------------------------------------
@@ -447,7 +470,7 @@ async def _read_practitioner(asked: FhirRequest) -> Response:
         raise ProblemError(404, "practitioner.unknown", "only the Practitioner of your own login (fhirUser) is here")
     did = asked.who.did
     known = {"identifier": [{"system": URI_SYSTEM, "value": did}]} if did else {}
-    return reply({"resourceType": "Practitioner", "id": asked.id, "active": True, **known})
+    return fhir_response({"resourceType": "Practitioner", "id": asked.id, "active": True, **known})
 
 
 def _login_endpoints(about: Configuration, *, for_programs: bool) -> dict[str, str]:

@@ -26,7 +26,7 @@ from caretrace.keys.server_certificate import ServerCertificate
 from node.hospital.access_log.entries import GAP_CAUSES, Gap, GapCause
 from node.hospital.access_log.ingest import GAPS, MESSAGES, QUEUE_KEY, QUEUED, GapReport, Messages, QueueKey, Report
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.token_socket import TokenSocketClient
 from storage.sqlite import FileSchema, compact
 
 log = logging.getLogger("caretrace.gateway")
@@ -71,7 +71,7 @@ def _add_gaps(file: sqlite3.Connection) -> None:
 _SCHEMA = FileSchema(_TABLES, (_add_sealing, _add_gaps), pragmas=("secure_delete = ON",))
 
 
-def cut_messages(data: bytes) -> tuple[list[bytes], bytes]:
+def split_syslog_messages(data: bytes) -> tuple[list[bytes], bytes]:
     """Return the complete messages at the start of some bytes, and the rest.
 
     A message begins with its length (RFC 5425). Without a length, as OpenEMR sends it, it ends with its XML.
@@ -96,7 +96,7 @@ def cut_messages(data: bytes) -> tuple[list[bytes], bytes]:
         at = end
 
 
-class Spool:
+class AtnaSpool:
     """The messages that the node does not have yet. A client is the names in its certificate, one in each line."""
 
     def __init__(self, path: Path) -> None:
@@ -111,7 +111,7 @@ class Spool:
         """Whether new messages are encrypted."""
         return bool(self._key)
 
-    def seal_to(self, key: bytes) -> None:
+    def set_encryption_key(self, key: bytes) -> None:
         """Encrypt new messages for the member's key, and also those that came before the gateway knew one."""
         with self._lock:
             if key == self._key:
@@ -174,13 +174,13 @@ class Spool:
                 self._file.executemany("DELETE FROM messages WHERE number = ?", zip(numbers))
             self._bytes[client] -= sum(map(len, (*sent.messages, *sent.sealed)))
 
-    def note_start(self, now_ms: int) -> None:
+    def mark_started(self, now_ms: int) -> None:
         """Store the time since the gateway last listened as a gap of all clients."""
         with self._lock, self._file:
             self._file.execute("INSERT INTO gaps SELECT '', time_ms, max(time_ms, ?), cause FROM listening", (now_ms,))
             self._file.execute("REPLACE INTO listening VALUES (0, ?, 'crash')", (now_ms,))
 
-    def note_listening(self, now_ms: int, cause: GapCause) -> None:
+    def mark_listening(self, now_ms: int, cause: GapCause) -> None:
         """Store that the gateway has listened until now, and the cause of the gap if it stores nothing more."""
         with self._lock, self._file:
             self._file.execute("REPLACE INTO listening VALUES (0, ?, ?)", (now_ms, cause))
@@ -226,7 +226,7 @@ class _Sender:
             raise trio.TooSlowError
         return "\n".join(_names_in(self._stream.getpeercert()))
 
-    async def say_goodbye(self, stop: trio.Event) -> None:
+    async def half_close_on_stop(self, stop: trio.Event) -> None:
         """Once ``stop`` is set, half-close the connection. A sender that notices then closes its side.
 
         Do not end TLS first: rsyslog takes a connection with unread bytes for an open one.
@@ -263,11 +263,11 @@ class _Sender:
         self._plain.socket.close()
 
 
-class Syslog:
+class SyslogReceiver:
     """Receives messages into the spool, and sends them from there to the node."""
 
     def __init__(
-        self, certificate: ServerCertificate, spool: Spool, node: TokenSocket, wall_ms: Callable[[], int]
+        self, certificate: ServerCertificate, spool: AtnaSpool, node: TokenSocketClient, wall_ms: Callable[[], int]
     ) -> None:
         """Accept the clients that ``certificate`` accepts."""
         self._certificate = certificate
@@ -282,7 +282,7 @@ class Syslog:
     async def run(self, listener: trio.SocketListener, stop: trio.Event) -> None:
         """Work until ``stop`` is set. Then end each connection, store what it has brought, and return."""
         self._stop = stop
-        await self._note(self._spool.note_start, self._wall_ms())
+        await self._note(self._spool.mark_started, self._wall_ms())
         async with trio.open_nursery() as connections:
             async with trio.open_nursery() as working:
                 working.start_soon(self._forward)
@@ -301,7 +301,7 @@ class Syslog:
     async def _note_listening(self, until_ms: int, cause: GapCause) -> None:
         # If messages wait for room, or were lost for lack of it, the next gap must begin before they came.
         if not self._unstored:
-            await self._note(self._spool.note_listening, until_ms, cause)
+            await self._note(self._spool.mark_listening, until_ms, cause)
 
     async def _note(self, store: Callable[..., None], *arguments: object) -> None:
         try:
@@ -325,7 +325,7 @@ class Syslog:
         sender = _Sender(plain, self._certificate)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(sender.say_goodbye, self._stop)
+                nursery.start_soon(sender.half_close_on_stop, self._stop)
                 try:
                     client = await sender.identify()
                 except (trio.BrokenResourceError, trio.TooSlowError) as error:
@@ -352,7 +352,7 @@ class Syslog:
         cause: GapCause | None = None
         try:
             while data := await sender.receive():
-                messages, rest = cut_messages(rest + data)
+                messages, rest = split_syslog_messages(rest + data)
                 await to.send(messages)
         except trio.BrokenResourceError as error:
             log.warning("the ATNA connection of %r has failed: %r", client, error.__cause__ or error)
@@ -421,8 +421,8 @@ class Syslog:
 
     async def _fetch_key(self) -> bool:
         try:
-            answer = await self._node.ask("", "GET", QUEUE_KEY, QueueKey)
-            await trio.to_thread.run_sync(self._spool.seal_to, answer.key)
+            answer = await self._node.request_json("", "GET", QUEUE_KEY, QueueKey)
+            await trio.to_thread.run_sync(self._spool.set_encryption_key, answer.key)
         except (ProblemError, sqlite3.Error) as error:
             if not self._spool.has_key:
                 log.warning("ATNA messages are stored unencrypted until the node has sent its public key: %s", error)
@@ -433,7 +433,7 @@ class Syslog:
         are_sent = True
         for number, report in await trio.to_thread.run_sync(self._spool.gaps):
             try:
-                await self._node.ask("", "POST", GAPS, object, body=report)
+                await self._node.request_json("", "POST", GAPS, object, body=report)
                 await trio.to_thread.run_sync(self._spool.remove_gap, number)
             except (ProblemError, sqlite3.Error) as error:
                 log.warning("a gap in ATNA messages could not be reported to the node; retrying: %s", error)
@@ -442,7 +442,7 @@ class Syslog:
 
     async def _send_oldest(self, client: str) -> None:
         numbers, oldest = await trio.to_thread.run_sync(self._spool.oldest, client)
-        await self._node.ask("", "POST", MESSAGES, Report, body=oldest)
+        await self._node.request_json("", "POST", MESSAGES, Report, body=oldest)
         await trio.to_thread.run_sync(self._spool.remove, client, numbers, oldest)
 
 

@@ -24,14 +24,14 @@ _OF_EVERY_SEARCH = frozenset({"_count", "_format", "_pretty", "_summary", "_tota
 OF_EVERY_READ = frozenset({"_format", "_pretty"})
 
 
-class Parameter(NamedTuple):
+class SearchParameter(NamedTuple):
     """A search parameter; ``says`` adds to R4's description."""
 
     type: str
     says: str = ""
 
 
-class Operation(NamedTuple):
+class FhirOperation(NamedTuple):
     """An operation on one resource or, with ``is_of_type``, on its type; and the scope that it requires."""
 
     says: str
@@ -39,14 +39,14 @@ class Operation(NamedTuple):
     is_of_type: bool = False
 
 
-class Capability(NamedTuple):
+class ResourceCapability(NamedTuple):
     """What the gateway supports for one resource type."""
 
     interactions: tuple[Interaction, ...]
-    searched: Mapping[str, Parameter] = {}
+    searched: Mapping[str, SearchParameter] = {}
     says: str = ""
     orders: tuple[str, ...] = ()
-    operations: Mapping[str, Operation] = {}
+    operations: Mapping[str, FhirOperation] = {}
 
     @property
     def parameters(self) -> frozenset[str]:
@@ -60,7 +60,7 @@ class Capability(NamedTuple):
 
 # A search may name a person by an identifier instead of a resource.
 _FORMS = (":identifier", ".identifier", ":Patient")
-_PATIENT = Parameter("reference", "Patient/ID, or by identifier: patient.identifier=SYSTEM|NUMBER")
+_PATIENT = SearchParameter("reference", "Patient/ID, or by identifier: patient.identifier=SYSTEM|NUMBER")
 
 _OF_RECORDS: tuple[Interaction, ...] = ("create", "read", "vread", "update")
 _OF_SEARCHES = (
@@ -75,45 +75,45 @@ _NOTES = {
 }
 
 
-def _searched(kind: str, says: str) -> Capability:
+def _searched(kind: str, says: str) -> ResourceCapability:
     """Return what is supported for a type of record that can be searched."""
     dates = (*DATES[kind], ADDED)
     types = dict.fromkeys(("_id", *TOKENS[kind]), "token") | dict.fromkeys(dates, "date")
-    searched = {name: Parameter(each, _NOTES.get((kind, name), "")) for name, each in types.items()}
+    searched = {name: SearchParameter(each, _NOTES.get((kind, name), "")) for name, each in types.items()}
     people = dict.fromkeys(("patient", R4_TYPES[kind].subjects[0]), _PATIENT)
     orders = tuple(f"{sign}{name}" for name in dates for sign in ("", "-"))
-    return Capability((*_OF_RECORDS, "search-type"), people | searched, says, orders)
+    return ResourceCapability((*_OF_RECORDS, "search-type"), people | searched, says, orders)
 
 
-_SPECIAL: dict[str, Capability] = {
-    "Patient": Capability(
+_SPECIAL: dict[str, ResourceCapability] = {
+    "Patient": ResourceCapability(
         ("create", "read", "update", "search-type"),
-        {"identifier": Parameter("token", "an MRN of this hospital, or a DID"), "_id": Parameter("token")},
+        {"identifier": SearchParameter("token", "an MRN of this hospital, or a DID"), "_id": SearchParameter("token")},
         "Links a patient's MRN to their DID. The node keeps the identifiers, name, birth date "
         "and address, and returns only the identifiers. A conditional update with another DID moves the MRN and "
         "its records to that patient.",
         operations={
-            "break-the-glass": Operation(
+            "break-the-glass": FhirOperation(
                 "Opens an emergency, so that the caller can read records without a consent. Requires the parameters "
                 "reason and words, and a login within the last five minutes. It notifies the patient, their "
                 "hospital, the caller's hospital and each hospital that has records of the patient.",
                 "read",
             ),
-            "declare-treatment": Operation(
+            "declare-treatment": FhirOperation(
                 "Declares or prolongs this hospital's treatment of the patient, so that its clinicians can read "
                 "without a consent. Requires the parameters reason and end; start is optional. It is for clients "
                 "with the scope __declare-treatments, on networks that have voted for this rule.",
                 "read",
             ),
-            "end-treatment": Operation("Ends that treatment now. It has no parameters.", "read"),
-            "vouch": Operation(
+            "end-treatment": FhirOperation("Ends that treatment now. It has no parameters.", "read"),
+            "vouch": FhirOperation(
                 "Agrees to an emergency at another hospital, which can then be opened within 15 minutes. Requires the "
                 "parameter number from the colleague's refusal, and a login within the last five minutes. The "
                 "patient's trail names the caller. It needs no Patient here: POST Patient/$vouch.",
                 "read",
                 is_of_type=True,
             ),
-            "refused-emergency": Operation(
+            "refused-emergency": FhirOperation(
                 "Shows who asks for an agreement, about whom and why, by the same parameter number. It changes "
                 "nothing: POST Patient/$refused-emergency.",
                 "read",
@@ -130,37 +130,37 @@ _SPECIAL: dict[str, Capability] = {
         "left out.",
     )._replace(
         operations={
-            "request-access": Operation(
+            "request-access": FhirOperation(
                 "Asks the ledger whether the caller may read this record. A refusal appears in the patient's trail.",
                 "read",
             )
         },
     ),
-    "Practitioner": Capability(("read",), says="Only the caller's own, which their token names in fhirUser."),
-    "Binary": Capability(
+    "Practitioner": ResourceCapability(("read",), says="Only the caller's own, which their token names in fhirUser."),
+    "Binary": ResourceCapability(
         ("read",), says="The content of a record: the document as it was stored, or else the FHIR resource."
     ),
-    "Consent": Capability(
+    "Consent": ResourceCapability(
         ("create", "read", "search-type"),
-        {"patient": _PATIENT, "status": Parameter("token", "proposed, active or inactive")},
+        {"patient": _PATIENT, "status": SearchParameter("token", "proposed, active or inactive")},
         "A new Consent is a draft (proposed) until its patient signs it. Clinicians see drafts, services all consents.",
     ),
-    "AuditEvent": Capability(
+    "AuditEvent": ResourceCapability(
         ("create", "read", "search-type"),
         {
             "patient": _PATIENT,
-            "agent": Parameter("reference", "by identifier, a DID"),
-            "date": Parameter("date"),
-            "_lastUpdated": Parameter("date", "the same as date: events never change"),
-            "_id": Parameter("token"),
-            "action": Parameter("token"),
-            "outcome": Parameter("token"),
-            "type": Parameter("token"),
-            "subtype": Parameter("token"),
-            "entity": Parameter("reference", "by identifier, such as a record's id"),
-            "entity-type": Parameter("token"),
-            "agent-name": Parameter("string"),
-            "site": Parameter("token"),
+            "agent": SearchParameter("reference", "by identifier, a DID"),
+            "date": SearchParameter("date"),
+            "_lastUpdated": SearchParameter("date", "the same as date: events never change"),
+            "_id": SearchParameter("token"),
+            "action": SearchParameter("token"),
+            "outcome": SearchParameter("token"),
+            "type": SearchParameter("token"),
+            "subtype": SearchParameter("token"),
+            "entity": SearchParameter("reference", "by identifier, such as a record's id"),
+            "entity-type": SearchParameter("token"),
+            "agent-name": SearchParameter("string"),
+            "site": SearchParameter("token"),
         },
         "Clinicians see their own actions. Audit clients see the events that concern their hospital. The oldest "
         "comes first. A service client creates events for the hospital's access log: one, a Bundle or NDJSON, also in "
@@ -168,7 +168,7 @@ _SPECIAL: dict[str, Capability] = {
         orders=("date", "-date", "_lastUpdated", "-_lastUpdated"),
     ),
 }
-_RECORD = Capability(
+_RECORD = ResourceCapability(
     _OF_RECORDS,
     says="Stored as a record of its patient. To find records, search for DocumentReferences.",
 )
@@ -176,18 +176,18 @@ RECORD_TYPES = tuple(
     kind for kind, elements in R4_TYPES.items() if elements.subjects and kind not in PEOPLE_AND_PLACES | {"Consent"}
 )
 """The types that can be records: those for which R4 defines the element that names the patient."""
-SUPPORTED: dict[str, Capability] = {**dict.fromkeys(RECORD_TYPES, _RECORD), **_SPECIAL}
+SUPPORTED: dict[str, ResourceCapability] = {**dict.fromkeys(RECORD_TYPES, _RECORD), **_SPECIAL}
 """What the gateway supports, by resource type."""
 _TOGETHER = f"Up to {REGISTERED_MAX} new records of one patient are then added by one transaction: all or none."
 _ONE_BY_ONE = "Its records are then added one by one: this network's ledger follows an older protocol version."
 
 
-def subject_of(kind: str) -> str:
+def patient_element_of(kind: str) -> str:
     """Return the element that names the patient in a type of record."""
     return R4_TYPES[kind].subjects[0]
 
 
-def capabilities(
+def build_capability_statement(
     url: str, hospital: str, version: str, time: str, endpoints: Mapping[str, str], *, registers_together: bool
 ) -> dict[str, Any]:
     """Return the CapabilityStatement of the gateway at ``url``.
@@ -229,7 +229,7 @@ def capabilities(
     }
 
 
-def _described(kind: str, what: Capability) -> dict[str, Any]:
+def _described(kind: str, what: ResourceCapability) -> dict[str, Any]:
     described: dict[str, Any] = {
         "type": kind,
         "documentation": what.says,
@@ -289,7 +289,7 @@ class NotSupportedError(ProblemError):
         return response
 
 
-def wanted_by(method: str, parts: Sequence[str]) -> RequestTarget:
+def parse_request_target(method: str, parts: Sequence[str]) -> RequestTarget:
     """Return the interaction for a method and the parts of a path.
 
     Raises:
@@ -344,19 +344,19 @@ def _has_operation(kind: str, name: str, *, is_of_type: bool) -> bool:
     return found is not None and found.is_of_type is is_of_type
 
 
-def is_offered(media_type: str) -> bool:
+def is_supported_media_type(media_type: str) -> bool:
     """Tell whether a media type can be FHIR R4 in JSON; clients may name a version: ``fhirVersion=4.0``."""
     version = _VERSION.search(media_type)
     return "xml" not in media_type.lower() and (version is None or version[1] == "4")
 
 
-def check_sent(headers: Mapping[str, str], *, takes_xml: bool = False) -> None:
+def check_content_headers(headers: Mapping[str, str], *, takes_xml: bool = False) -> None:
     """Refuse a body that cannot be read, by its headers.
 
     Raises:
         ProblemError: it is XML, of another FHIR version, or compressed.
     """
-    if not takes_xml and not is_offered(sent := headers.get("content-type", "")):
+    if not takes_xml and not is_supported_media_type(sent := headers.get("content-type", "")):
         detail = f"{sent[:100]}: XML and other FHIR versions are not supported; send R4 as application/fhir+json"
         raise ProblemError(415, "http.media_type", detail)
     if (encoding := headers.get("content-encoding", "").lower()) not in _READ_AS_SENT:

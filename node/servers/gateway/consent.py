@@ -15,24 +15,24 @@ from starlette.responses import Response
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.consent import ALWAYS, Grant
-from node.formats.fhir.consent import StatedConsent, complete_draft, read_consent
-from node.formats.fhir.elements import FhirError, Names
+from node.formats.fhir.consent import ParsedConsent, complete_draft, read_consent
+from node.formats.fhir.elements import FhirError, LedgerNameMapper
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
-from node.ledger.views.rendering import show_time_ms, show_time_s
+from node.ledger.views.rendering import format_time_ms, format_time_s
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.people import Patient, patient_of, searched_patient
+from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.record import IF_NONE_EXIST
 from node.servers.gateway.requests import (
     FhirRequest,
     Json,
     Resource,
-    created,
+    build_searchset,
+    fhir_response,
     objects_in,
     person_reference,
     read_resource,
-    reply,
-    searchset,
+    stored_resource_response,
 )
 from storage.sqlite import FileSchema
 
@@ -59,7 +59,7 @@ class TooManyDraftsError(Exception):
     """The patient already has ``PER_PATIENT_MAX`` drafts."""
 
 
-class Drafts:
+class ConsentDraftStore:
     """Unsigned consents by patient (a DID). They are deleted after ``DRAFT_S``."""
 
     def __init__(self, path: Path) -> None:
@@ -67,7 +67,7 @@ class Drafts:
         self._lock = Lock()
         self._database = FileSchema(_TABLES, journal="DELETE").open(path)
 
-    def check_room(self, patient: str, now_s: int) -> None:
+    def check_quota(self, patient: str, now_s: int) -> None:
         """Delete expired drafts, and check that a patient may have one more.
 
         Raises:
@@ -114,10 +114,10 @@ _PROPOSED = "proposed"
 _ANY_TAG = bytes(16)
 
 
-class Consents:
+class ConsentHandlers:
     """Creates, reads and finds consents."""
 
-    def __init__(self, drafts: Drafts) -> None:
+    def __init__(self, drafts: ConsentDraftStore) -> None:
         """Store new drafts in ``drafts``."""
         self._drafts = drafts
 
@@ -130,40 +130,40 @@ class Consents:
         if resource.get("status") != _PROPOSED:
             detail = "a new Consent must have the status proposed: it is active once its patient has signed it"
             raise ProblemError(422, "fhir.not_enforced", detail, field="Consent.status")
-        patient = await patient_of(asked, resource.get("patient"))
+        patient = await resolve_patient(asked, resource.get("patient"))
         person = person_reference(patient.patient)
         draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
         draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
-        names = Names(f"urn:caretrace:{asked.about.chain_id}", tag_of=lambda _: _ANY_TAG)
-        draft = complete_draft(await _with_caller(asked, draft), names, draft["id"], show_time_ms(asked.now_ms)[:10])
+        names = LedgerNameMapper(f"urn:caretrace:{asked.about.chain_id}", tag_of=lambda _: _ANY_TAG)
+        draft = complete_draft(await _with_caller(asked, draft), names, draft["id"], format_time_ms(asked.now_ms)[:10])
         try:
             stated = read_consent(draft, names)
         except FhirError as error:
             raise ProblemError(422, error.code, str(error), field=error.field) from None
         try:
-            await trio.to_thread.run_sync(self._drafts.check_room, patient.patient, asked.now_ms // 1000)
+            await trio.to_thread.run_sync(self._drafts.check_quota, patient.patient, asked.now_ms // 1000)
             draft["meta"] = {"tag": [await _ask_patient(asked, patient, stated)]}
             await trio.to_thread.run_sync(self._drafts.add, patient.patient, draft, asked.now_ms // 1000)
         except TooManyDraftsError:
             detail = "the patient has too many unsigned drafts"
             raise ProblemError(409, "consent.too_many_drafts", detail) from None
         shown, headers = await _shown(asked, draft)
-        return created(asked, shown | {"patient": patient.reference}, 201, headers)
+        return stored_resource_response(asked, shown | {"patient": patient.reference}, 201, headers)
 
     async def read(self, asked: FhirRequest) -> Response:
         """Return a draft, or a consent on the ledger."""
         if not asked.id.startswith(DRAFT_PREFIX):
-            return reply(await asked.get(f"/fhir/Consent/{quote(asked.id, safe='')}", Json))
+            return fhir_response(await asked.get(f"/fhir/Consent/{quote(asked.id, safe='')}", Json))
         draft = await trio.to_thread.run_sync(self._drafts.get, asked.id)
         if draft is None:
             raise ProblemError(404, "consent.not_found", "there is no such draft here")
         shown, headers = await _shown(asked, draft)
-        return reply(shown, 200, headers)
+        return fhir_response(shown, 200, headers)
 
     async def search(self, asked: FhirRequest) -> Response:
         """Find a patient's consents: first the drafts, then those on the ledger, newest first."""
         search = asked.search
-        patient = await searched_patient(asked, "patient")
+        patient = await resolve_search_patient(asked, "patient")
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
         statuses = {each.rpartition("|")[2] for each in search.get("status", "proposed,active,inactive").split(",")}
@@ -182,12 +182,14 @@ class Consents:
         if is_told and not search.only_counts:
             page = await _on_ledger(asked, patient, standing, search.length)
             found = [entry["resource"] for entry in page.get("entry", ())]
-            following = next_page(page)
+            following = next_page_token(page)
         shown = [] if search.only_counts else [*([] if search.page else drafts), *found]
-        return reply(searchset(asked.base, search, shown, following, total if search.wants_total else None, page))
+        return fhir_response(
+            build_searchset(asked.base, search, shown, following, total if search.wants_total else None, page)
+        )
 
 
-async def _ask_patient(asked: FhirRequest, patient: Patient, stated: StatedConsent) -> Json:
+async def _ask_patient(asked: FhirRequest, patient: LocalPatient, stated: ParsedConsent) -> Json:
     """Ask the patient on their page, if the draft fits a request. Return the tag that says whether they were asked.
 
     Raises:
@@ -214,13 +216,13 @@ async def _ask_patient(asked: FhirRequest, patient: Patient, stated: StatedConse
         waiting = await asked.get("/v1/requests", Json, practitioner=did, open="true")
         wanted = patient.patient, request.purpose, list(request.categories)
         for each in waiting["requests"]:
-            is_as_long = rule.period.end is None or each["until"] == show_time_s(request.until_s)
+            is_as_long = rule.period.end is None or each["until"] == format_time_s(request.until_s)
             if is_as_long and (each["patient"], each["purpose"], each["categories"]) == wanted:
                 return _sent_tag(each["request"], "open")
         return _unsent_tag(f"{problem.code}: {problem.detail}")
 
 
-def _why_no_request(asked: FhirRequest, did: str, stated: StatedConsent) -> str:
+def _why_no_request(asked: FhirRequest, did: str, stated: ParsedConsent) -> str:
     """Say why a request cannot stand for a draft; empty if it can. It may ask for less than the draft, never more."""
     call, member = stated.call, asked.about.member
     if not isinstance(call, Grant) or stated.exclusion:
@@ -274,12 +276,12 @@ async def _shown(asked: FhirRequest, draft: Resource) -> tuple[Resource, dict[st
     return shown if is_written else shown | {"text": narrative}, {REQUEST_HEADER: state}
 
 
-async def _on_ledger(asked: FhirRequest, patient: Patient, statuses: str, count: int) -> Json:
+async def _on_ledger(asked: FhirRequest, patient: LocalPatient, statuses: str, count: int) -> Json:
     query = {"patient:identifier": patient.patient, "status": statuses, "_count": count, PAGE: asked.search.page}
     return await asked.get("/fhir/Consent", Json, **query)
 
 
-def next_page(bundle: Json) -> str:
+def next_page_token(bundle: Json) -> str:
     """Return where the next page of a node's search begins; empty after the last page."""
     links = [link["url"] for link in bundle["link"] if link["relation"] == "next"]
     return dict(parse_qsl(urlsplit(links[0]).query)).get(PAGE, "") if links else ""

@@ -28,7 +28,7 @@ _CAUSES = {
 """The cause of a gap, by the code with which a record was refused."""
 
 
-def is_left_out(problem: ProblemError) -> bool:
+def may_omit_silently(problem: ProblemError) -> bool:
     """Tell whether a refused record may be omitted silently. Every other refusal is a gap, also an unknown one."""
     return problem.code == _ERASED or problem.code in _NOT_PERMITTED
 
@@ -58,7 +58,7 @@ class SearchGaps:
         self.refusal: ProblemError | None = None
         self.is_counted = True
 
-    def add_of_sources(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
+    def add_ehr_gaps(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
         for copy in copies:
             if times := [time for kind, time in copy.as_of.items() if self._kind in (kind, DOCUMENT)]:

@@ -33,7 +33,7 @@ LOADED_BYTES_MAX = 256 << 20
 """The limit for a resource that has no outline: one in XML, or one whose size does not come from attachments."""
 PIECE_BYTES = 256 * 1024
 
-Pieces = Callable[[], Iterator[bytes]]
+ChunkSource = Callable[[], Iterator[bytes]]
 """Yields a content from its beginning, each time it is called. It blocks."""
 
 _MARK = re.compile(rb"(attachment-[0-9a-f]{32})")
@@ -100,7 +100,7 @@ class LargeRecord(NamedTuple):
     """
 
     outline: bytes
-    pieces: Pieces
+    pieces: ChunkSource
     size_bytes: int
     close: Callable[[], None]
 
@@ -149,14 +149,14 @@ def _quoted(markup: bytes) -> bytes:
     return markup.replace(b"'", b'"')
 
 
-class LargeRecords:
+class LargeRecordSpool:
     """The large records of one request. Close it after the response was sent."""
 
     def __init__(self, folder: Path | None = None) -> None:
         """Put the temporary files into ``folder``. They have no names, and hold only ciphertext."""
         self._folder = folder
         self._files = ExitStack()
-        self._texts: dict[str, Pieces] = {}
+        self._texts: dict[str, ChunkSource] = {}
 
     def close(self) -> None:
         """Remove the files."""
@@ -195,17 +195,17 @@ class LargeRecords:
     def _new_file(self) -> IO[bytes]:
         return self._files.enter_context(TemporaryFile(dir=self._folder))
 
-    def attachment(self, data: str) -> Pieces | None:
+    def attachment(self, data: str) -> ChunkSource | None:
         """Return the attachment for a placeholder, or None for other ``data``. Invalid base64 raises ValueError."""
         text = self._texts.get(data)
         return text and partial(_from_base64, text)
 
-    def as_base64(self, pieces: Pieces) -> str:
+    def as_base64(self, pieces: ChunkSource) -> str:
         """Return a placeholder for a content in base64."""
         self._texts[mark := _new_mark()] = partial(_to_base64, pieces)
         return mark
 
-    async def completed(self, response: Response) -> Response:
+    async def expand_placeholders(self, response: Response) -> Response:
         """Replace the placeholders in a response.
 
         Raises:
@@ -221,18 +221,18 @@ class LargeRecords:
                 yield from (json.dumps(each.decode())[1:-1].encode() for each in text()) if text else [part]
 
         try:
-            size_bytes = await length_of(pieces)
+            size_bytes = await measure_content_length(pieces)
         except ValueError:
             raise ProblemError(502, "record.damaged", "an attachment of the record is not valid JSON") from None
-        return streamed(pieces, size_bytes, dict(response.headers), response.status_code)
+        return stream_response(pieces, size_bytes, dict(response.headers), response.status_code)
 
 
-async def length_of(pieces: Pieces) -> int:
+async def measure_content_length(pieces: ChunkSource) -> int:
     """Go through a content, and return its length."""
     return await trio.to_thread.run_sync(lambda: sum(map(len, pieces())))
 
 
-def streamed(pieces: Pieces, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
+def stream_response(pieces: ChunkSource, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
     """Return a response that sends a content in chunks. ``headers`` must have its type."""
 
     async def produce(write: Write) -> None:
@@ -263,7 +263,7 @@ def _decrypted(opened: IO[bytes], key: bytes, commitment: bytes) -> Iterator[byt
     return decrypt_stream(key, sealed, commitment)
 
 
-def _text(pieces: Pieces, start: int, end: int) -> Iterator[bytes]:
+def _text(pieces: ChunkSource, start: int, end: int) -> Iterator[bytes]:
     """Yield the JSON string between two positions, without its escapes."""
     waiting, position = b"", 0
     for piece in pieces():
@@ -276,11 +276,11 @@ def _text(pieces: Pieces, start: int, end: int) -> Iterator[bytes]:
             return
 
 
-def _from_base64(text: Pieces) -> Iterator[bytes]:
+def _from_base64(text: ChunkSource) -> Iterator[bytes]:
     return map(b64decode, _in_multiples((piece.translate(None, _NOT_BASE64) for piece in text()), 4))
 
 
-def _to_base64(pieces: Pieces) -> Iterator[bytes]:
+def _to_base64(pieces: ChunkSource) -> Iterator[bytes]:
     return map(b64encode, _in_multiples(pieces(), 3))
 
 

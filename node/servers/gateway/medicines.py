@@ -14,12 +14,12 @@ _OF_RECORDS = ("id", "meta", "text", "contained")
 """Elements that a contained resource must not take along."""
 
 
-def medicine_records(resources: Iterable[Resource]) -> list[str]:
+def referenced_medication_records(resources: Iterable[Resource]) -> list[str]:
     """Return the records of the Medications that resources refer to."""
     return list(dict.fromkeys(filter(None, map(_record_of, resources))))
 
 
-def with_medicine(resource: Resource, medicines: Mapping[str, Resource]) -> Resource:
+def inline_medication(resource: Resource, medicines: Mapping[str, Resource]) -> Resource:
     """Return a resource that contains its Medication, if that is among ``medicines`` by its record."""
     record = _record_of(resource)
     medicine = medicines.get(record)
@@ -32,7 +32,7 @@ def with_medicine(resource: Resource, medicines: Mapping[str, Resource]) -> Reso
     return resource | {"contained": contained, _REFERENCE: reference}
 
 
-def lacks_medicine(resource: Resource) -> bool:
+def has_unresolved_medication(resource: Resource) -> bool:
     """Tell whether a resource refers to a medicine, and does not say which it is."""
     reference = resource.get(_REFERENCE)
     if not isinstance(reference, dict) or reference.get("display"):

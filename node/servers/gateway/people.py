@@ -16,11 +16,11 @@ from starlette.responses import Response
 from caretrace.keys.did import is_did
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import (
+    group_same_people,
+    merge_links_of,
+    merged_identifiers,
     merged_ids,
-    merged_numbers,
-    merged_with,
-    same_people,
-    shared_numbers,
+    shared_identifiers,
     trait_elements,
 )
 from node.servers.api.responses import ProblemError
@@ -28,14 +28,14 @@ from node.servers.gateway.requests import (
     FhirRequest,
     Json,
     Resource,
-    created,
-    did_in,
+    build_searchset,
+    fhir_response,
+    find_did_identifier,
     identifiers_of,
     objects_in,
     person_reference,
     read_resource,
-    reply,
-    searchset,
+    stored_resource_response,
     write_json,
 )
 
@@ -48,7 +48,7 @@ _BY_ID = re.compile(r"(?:Patient/)?([A-Za-z0-9.-]{1,64})(?:/_history/[A-Za-z0-9.
 _BY_NUMBER = "Patient?identifier="
 
 
-class Patient(msgspec.Struct, frozen=True):
+class LocalPatient(msgspec.Struct, frozen=True):
     """A patient of this hospital: DID, id of the Patient resource, and MRNs (``numbers``, as ``system|value``).
 
     ``named_by`` are the MRNs by which a new record names the patient. If such a link is wrong, the record moves.
@@ -61,7 +61,7 @@ class Patient(msgspec.Struct, frozen=True):
     named_by: tuple[str, ...] = ()
     is_remembered: bool = False
 
-    def named(self, numbers: Sequence[str]) -> "Patient":
+    def named(self, numbers: Sequence[str]) -> "LocalPatient":
         """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
         own = [each for each in numbers if each in self.numbers and not each.startswith("|")]
         return msgspec.structs.replace(self, named_by=tuple(own[:_NUMBERS_MAX]))
@@ -92,17 +92,17 @@ class _NumberMove(msgspec.Struct, frozen=True):
     undecided: tuple[str, ...] = ()
 
 
-async def find_patient(asked: FhirRequest, **known_by: str | Sequence[str]) -> Patient | None:
+async def find_patient(asked: FhirRequest, **known_by: str | Sequence[str]) -> LocalPatient | None:
     """Return a patient of this hospital by ``number``, ``id`` or ``patient`` (a DID); None if they are unknown here."""
     try:
-        return await asked.get(_NUMBERS, Patient, **known_by)
+        return await asked.get(_NUMBERS, LocalPatient, **known_by)
     except ProblemError as problem:
         if problem.status == 404:
             return None
         raise
 
 
-async def patient_of(asked: FhirRequest, named: Any) -> Patient:
+async def resolve_patient(asked: FhirRequest, named: Any) -> LocalPatient:
     """Return the patient that a Reference names by a Patient of this server, an MRN, or a DID.
 
     Raises:
@@ -115,14 +115,14 @@ async def patient_of(asked: FhirRequest, named: Any) -> Patient:
     return found.named(found.numbers) if found.id and found.id in text and not by_number.named_by else by_number
 
 
-class RecentPatients:
+class PatientReferenceCache:
     """Caches the patients that single resources refer to, so that a POST takes one request to the node."""
 
     def __init__(self) -> None:
         """Begin empty."""
-        self._patients: dict[bytes, Patient] = {}
+        self._patients: dict[bytes, LocalPatient] = {}
 
-    async def use(self, asked: FhirRequest, named: Any, store: Callable[[Patient], Awaitable[T]]) -> T:
+    async def use(self, asked: FhirRequest, named: Any, store: Callable[[LocalPatient], Awaitable[T]]) -> T:
         """Call ``store`` with the patient of a Reference. If it refuses an outdated one, call it with the right one."""
         key = sha256(write_json(named)).digest()
         if not (earlier := self._patients.get(key)):
@@ -137,9 +137,9 @@ class RecentPatients:
                 raise
         return await store(current)
 
-    async def _look_up(self, asked: FhirRequest, named: Any, key: bytes) -> Patient:
+    async def _look_up(self, asked: FhirRequest, named: Any, key: bytes) -> LocalPatient:
         self._patients.pop(key, None)
-        found = await patient_of(asked, named)
+        found = await resolve_patient(asked, named)
         # With both, the result also depends on other patients' MRNs, which the node does not check again.
         has_both = "reference" in named and "identifier" in named
         if found.named_by and not has_both:
@@ -149,7 +149,7 @@ class RecentPatients:
         return found
 
 
-async def _patient_of(asked: FhirRequest, reference: Resource) -> Patient:
+async def _patient_of(asked: FhirRequest, reference: Resource) -> LocalPatient:
     numbers, text = identifiers_of(reference), reference.get("reference")
     if not isinstance(text, str):
         if not numbers:
@@ -166,13 +166,13 @@ async def _patient_of(asked: FhirRequest, reference: Resource) -> Patient:
     return found
 
 
-async def _patient_with(asked: FhirRequest, numbers: Sequence[str]) -> Patient:
+async def _patient_with(asked: FhirRequest, numbers: Sequence[str]) -> LocalPatient:
     """Return the patient with these identifiers. This hospital may know only some of them.
 
     Raises:
         ProblemError: it knows none of them, or they belong to two patients.
     """
-    did = did_in(numbers)
+    did = find_did_identifier(numbers)
     known = [await _by_did(asked, did)] if did else []
     own = [each for each in _without_did(numbers) if not each.startswith("|") and not each.endswith("|")]
     known += filter(None, [await find_patient(asked, number=each, beside=own[:_NUMBERS_MAX]) for each in own])
@@ -182,7 +182,7 @@ async def _patient_with(asked: FhirRequest, numbers: Sequence[str]) -> Patient:
     return _known(known[-1] if known else None, ", ".join(numbers))
 
 
-async def searched_patient(asked: FhirRequest, *names: str) -> Patient | None:
+async def resolve_search_patient(asked: FhirRequest, *names: str) -> LocalPatient | None:
     """Return the patient that a search names in one of these parameters; None if it names none."""
     found = asked.search.person(*names)
     if found is None:
@@ -193,18 +193,18 @@ async def searched_patient(asked: FhirRequest, *names: str) -> Patient | None:
 
 async def _identified(asked: FhirRequest, number: str) -> str | None:
     """Return the DID that an identifier stands for; None if this hospital does not know it."""
-    if did := did_in([number]):
+    if did := find_did_identifier([number]):
         return did
     system, _, value = number.rpartition("|")
     found = await find_patient(asked, number=number) if system and value else None
     return found.patient if found else None
 
 
-async def _by_reference(asked: FhirRequest, text: str) -> Patient:
+async def _by_reference(asked: FhirRequest, text: str) -> LocalPatient:
     return _known(await _find_referenced(asked, text), text)
 
 
-async def _find_referenced(asked: FhirRequest, text: str) -> Patient | None:
+async def _find_referenced(asked: FhirRequest, text: str) -> LocalPatient | None:
     if is_did(text):
         return await _by_did(asked, text)
     # The server has two addresses, one for people and one for service clients.
@@ -216,14 +216,14 @@ async def _find_referenced(asked: FhirRequest, text: str) -> Patient | None:
     return await find_patient(asked, id=found[1]) if found else None
 
 
-async def _by_number(asked: FhirRequest, number: str) -> Patient:
-    if did := did_in([number]):
+async def _by_number(asked: FhirRequest, number: str) -> LocalPatient:
+    if did := find_did_identifier([number]):
         return await _by_did(asked, did)
     return _known(await find_patient(asked, number=_with_system(number)), number)
 
 
-async def _by_did(asked: FhirRequest, did: str) -> Patient:
-    return await find_patient(asked, patient=did) or Patient(did)
+async def _by_did(asked: FhirRequest, did: str) -> LocalPatient:
+    return await find_patient(asked, patient=did) or LocalPatient(did)
 
 
 def _with_system(number: str) -> str:
@@ -234,7 +234,7 @@ def _with_system(number: str) -> str:
     return number
 
 
-def _known(found: Patient | None, said: str) -> Patient:
+def _known(found: LocalPatient | None, said: str) -> LocalPatient:
     if found is None:
         detail = f"{said[:200]}: this hospital has no DID for this patient"
         hint = "create the Patient with the MRN and the DID, which the patient shows at the desk"
@@ -246,14 +246,14 @@ async def create_patient(asked: FhirRequest) -> Response:
     """Store which DID an MRN of this hospital belongs to."""
     resource = read_resource(asked.body, "Patient")
     _require_number_and_did(resource)
-    return created(asked, (await _identify(asked, [resource], may_link=True)).resource, 201)
+    return stored_resource_response(asked, (await _identify(asked, [resource], may_link=True)).resource, 201)
 
 
 async def update_patient(asked: FhirRequest) -> Response:
     """Store the MRNs of a Patient. If the MRN in the condition has another DID, move it and its records."""
     resource = read_resource(asked.body, "Patient")
     numbers = identifiers_of(resource)
-    did, number = did_in(numbers), "" if asked.id else _condition(asked, numbers)
+    did, number = find_did_identifier(numbers), "" if asked.id else _condition(asked, numbers)
     known = await (find_patient(asked, id=asked.id) if asked.id else _find_identified(asked, number))
     if asked.id and (known is None or did not in (None, known.patient)):
         detail, hint = "there is no such Patient with this DID here", "use PUT Patient?identifier=SYSTEM|NUMBER"
@@ -274,7 +274,7 @@ async def update_patient(asked: FhirRequest) -> Response:
     headers = (
         {f"x-caretrace-{name}": str(count) for name, count in counts.items()} if is_move or any(counts.values()) else {}
     )
-    return created(asked, patient.resource, 200 if known else 201, headers)
+    return stored_resource_response(asked, patient.resource, 200 if known else 201, headers)
 
 
 def _condition(asked: FhirRequest, numbers: Sequence[str]) -> str:
@@ -286,7 +286,7 @@ def _condition(asked: FhirRequest, numbers: Sequence[str]) -> str:
     return named[0]
 
 
-async def _moving_numbers(asked: FhirRequest, known: Patient, did: str, numbers: Sequence[str]) -> list[str]:
+async def _moving_numbers(asked: FhirRequest, known: LocalPatient, did: str, numbers: Sequence[str]) -> list[str]:
     """Return those of a Patient's MRNs that belong to the patient who is known by the first one."""
     owners = {each: await _identified(asked, each) for each in _without_did(numbers)}
     if {*owners.values()} - {None, known.patient, did}:
@@ -309,45 +309,49 @@ async def _move(asked: FhirRequest, did: str, numbers: Sequence[str]) -> _Number
 def _require_number_and_did(resource: Resource) -> None:
     numbers = identifiers_of(resource)
     # After a merge, one of the MRNs is known, and gives the DID.
-    if not _without_did(numbers) or not (did_in(numbers) or merged_with(resource)):
+    if not _without_did(numbers) or not (find_did_identifier(numbers) or merge_links_of(resource)):
         detail = f"give the MRN and the patient's DID, an identifier with the system {URI_SYSTEM}"
         raise ProblemError(422, "patient.unknown", detail, field="identifier")
 
 
-async def patients_of_entries(asked: FhirRequest, entries: Sequence[tuple[Resource, Sequence[str]]]) -> list[Patient]:
+async def resolve_bundle_patients(
+    asked: FhirRequest, entries: Sequence[tuple[Resource, Sequence[str]]]
+) -> list[LocalPatient]:
     """Return the patient of each Patient in a Bundle, which is given with its addresses. Merged ones are one person.
 
     Raises:
         ProblemError: a patient is unknown, or the MRNs are another person's.
     """
-    found: dict[int, Patient] = {}
-    for places in same_people(entries):
+    found: dict[int, LocalPatient] = {}
+    for places in group_same_people(entries):
         people = [entries[place][0] for place in places]
         found |= dict.fromkeys(places, await _identify(asked, people, may_link=asked.who.may("Patient", "c")))
     return [found[place] for place in range(len(entries))]
 
 
-async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link: bool) -> Patient:
+async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link: bool) -> LocalPatient:
     """Return the patient that Patient resources are about, and store what is new of them.
 
     New MRNs are stored only beside a DID or after a merge. The DID confirms them: the patient has shown it.
     """
-    merged = [f"{system}|{value}" for each in people for system, value in sorted(merged_numbers(each))]
-    shared = {f"{system}|{value}" for each in people for system, value in shared_numbers(each)}
+    merged = [f"{system}|{value}" for each in people for system, value in sorted(merged_identifiers(each))]
+    shared = {f"{system}|{value}" for each in people for system, value in shared_identifiers(each)}
     numbers = [*(number for each in people for number in identifiers_of(each) if number not in shared), *merged]
-    did, own = did_in(numbers), _without_did(numbers)
+    did, own = find_did_identifier(numbers), _without_did(numbers)
     if not numbers:
         raise ProblemError(422, "patient.unknown", "the Patient has no identifier", field="identifier")
-    is_linked = may_link and bool(own) and bool(did or any(map(merged_with, people)))
+    is_linked = may_link and bool(own) and bool(did or any(map(merge_links_of, people)))
     by_id = [await find_patient(asked, id=name) for each in people for name in sorted(merged_ids(each))]
-    dids = {each.patient for each in by_id if each} | {named for each in numbers if (named := did_in([each]))}
+    dids = {each.patient for each in by_id if each} | {
+        named for each in numbers if (named := find_did_identifier([each]))
+    }
     if len(dids) > 1:
         detail = "the Patient has two DIDs, or is merged with one that has another DID"
         hint = "move each MRN to the DID that the patient uses: PUT Patient?identifier=…"
         raise ProblemError(409, "patient.another", detail, field="identifier", hint=hint)
     if did and is_linked:
         await _require_registered(asked, did)
-        patient = Patient(did)
+        patient = LocalPatient(did)
     else:
         patient = await _patient_with(asked, [*(f"{URI_SYSTEM}|{each}" for each in dids), *own])
     if is_linked:
@@ -385,7 +389,7 @@ def _is_confirmed(asked: FhirRequest) -> bool:
 
 
 def _without_did(numbers: Sequence[str]) -> list[str]:
-    return [number for number in dict.fromkeys(numbers) if did_in([number]) is None]
+    return [number for number in dict.fromkeys(numbers) if find_did_identifier([number]) is None]
 
 
 async def _require_registered(asked: FhirRequest, did: str) -> None:
@@ -405,7 +409,7 @@ async def read_patient(asked: FhirRequest) -> Response:
     found = await find_patient(asked, id=asked.id)
     if found is None:
         raise ProblemError(404, "patient.unknown", "there is no such Patient here")
-    return reply(found.resource)
+    return fhir_response(found.resource)
 
 
 async def search_patients(asked: FhirRequest) -> Response:
@@ -417,9 +421,9 @@ async def search_patients(asked: FhirRequest) -> Response:
     by_number = [await _find_identified(asked, each) for each in numbers]
     found = [each for each in dict.fromkeys(by_id if ids else by_number) if each and (not numbers or each in by_number)]
     shown = [] if asked.search.only_counts else [each.resource for each in found]
-    return reply(searchset(asked.base, asked.search, shown, total=len(found)))
+    return fhir_response(build_searchset(asked.base, asked.search, shown, total=len(found)))
 
 
-async def _find_identified(asked: FhirRequest, number: str) -> Patient | None:
-    did = did_in([number])
+async def _find_identified(asked: FhirRequest, number: str) -> LocalPatient | None:
+    did = find_did_identifier([number])
     return await find_patient(asked, **({"patient": did} if did else {"number": _with_system(number)}))

@@ -19,23 +19,34 @@ from starlette.responses import Response
 from typing_extensions import override
 
 from caretrace.protocol.record import REGISTERED_MAX
-from node.formats.analysis.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
+from node.formats.analysis.bundles import (
+    INLINED_TYPES,
+    BundleEntry,
+    bundle_level_labels,
+    inline_binaries_and_medications,
+)
 from node.formats.analysis.classification import (
     NOT_COMPARED,
     PEOPLE_AND_PLACES,
     Classification,
-    StatedFacts,
-    classify,
-    holds_nothing,
-    is_about_unread,
+    ClassificationHints,
+    classify_resource,
+    has_no_embedded_content,
+    is_unread_content_warning,
 )
-from node.formats.analysis.identity_keys import RECORD_URN, facts_of, file_parts, referred_first, refers_to
+from node.formats.analysis.identity_keys import (
+    RECORD_URN,
+    dependency_order,
+    identity_keys_of,
+    inherit_classifications,
+    refers_to,
+)
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
-from node.formats.fhir.file_formats import in_r4, parse_resource
-from node.formats.fhir.patient_matching import PatientNames, require_subject
+from node.formats.fhir.file_formats import convert_to_r4, parse_resource
+from node.formats.fhir.patient_matching import PatientReferenceMatcher, require_subject
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.records.record_identity import Pairing
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import (
     BY_CONTENT,
     FHIR_MEDIA_TYPE,
@@ -44,12 +55,12 @@ from node.servers.api.responses import (
     OCTETS,
     STATED_BYTES_MAX,
     ProblemError,
-    StatedRecord,
-    hint_of,
-    patient_stamp,
+    RecordUpload,
+    hint_for_code,
+    patient_cache_stamp,
 )
-from node.servers.gateway.capabilities import OF_EVERY_READ, RECORD_TYPES, subject_of
-from node.servers.gateway.people import Patient, RecentPatients, patient_of, patients_of_entries
+from node.servers.gateway.capabilities import OF_EVERY_READ, RECORD_TYPES, patient_element_of
+from node.servers.gateway.people import LocalPatient, PatientReferenceCache, resolve_bundle_patients, resolve_patient
 from node.servers.gateway.requests import (
     COMMA,
     INLINE_BYTES_MAX,
@@ -57,21 +68,28 @@ from node.servers.gateway.requests import (
     FhirRequest,
     Json,
     Resource,
-    checked,
-    created,
+    fhir_response,
     identifiers_of,
-    information,
+    in_thread_if_large,
+    information_outcome,
     objects_in,
     person_reference,
     read_resource,
-    reply,
-    unescaped,
+    replace_references,
+    stored_resource_response,
+    unescape_search_value,
+    validate_resources,
     version_headers,
-    with_references,
-    with_thread,
     write_json,
 )
-from node.servers.gateway.token_socket import AT_ONCE_MAX, WRITES_AT_ONCE_MAX, Answer, Query, decoded, refusal
+from node.servers.gateway.token_socket import (
+    AT_ONCE_MAX,
+    WRITES_AT_ONCE_MAX,
+    NodeResponse,
+    Query,
+    decode_response,
+    response_to_problem,
+)
 
 # --- Which record a write is meant for --------------------------------------------------------------------------------
 # Its URL, its conditions and the resource's id say this.
@@ -80,7 +98,7 @@ IF_MATCH, IF_NONE_EXIST, NEW = "if-match", "if-none-exist", "x-caretrace-new"
 _VERSION = re.compile(r'(?:W/)?"?([1-9][0-9]{0,8})"?')
 
 
-class Write(NamedTuple):
+class WriteConditions(NamedTuple):
     """How a resource is sent. The default is a create without a condition.
 
     Attributes:
@@ -98,19 +116,19 @@ class Write(NamedTuple):
     is_new: bool = False
 
 
-def _read_create(if_none_exist: str) -> Write:
+def _read_create(if_none_exist: str) -> WriteConditions:
     """Read the condition of a create.
 
     Raises:
         ProblemError: it is not a search for one identifier.
     """
     if not if_none_exist:
-        return Write()
+        return WriteConditions()
     query = parse_qsl(if_none_exist.partition("?")[2] or if_none_exist, keep_blank_values=True)
-    return Write(identifier=_identifier_in(query, 412, IF_NONE_EXIST))
+    return WriteConditions(identifier=_identifier_in(query, 412, IF_NONE_EXIST))
 
 
-def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]], if_match: str) -> Write:
+def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]], if_match: str) -> WriteConditions:
     """Read an update of ``Type/name``, or without a name of ``Type?query``.
 
     Raises:
@@ -119,7 +137,7 @@ def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]]
     kind, stated, version = resource["resourceType"], str(resource.get("id", "")), _VERSION.fullmatch(if_match.strip())
     if if_match and version is None:
         raise ProblemError(400, "request.invalid", 'If-Match must be an ETag, such as W/"2"', field=IF_MATCH)
-    write = Write(if_version=int(version[1]) if version else 0)
+    write = WriteConditions(if_version=int(version[1]) if version else 0)
     if not name:
         record = stated if RECORD_ID.fullmatch(stated) else ""
         return write._replace(put="identifier", identifier=_identifier_in(query, 400, "identifier"), record=record)
@@ -159,7 +177,7 @@ def _identifier_in(query: Sequence[tuple[str, str]], status: int, field: str) ->
         raise ProblemError(
             status, "fhir.not_enforced", f"{said}: the condition must be identifier=SYSTEM|VALUE", field=field
         )
-    return unescaped(text)
+    return unescape_search_value(text)
 
 
 # --- Single resources -------------------------------------------------------------------------------------------------
@@ -187,7 +205,7 @@ _RESULTS = {
 }
 
 
-class DepositResult(msgspec.Struct, frozen=True, kw_only=True):
+class UploadResult(msgspec.Struct, frozen=True, kw_only=True):
     """What the node has done with a resource. Without a ``transaction``, it has stored nothing.
 
     ``record`` is the id of the version, ``first`` that of the first one, and ``amends`` that of the replaced one.
@@ -215,7 +233,7 @@ class DepositResult(msgspec.Struct, frozen=True, kw_only=True):
         """The record or version that is no longer current; empty if there is none."""
         return self.amends or self.moved_from
 
-    def words(self, kind: str) -> str:
+    def describe(self, kind: str) -> str:
         """Describe what the node did with the resource."""
         said = f"{self.result}: the {kind} {_RESULTS.get(self.answer, 'is stored')}"
         return (
@@ -233,9 +251,9 @@ class _Facts(msgspec.Struct):
 class RefusedResourceError(ProblemError):
     """The node refuses one resource of a request. The response lists the records that it may belong to."""
 
-    def __init__(self, problem: ProblemError, draft: "Draft", candidates: Sequence[str]) -> None:
+    def __init__(self, problem: ProblemError, draft: "PreparedResource", candidates: Sequence[str]) -> None:
         """Repeat the node's refusal in FHIR's terms."""
-        hint = _HOW_TO_ANSWER.format(kind=draft.kind) if problem.code == UNCLEAR else hint_of(problem.code)
+        hint = _HOW_TO_ANSWER.format(kind=draft.kind) if problem.code == UNCLEAR else hint_for_code(problem.code)
         hint = "" if problem.code == "record.erased" else hint
         super().__init__(
             problem.status,
@@ -255,12 +273,14 @@ class RefusedResourceError(ProblemError):
         if response.media_type != FHIR_MEDIA_TYPE:
             return response
         outcome = read_resource(bytes(response.body))
-        outcome["issue"] += [issue for each in self._choices for issue in information(each)["issue"]]
-        return reply(outcome, self.status, {"retry-after": str(self.retry_after_s)} if self.retry_after_s else None)
+        outcome["issue"] += [issue for each in self._choices for issue in information_outcome(each)["issue"]]
+        return fhir_response(
+            outcome, self.status, {"retry-after": str(self.retry_after_s)} if self.retry_after_s else None
+        )
 
 
 class _DepositResults(msgspec.Struct, frozen=True):
-    records: list[DepositResult]
+    records: list[UploadResult]
 
 
 class _Pairings(msgspec.Struct, frozen=True):
@@ -268,16 +288,16 @@ class _Pairings(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Draft:
+class PreparedResource:
     """A resource that is ready to be stored.
 
     ``path`` is its place in a Bundle, and ``url`` its ``fullUrl`` there.
     """
 
     resource: Resource
-    patient: Patient
+    patient: LocalPatient
     filed: Classification
-    write: Write
+    write: WriteConditions
     path: str = ""
     url: str = ""
     pairing: Pairing | None = None
@@ -287,21 +307,21 @@ class Draft:
         """The resource's type."""
         return str(self.resource["resourceType"])
 
-    def warning(self, made: DepositResult) -> str:
+    def warning(self, made: UploadResult) -> str:
         """Return a warning if a document is missing, was not analysed, or was not compared with its patient."""
         missing = ["the document itself is missing: send it in attachment.data"] if self.filed.missing else []
         uncompared = [NOT_COMPARED] if NOT_COMPARED in made.guesses else []
-        return "; ".join((*missing, *filter(is_about_unread, self.filed.guesses), *uncompared))
+        return "; ".join((*missing, *filter(is_unread_content_warning, self.filed.guesses), *uncompared))
 
-    def words(self, made: DepositResult) -> str:
+    def describe(self, made: UploadResult) -> str:
         """Describe what the node did with the resource, with any warning."""
-        return "; ".join(filter(None, (made.words(self.kind), self.warning(made))))
+        return "; ".join(filter(None, (made.describe(self.kind), self.warning(made))))
 
-    def stated(self, name: str = "") -> StatedRecord:
+    def to_upload(self, name: str = "") -> RecordUpload:
         """Return the upload for the node. Later resources of a request refer to it by ``name``."""
         write, is_conditional = self.write, self.write.put == "identifier"
         identifier = write.identifier or next(iter(identifiers_of(self.resource)), "")
-        return StatedRecord(
+        return RecordUpload(
             content=write_json(self.resource),
             category=",".join(self.filed.categories),
             sensitivity=self.filed.labels,
@@ -319,7 +339,7 @@ class Draft:
             pairing=self.pairing,
         )
 
-    def answered(self, made: DepositResult) -> tuple[int, str, str]:
+    def response_fields(self, made: UploadResult) -> tuple[int, str, str]:
         """Return the response status, the resource's id, and the URL of its version.
 
         An update keeps the id. Only documents have an id for each version, as a correction by POST has.
@@ -331,9 +351,11 @@ class Draft:
         return 201 if is_created else 200, name, f"{self.kind}/{name}/_history/{made.version}"
 
 
-async def store_record(patients: RecentPatients, asked: FhirRequest) -> Response:
+async def store_record(patients: PatientReferenceCache, asked: FhirRequest) -> Response:
     """Create or update a record of the resource's patient, and respond once the ledger has registered it."""
-    (resource,) = await with_thread(asked.body, lambda: checked({asked.kind: read_resource(asked.body, asked.kind)}))
+    (resource,) = await in_thread_if_large(
+        asked.body, lambda: validate_resources({asked.kind: read_resource(asked.body, asked.kind)})
+    )
     if asked.interaction == "update":
         query = [pair for pair in asked.search.given if pair[0] not in OF_EVERY_READ]
         write = _read_update(resource, asked.id, query, asked.headers.get(IF_MATCH, ""))
@@ -341,45 +363,45 @@ async def store_record(patients: RecentPatients, asked: FhirRequest) -> Response
         write = _read_create(asked.headers.get(IF_NONE_EXIST, ""))
     is_new = _is_said_to_be_new(asked.headers.get(NEW, ""))
 
-    async def store(patient: Patient) -> tuple[Draft, DepositResult]:
+    async def store(patient: LocalPatient) -> tuple[PreparedResource, UploadResult]:
         drafted = partial(_drafted, asked, resource, patient, _names_of(asked, patient), write)
         if len(asked.body) <= INLINE_BYTES_MAX and _node_classifies(asked, resource):
             draft = drafted(by_node=True)
         else:
             draft = await trio.to_thread.run_sync(drafted)
         await _check_id(asked, draft)
-        return draft, await (_deposit_as_new(asked, draft) if is_new else _deposit_one(asked, draft, _LOOK_S))
+        return draft, await (_upload_as_new(asked, draft) if is_new else _upload_one(asked, draft, _LOOK_S))
 
-    subject = resource.get(subject_of(asked.kind))
+    subject = resource.get(patient_element_of(asked.kind))
     if len(asked.body) <= INLINE_BYTES_MAX:
         draft, made = await patients.use(asked, subject, store)
     else:  # A large resource must not be sent twice.
-        draft, made = await store(await patient_of(asked, subject))
+        draft, made = await store(await resolve_patient(asked, subject))
     await _await_commit(asked, made)
-    status, name, location = draft.answered(made)
+    status, name, location = draft.response_fields(made)
     stated = next(iter(objects_in(resource, "meta")), {})
     meta = {each: value for each, value in stated.items() if each != "lastUpdated"} | {"versionId": str(made.version)}
-    meta |= {"lastUpdated": show_time_ms(asked.now_ms)} if made.transaction else {}
+    meta |= {"lastUpdated": format_time_ms(asked.now_ms)} if made.transaction else {}
     headers = {"location": f"{asked.base}/{location}", "x-caretrace-result": made.result, **version_headers(meta)}
     headers |= {"x-caretrace-replaces": f"{asked.kind}/{made.replaced}"} if made.replaced else {}
     # A header may have only printable ASCII, and the reason of a parser may quote the file.
     headers |= {"x-caretrace-warning": re.sub(r"[^ -~]", "?", warning)} if (warning := draft.warning(made)) else {}
-    kept = resource | {"id": name, "meta": meta, subject_of(asked.kind): draft.patient.reference}
-    return created(asked, kept, status, headers, draft.words(made))
+    kept = resource | {"id": name, "meta": meta, patient_element_of(asked.kind): draft.patient.reference}
+    return stored_resource_response(asked, kept, status, headers, draft.describe(made))
 
 
-async def _deposit_as_new(asked: FhirRequest, draft: Draft) -> DepositResult:
+async def _upload_as_new(asked: FhirRequest, draft: PreparedResource) -> UploadResult:
     """Store a resource as a record of its own. An update that clearly names its record still replaces that."""
     if draft.write.put:
         try:
-            return await _deposit_one(asked, draft)
+            return await _upload_one(asked, draft)
         except RefusedResourceError as error:
             if error.code != UNCLEAR:
                 raise
-    return await _deposit_one(asked, replace(draft, write=draft.write._replace(is_new=True)))
+    return await _upload_one(asked, replace(draft, write=draft.write._replace(is_new=True)))
 
 
-async def _check_id(asked: FhirRequest, draft: Draft) -> None:
+async def _check_id(asked: FhirRequest, draft: PreparedResource) -> None:
     """Check that a conditional update finds the record whose id its resource has, if that is an id of this server.
 
     Raises:
@@ -387,36 +409,38 @@ async def _check_id(asked: FhirRequest, draft: Draft) -> None:
     """
     if draft.write.put != "identifier" or not draft.write.record:
         return
-    by_id = replace(draft, write=Write(put="id", record=draft.write.record))
-    found, named = [(await _deposit_together(asked, {"": each}, is_dry=True))[0] for each in (draft, by_id)]
+    by_id = replace(draft, write=WriteConditions(put="id", record=draft.write.record))
+    found, named = [(await _upload_together(asked, {"": each}, is_dry=True))[0] for each in (draft, by_id)]
     if found.answer == "different" or found.first != named.first:
         detail = f"{draft.write.identifier} is not the identifier of {draft.kind}/{draft.write.record}"
         raise ProblemError(400, "fhir.invalid", detail, field=f"{draft.path or draft.kind}.id")
 
 
-def _names_of(asked: FhirRequest, patient: Patient, entries: Mapping[str, str] | None = None) -> PatientNames:
+def _names_of(
+    asked: FhirRequest, patient: LocalPatient, entries: Mapping[str, str] | None = None
+) -> PatientReferenceMatcher:
     """Return all names that a resource may use for its patient; ``entries`` is the rest of its Bundle."""
     numbers = {(system, value) for system, _, value in (number.rpartition("|") for number in patient.numbers)}
     ids = frozenset({patient.id}) if patient.id else frozenset[str]()
     urls = frozenset(f"{asked.base}/Patient/{each}" for each in ids)
-    return PatientNames(ids, urls, frozenset({*numbers, (URI_SYSTEM, patient.patient)}), entries or {})
+    return PatientReferenceMatcher(ids, urls, frozenset({*numbers, (URI_SYSTEM, patient.patient)}), entries or {})
 
 
 def _node_classifies(asked: FhirRequest, resource: Resource) -> bool:
     """Tell whether the node's classification is enough. The gateway needs its own for warnings about attachments."""
-    return asked.about.classifies and holds_nothing(resource)
+    return asked.about.classifies and has_no_embedded_content(resource)
 
 
 def _drafted(
     asked: FhirRequest,
     resource: Resource,
-    patient: Patient,
-    names: PatientNames,
-    write: Write,
+    patient: LocalPatient,
+    names: PatientReferenceMatcher,
+    write: WriteConditions,
     labels: tuple[str, ...] = (),
     *,
     by_node: bool = False,
-) -> Draft:
+) -> PreparedResource:
     """Check that a resource can be stored. Unless it is classified ``by_node``, this blocks, because it reads letters.
 
     Raises:
@@ -424,38 +448,38 @@ def _drafted(
     """
     kind = str(resource["resourceType"])
     # Name the patient by DID: at another hospital, Patient/17 is another person.
-    called, person = resource[subject_of(kind)].get("reference"), person_reference(patient.patient)
-    written = {**_without_own_marks(resource), subject_of(kind): person}
+    called, person = resource[patient_element_of(kind)].get("reference"), person_reference(patient.patient)
+    written = {**_without_own_marks(resource), patient_element_of(kind): person}
     if "contained" in resource and names.judge({"reference": called}, {}) != "this":
         # Resources within this one call the patient as this one does, such as by an entry of the Bundle.
-        written["contained"] = with_references(resource["contained"], {called: person})
+        written["contained"] = replace_references(resource["contained"], {called: person})
     try:
         if by_node:
-            require_subject(in_r4(written), names, {})
+            require_subject(convert_to_r4(written), names, {})
             filed = Classification(categories=(BY_CONTENT,))
         else:
             year_max = datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1
-            filed = classify(written, names, year_max, StatedFacts(labels=labels))
+            filed = classify_resource(written, names, year_max, ClassificationHints(labels=labels))
     except FhirError as error:
         raise ProblemError(422, error.code, str(error), field=error.field) from None
-    return Draft(resource=written, patient=patient, filed=filed, write=write)
+    return PreparedResource(resource=written, patient=patient, filed=filed, write=write)
 
 
-async def _deposit_one(asked: FhirRequest, draft: Draft, wait_s: int | None = None) -> DepositResult:
+async def _upload_one(asked: FhirRequest, draft: PreparedResource, wait_s: int | None = None) -> UploadResult:
     """Send a resource of any size to the node, which waits up to ``wait_s`` for the ledger.
 
     Raises:
         ProblemError: the node refuses it.
     """
-    stated = msgspec.structs.asdict(replace(draft, pairing=None).stated())
+    stated = msgspec.structs.asdict(replace(draft, pairing=None).to_upload())
     query: Json = {name: "true" if value is True else value for name, value in stated.items() if value}
     query |= {"once": "true", "wait": wait_s}
-    return decoded(await _send(asked, [draft], query, query.pop("content"), OCTETS), DepositResult)
+    return decode_response(await _send(asked, [draft], query, query.pop("content"), OCTETS), UploadResult)
 
 
-async def _deposit_together(
-    asked: FhirRequest, drafts: Mapping[str, Draft], *, is_dry: bool = False
-) -> Sequence[DepositResult]:
+async def _upload_together(
+    asked: FhirRequest, drafts: Mapping[str, PreparedResource], *, is_dry: bool = False
+) -> Sequence[UploadResult]:
     """Send resources of one patient to the node together. Later ones refer to earlier ones by the keys of ``drafts``.
 
     The node decides about all of them before it stores any. With ``is_dry`` it only decides.
@@ -465,26 +489,28 @@ async def _deposit_together(
     """
     listed = list(drafts.values())
     query = {"several": "true", "dry_run": "true" if is_dry else None}
-    body = msgspec.msgpack.encode([draft.stated(name) for name, draft in drafts.items()])
-    return decoded(await _send(asked, listed, query, body, MSGPACK), _DepositResults).records
+    body = msgspec.msgpack.encode([draft.to_upload(name) for name, draft in drafts.items()])
+    return decode_response(await _send(asked, listed, query, body, MSGPACK), _DepositResults).records
 
 
-async def _send(asked: FhirRequest, drafts: Sequence[Draft], query: Query, body: bytes, media_type: str) -> Answer:
+async def _send(
+    asked: FhirRequest, drafts: Sequence[PreparedResource], query: Query, body: bytes, media_type: str
+) -> NodeResponse:
     patient = drafts[0].patient
-    stamp = patient_stamp(patient.patient, patient.id, patient.numbers) if patient.is_remembered else ""
+    stamp = patient_cache_stamp(patient.patient, patient.id, patient.numbers) if patient.is_remembered else ""
     query = {**query, "patient": "" if stamp else patient.patient, "stamp": stamp, "number": list(patient.named_by)}
     at_once = AT_ONCE_MAX if asked.who.is_person else WRITES_AT_ONCE_MAX
     answer = await asked.node.send(asked.token, "POST", "/v1/records", query, body, media_type, at_once=at_once)
     if answer.status < 300:
         return answer
-    problem = refusal(answer)
-    facts = _Facts() if problem.code == "node.bad_answer" else decoded(answer, _Facts)
+    problem = response_to_problem(answer)
+    facts = _Facts() if problem.code == "node.bad_answer" else decode_response(answer, _Facts)
     if facts.entry is None or not 0 <= facts.entry < len(drafts):
         raise problem
     raise RefusedResourceError(problem, drafts[facts.entry], facts.candidates)
 
 
-async def _await_commit(asked: FhirRequest, made: DepositResult) -> None:
+async def _await_commit(asked: FhirRequest, made: UploadResult) -> None:
     """Wait until the ledger has registered a record.
 
     Raises:
@@ -502,7 +528,7 @@ async def _await_commit(asked: FhirRequest, made: DepositResult) -> None:
                 raise
     if outcome.get("status") != "ok":
         code = str(outcome.get("status"))
-        hint = _HOW_TO_BE_PERMITTED if code == "record.not_permitted" else hint_of(code)
+        hint = _HOW_TO_BE_PERMITTED if code == "record.not_permitted" else hint_for_code(code)
         raise ProblemError(409, code, "the ledger refused the record", hint=hint)
 
 
@@ -519,13 +545,13 @@ _ENTRY_URN = "urn:caretrace:entry:"
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ParsedBundleEntry:
     """One entry of a Bundle. Other entries refer to it by ``names``: its ``fullUrl``, and its type and id."""
 
     place: int
     resource: Resource
     names: tuple[str, ...]
-    write: Write
+    write: WriteConditions
     url: str
 
     @property
@@ -542,7 +568,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """An entry in the form that ``file_parts`` requires."""
+    """An entry in the form that ``inherit_classifications`` requires."""
 
     type: str
     content: bytes
@@ -555,10 +581,10 @@ class _StoredEntries(NamedTuple):
     """The responses to entries by their positions, and the records that the ledger still has to register."""
 
     responses: dict[int, Json]
-    made: Sequence[DepositResult] = ()
+    made: Sequence[UploadResult] = ()
 
 
-async def transact(asked: FhirRequest) -> Response:
+async def process_bundle(asked: FhirRequest) -> Response:
     """Store the resources of a transaction or a batch, and respond once the ledger has registered them."""
     # A large Bundle takes seconds. Use threads, so that others get their responses meanwhile.
     kind, listed, labels = await trio.to_thread.run_sync(_read_bundle, asked.body)
@@ -569,7 +595,7 @@ async def transact(asked: FhirRequest) -> Response:
         await _await_commits(asked, stored)
         responses = stored.responses
     shown = [{"response": responses[place]} for place in sorted(responses)]
-    return reply({"resourceType": "Bundle", "type": f"{kind}-response", "entry": shown})
+    return fhir_response({"resourceType": "Bundle", "type": f"{kind}-response", "entry": shown})
 
 
 async def _batch(asked: FhirRequest, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
@@ -606,7 +632,7 @@ async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels:
     """Check entries as a whole, and send them to the node. ``labels`` are those of the Bundle."""
     entries, documents = await trio.to_thread.run_sync(lambda: _with_parts(_read_entries(asked, sent)))
     listed = [entry for entry in entries if entry.kind == "Patient"]
-    found = await patients_of_entries(asked, [(entry.resource, entry.names) for entry in listed])
+    found = await resolve_bundle_patients(asked, [(entry.resource, entry.names) for entry in listed])
     patients = {name: patient for entry, patient in zip(listed, found, strict=True) for name in entry.names}
     people = {entry.place: _person(entry) for entry in entries if entry.kind in PEOPLE_AND_PLACES - {"Patient"}}
     people |= {entry.place: _patient(patient) for entry, patient in zip(listed, found, strict=True)}
@@ -623,9 +649,9 @@ async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels:
     if len(groups) > 1:
         drafts |= await _paired(asked, records, drafts, references)
     await _check_groups(asked, groups, drafts, dict(references))
-    made = dict[int, DepositResult]()
+    made = dict[int, UploadResult]()
     for group in groups:
-        made |= await _deposit_group(asked, group, drafts, references)
+        made |= await _upload_group(asked, group, drafts, references)
     answers = {entry.place: _answered(drafts[entry.place], made[entry.place]) for entry in records}
     answers |= {place: _answered_person(person) for place, person in people.items()}
     for place, whole in documents.items():
@@ -635,8 +661,11 @@ async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels:
 
 
 async def _paired(
-    asked: FhirRequest, records: Sequence[Entry], drafts: Mapping[int, Draft], references: Mapping[str, Json]
-) -> dict[int, Draft]:
+    asked: FhirRequest,
+    records: Sequence[ParsedBundleEntry],
+    drafts: Mapping[int, PreparedResource],
+    references: Mapping[str, Json],
+) -> dict[int, PreparedResource]:
     """Let the node see all entries of a patient before it gets them in groups, as it does for an import."""
     named, files = dict(references), defaultdict[str, list[int]](list)
     for entry in records:
@@ -644,17 +673,19 @@ async def _paired(
         files[drafts[entry.place].patient.patient].append(entry.place)
 
     def packed(places: Sequence[int]) -> bytes:
-        contents = (write_json(with_references(drafts[each].resource, named)) for each in places)
+        contents = (write_json(replace_references(drafts[each].resource, named)) for each in places)
         resources = zip(places, map(parse_resource, contents), strict=True)
-        return msgspec.msgpack.encode([facts_of(resource, url=drafts[each].url) for each, resource in resources])
+        return msgspec.msgpack.encode(
+            [identity_keys_of(resource, url=drafts[each].url) for each, resource in resources]
+        )
 
-    found = dict[int, Draft]()
+    found = dict[int, PreparedResource]()
     for patient, places in files.items():
         body = await trio.to_thread.run_sync(packed, places)
         answer = await asked.node.send(asked.token, "POST", "/v1/record-pairings", {"patient": patient}, body, MSGPACK)
         if answer.status >= 300:
-            raise refusal(answer)
-        pairings = zip(places, decoded(answer, _Pairings).pairings, strict=True)
+            raise response_to_problem(answer)
+        pairings = zip(places, decode_response(answer, _Pairings).pairings, strict=True)
         found |= {place: replace(drafts[place], pairing=pairing) for place, pairing in pairings}
     return found
 
@@ -664,7 +695,10 @@ def _kind_in(entry: object) -> object:
 
 
 async def _check_groups(
-    asked: FhirRequest, groups: Sequence[Sequence[Entry]], drafts: dict[int, Draft], references: dict[str, Json]
+    asked: FhirRequest,
+    groups: Sequence[Sequence[ParsedBundleEntry]],
+    drafts: dict[int, PreparedResource],
+    references: dict[str, Json],
 ) -> None:
     """Have the node decide about all groups before it stores the first.
 
@@ -680,7 +714,7 @@ async def _check_groups(
         # The node decides about a very large resource only when it stores it.
         while len(group) > 1 or _size_bytes(drafts[group[0].place]) <= _bytes_max(asked):
             try:
-                await _deposit_group(asked, group, drafts, references, is_dry=True)
+                await _upload_group(asked, group, drafts, references, is_dry=True)
                 break
             except RefusedResourceError as error:
                 if not answers_questions or error.code != UNCLEAR or error.draft.write.is_new:
@@ -689,7 +723,7 @@ async def _check_groups(
                 drafts[place] = replace(drafts[place], write=error.draft.write._replace(is_new=True))
 
 
-def _size_bytes(draft: Draft) -> int:
+def _size_bytes(draft: PreparedResource) -> int:
     return len(write_json(draft.resource)) + _STATED_BYTES
 
 
@@ -697,9 +731,11 @@ def _bytes_max(asked: FhirRequest) -> int:
     return min(STATED_BYTES_MAX, asked.about.record_bytes_max)
 
 
-def _groups(asked: FhirRequest, order: Sequence[Entry], drafts: Mapping[int, Draft]) -> Iterator[list[Entry]]:
+def _groups(
+    asked: FhirRequest, order: Sequence[ParsedBundleEntry], drafts: Mapping[int, PreparedResource]
+) -> Iterator[list[ParsedBundleEntry]]:
     """Split entries into groups that the node accepts in one request: one patient, limited number and size."""
-    group, size_bytes = list[Entry](), 0
+    group, size_bytes = list[ParsedBundleEntry](), 0
     for entry in order:
         draft = drafts[entry.place]
         its_bytes = _size_bytes(draft)
@@ -713,14 +749,14 @@ def _groups(asked: FhirRequest, order: Sequence[Entry], drafts: Mapping[int, Dra
         yield group
 
 
-async def _deposit_group(
+async def _upload_group(
     asked: FhirRequest,
-    group: Sequence[Entry],
-    drafts: Mapping[int, Draft],
+    group: Sequence[ParsedBundleEntry],
+    drafts: Mapping[int, PreparedResource],
     references: dict[str, Json],
     *,
     is_dry: bool = False,
-) -> dict[int, DepositResult]:
+) -> dict[int, UploadResult]:
     """Send entries to the node together, and return their records by position in the Bundle.
 
     ``references`` maps the names of earlier entries to their records. The new records are added to it.
@@ -729,9 +765,9 @@ async def _deposit_group(
     # A single record may be larger than a whole group.
     first = drafts[group[0].place]
     if len(group) == 1 and not is_dry and (first.pairing is None or _size_bytes(first) > _bytes_max(asked)):
-        deposited: Sequence[DepositResult] = [await _deposit_one(asked, next(iter(written.values())))]
+        deposited: Sequence[UploadResult] = [await _upload_one(asked, next(iter(written.values())))]
     else:
-        deposited = await _deposit_together(asked, written, is_dry=is_dry)
+        deposited = await _upload_together(asked, written, is_dry=is_dry)
     for entry, each in zip(group, deposited, strict=True):
         if each.record:
             references |= _referring(entry, f"{RECORD_URN}{each.first}")
@@ -739,18 +775,18 @@ async def _deposit_group(
 
 
 def _with_references(
-    group: Sequence[Entry], drafts: Mapping[int, Draft], references: dict[str, Json]
-) -> dict[str, Draft]:
+    group: Sequence[ParsedBundleEntry], drafts: Mapping[int, PreparedResource], references: dict[str, Json]
+) -> dict[str, PreparedResource]:
     """Return the drafts of a group by the names that later entries call them, which are added to ``references``."""
-    written = dict[str, Draft]()
+    written = dict[str, PreparedResource]()
     for entry in group:
         draft, urn = drafts[entry.place], f"{_ENTRY_URN}{entry.place}"
-        written[urn] = replace(draft, resource=with_references(draft.resource, references))
+        written[urn] = replace(draft, resource=replace_references(draft.resource, references))
         references |= _referring(entry, urn)
     return written
 
 
-def _referring(entry: Entry, urn: str) -> dict[str, Json]:
+def _referring(entry: ParsedBundleEntry, urn: str) -> dict[str, Json]:
     """Return the reference to an entry, under each of its names."""
     reference: Json = {"reference": urn, "type": entry.kind}
     return dict.fromkeys(entry.names, reference)
@@ -766,10 +802,10 @@ def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
     if not isinstance(listed, list) or not 0 < len(listed) <= ENTRIES_MAX:
         raise ProblemError(400, "fhir.invalid", f"a Bundle must have 1 to {ENTRIES_MAX} entries", field="Bundle.entry")
     resources = (resource for entry in listed if isinstance(entry, dict) for resource in objects_in(entry, "resource"))
-    return bundle["type"], listed, tuple(bundle_labels(bundle.get("meta"), resources))
+    return bundle["type"], listed, tuple(bundle_level_labels(bundle.get("meta"), resources))
 
 
-def _read_entries(asked: FhirRequest, sent: Mapping[int, object]) -> list[Entry]:
+def _read_entries(asked: FhirRequest, sent: Mapping[int, object]) -> list[ParsedBundleEntry]:
     entries, updated = [_read_entry(asked, *each) for each in sent.items()], set[tuple[str, object]]()
     for entry in (each for each in entries if each.kind in RECORD_TYPES):
         write, act = entry.write, "u" if entry.write.put else "c"
@@ -783,18 +819,18 @@ def _read_entries(asked: FhirRequest, sent: Mapping[int, object]) -> list[Entry]
         updated |= {target} if write.put else set()
     # Only the identifiers and names of people and places are stored.
     kept = {entry.place: entry for entry in entries if entry.kind not in PEOPLE_AND_PLACES}
-    resources = checked({f"Bundle.entry[{place}].resource": entry.resource for place, entry in kept.items()})
+    resources = validate_resources({f"Bundle.entry[{place}].resource": entry.resource for place, entry in kept.items()})
     written = dict(zip(kept, resources, strict=True))
     return [replace(entry, resource=written.get(entry.place, entry.resource)) for entry in entries]
 
 
-def _read_entry(asked: FhirRequest, place: int, entry: object) -> Entry:
+def _read_entry(asked: FhirRequest, place: int, entry: object) -> ParsedBundleEntry:
     path = f"Bundle.entry[{place}]"
     resource = entry.get("resource") if isinstance(entry, dict) else None
     kind = resource.get("resourceType") if isinstance(resource, dict) else None
     if not isinstance(entry, dict) or not isinstance(resource, dict) or not isinstance(kind, str):
         raise ProblemError(400, "fhir.invalid", "each entry needs a resource", field=path)
-    if kind not in RECORD_TYPES and kind not in PEOPLE_AND_PLACES | PART_TYPES:
+    if kind not in RECORD_TYPES and kind not in PEOPLE_AND_PLACES | INLINED_TYPES:
         raise ProblemError(400, "fhir.not_enforced", f"a {kind} cannot be stored as a record", field=path)
     try:
         write = _read_request(asked, resource, next(iter(objects_in(entry, "request")), {}))
@@ -805,10 +841,10 @@ def _read_entry(asked: FhirRequest, place: int, entry: object) -> Entry:
     own_id = resource.get("id") or (url.rpartition(f"/{kind}/")[2] if f"/{kind}/" in url else "")
     names = [each for each in (url, f"{kind}/{own_id}" if own_id else "") if each]
     # An address at this server says nothing about the system that the resource comes from.
-    return Entry(place, resource, tuple(names), write, "" if url.startswith(f"{asked.base}/") else url)
+    return ParsedBundleEntry(place, resource, tuple(names), write, "" if url.startswith(f"{asked.base}/") else url)
 
 
-def _read_request(asked: FhirRequest, resource: Resource, request: Json) -> Write:
+def _read_request(asked: FhirRequest, resource: Resource, request: Json) -> WriteConditions:
     kind, method, url = resource["resourceType"], request.get("method"), str(request.get("url"))
     address, _, query = url.removeprefix(asked.base).removeprefix("/").partition("?")
     stated, _, name = address.partition("/")
@@ -819,27 +855,27 @@ def _read_request(asked: FhirRequest, resource: Resource, request: Json) -> Writ
     if conditions := sorted(request.keys() & unfit):
         raise ProblemError(400, "fhir.not_enforced", f"{', '.join(conditions)} is not supported with {method}")
     if kind not in RECORD_TYPES:
-        return Write()
+        return WriteConditions()
     if method == "POST":
         return _read_create(str(request.get("ifNoneExist", "")))
     return _read_update(resource, name, parse_qsl(query, keep_blank_values=True), str(request.get("ifMatch", "")))
 
 
-def _with_parts(entries: Sequence[Entry]) -> tuple[list[Entry], dict[int, int]]:
+def _with_parts(entries: Sequence[ParsedBundleEntry]) -> tuple[list[ParsedBundleEntry], dict[int, int]]:
     """Insert each Binary and Medication into the resources that refer to it.
 
     Returns the other entries, and for the position of each part that of an entry that now contains it.
     """
-    if not any(entry.kind in PART_TYPES for entry in entries):
+    if not any(entry.kind in INLINED_TYPES for entry in entries):
         return [*entries], {}
     records = [entry for entry in entries if entry.kind not in PEOPLE_AND_PLACES]
     try:
-        done = insert_parts([entry.in_bundle for entry in records])
+        done = inline_binaries_and_medications([entry.in_bundle for entry in records])
     except FhirError as error:
         raise ProblemError(422, error.code, str(error), field=error.field) from None
     wholes = {records[part].place: records[whole].place for part, whole in done.wholes.items()}
     for entry in records:
-        if entry.kind in PART_TYPES and entry.place not in wholes:
+        if entry.kind in INLINED_TYPES and entry.place not in wholes:
             detail = f"no resource of a transaction refers to this {entry.kind}, so its patient is unknown"
             raise ProblemError(422, "fhir.not_enforced", detail, field=f"Bundle.entry[{entry.place}]")
     written = {records[place].place: read_resource(content) for place, content in done.contents.items()}
@@ -854,13 +890,13 @@ class _Person(NamedTuple):
     location: str = ""
 
 
-def _person(entry: Entry) -> _Person:
+def _person(entry: ParsedBundleEntry) -> _Person:
     named: Json = {"type": entry.kind, "display": _name(entry.resource)}
     listed = objects_in(entry.resource, "identifier")
     return _Person(named | ({"identifier": listed[0]} if listed else {}))
 
 
-def _patient(patient: Patient) -> _Person:
+def _patient(patient: LocalPatient) -> _Person:
     return _Person(person_reference(patient.patient), f"Patient/{patient.id}" if patient.id else "")
 
 
@@ -877,33 +913,33 @@ def _name(resource: Resource) -> str:
 
 async def _drafts(
     asked: FhirRequest,
-    records: Sequence[Entry],
+    records: Sequence[ParsedBundleEntry],
     references: Mapping[str, Json],
-    patients: Mapping[str, Patient],
+    patients: Mapping[str, LocalPatient],
     labels: tuple[str, ...],
-) -> dict[int, Draft]:
+) -> dict[int, PreparedResource]:
     """Check and classify every record. Parts are classified as strictly as the whole.
 
     Entries that refer to no other entry have nothing to pass on, so the node alone can classify them.
     """
     entries = {name: entry.kind for entry in records for name in entry.names}
-    known = dict[str, Patient]()
+    known = dict[str, LocalPatient]()
     stated = []
     for entry in records:
-        subject = entry.resource.get(subject_of(entry.kind))
+        subject = entry.resource.get(patient_element_of(entry.kind))
         text = write_json(subject).decode()
         if text not in known:
             listed = patients.get(str(subject.get("reference"))) if isinstance(subject, dict) else None
-            known[text] = listed or await patient_of(asked, with_references(subject, references))
+            known[text] = listed or await resolve_patient(asked, replace_references(subject, references))
         patient = known[text]
         stated.append((asked, entry.resource, patient, _names_of(asked, patient, entries), entry.write, labels))
 
-    def drafted() -> list[Draft]:
+    def drafted() -> list[PreparedResource]:
         named, others = [entry.in_bundle for entry in records], {*entries, *references} - {*patients}
         if not labels and not any(refers_to(each.content, others) for each in named):
             return [_drafted(*each, by_node=_node_classifies(asked, each[1])) for each in stated]
         drafts = [_drafted(*each) for each in stated]
-        filed = file_parts([_Part(*each, draft.filed) for each, draft in zip(named, drafts, strict=True)])
+        filed = inherit_classifications([_Part(*each, draft.filed) for each, draft in zip(named, drafts, strict=True)])
         return [replace(draft, filed=each) for draft, each in zip(drafts, filed, strict=True)]
 
     return {
@@ -912,17 +948,19 @@ async def _drafts(
     }
 
 
-def _referred_first(entries: Sequence[Entry]) -> list[Entry]:
+def _referred_first(entries: Sequence[ParsedBundleEntry]) -> list[ParsedBundleEntry]:
     """Sort entries so that each follows those that it refers to, because their records need ids first."""
-    return [entries[place] for place in referred_first([entry.in_bundle for entry in entries])]
+    return [entries[place] for place in dependency_order([entry.in_bundle for entry in entries])]
 
 
-def _answered(draft: Draft, made: DepositResult) -> Json:
-    status, name, versioned = draft.answered(made)
+def _answered(draft: PreparedResource, made: UploadResult) -> Json:
+    status, name, versioned = draft.response_fields(made)
     # Clients use the location of a create as a reference, so it has no version.
     location = versioned if draft.write.put else f"{draft.kind}/{name}"
     outcome = (
-        {} if made.answer == "different" and not draft.warning(made) else {"outcome": information(draft.words(made))}
+        {}
+        if made.answer == "different" and not draft.warning(made)
+        else {"outcome": information_outcome(draft.describe(made))}
     )
     return {"status": _status(status), "location": location, "etag": f'W/"{made.version}"', **outcome}
 

@@ -8,18 +8,18 @@ import trio
 from caretrace.keys.server_certificate import ServerCertificate
 from node.hospital.sso.schemas import GATEWAY_REPORT, REPORT_EVERY_S, GatewayReport
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.token_socket import TokenSocketClient
 
 log = logging.getLogger("caretrace.gateway")
 
 
-async def report_regularly(node: TokenSocket, certificates: Sequence[ServerCertificate]) -> None:
+async def send_heartbeats(node: TokenSocketClient, certificates: Sequence[ServerCertificate]) -> None:
     """Report until cancelled. Of several failures in a row, only the first is logged."""
     has_failed = False
     while True:
         report = GatewayReport({name: end_s for each in certificates for name, end_s in each.ends_s().items()})
         try:
-            await node.ask("", "POST", GATEWAY_REPORT, dict[str, object], body=report)
+            await node.request_json("", "POST", GATEWAY_REPORT, dict[str, object], body=report)
         except ProblemError as problem:
             if not has_failed:
                 log.warning("could not send the gateway's heartbeat to the node: %s", problem)

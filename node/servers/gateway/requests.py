@@ -21,26 +21,26 @@ from typing_extensions import override
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.ids import DIGIT, IdKind
-from node.formats.analysis.classification import is_withdrawn
+from node.formats.analysis.classification import is_entered_in_error
 from node.formats.analysis.identity_keys import RECORD_URN, without_version
 from node.formats.fhir.elements import (
     FAULTS_MAX,
     R4_TYPES,
     URI_SYSTEM,
     FhirError,
-    faults_in,
-    once_each,
+    find_validation_errors,
     operation_outcome,
+    reject_duplicate_keys,
     values_at,
-    without_empty,
+    without_empty_elements,
 )
 from node.formats.fhir.file_formats import as_utf8
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import Configuration, Who
-from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, words_of
+from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, message_for_code
 from node.servers.gateway.capabilities import PAGE_LENGTH, PAGE_LENGTH_MAX, SUPPORTED
-from node.servers.gateway.large_records import LargeRecords
-from node.servers.gateway.token_socket import Answer, Sink, TokenSocket, refusal
+from node.servers.gateway.large_records import LargeRecordSpool
+from node.servers.gateway.token_socket import NodeResponse, Sink, TokenSocketClient, response_to_problem
 
 T = TypeVar("T")
 
@@ -67,7 +67,10 @@ class InvalidResourceError(ProblemError):
         """Return an OperationOutcome with an issue for each fault, for FHIR's paths."""
         if not path.startswith(FHIR_PATH):
             return super().response(path)
-        told = [operation_outcome(400, each.code, words_of(each.code), str(each), each.field) for each in self._faults]
+        told = [
+            operation_outcome(400, each.code, message_for_code(each.code), str(each), each.field)
+            for each in self._faults
+        ]
         outcome = told[0] | {"issue": [issue for each in told for issue in each["issue"]]}
         return Response(write_json(outcome), self.status, media_type=FHIR_MEDIA_TYPE)
 
@@ -80,7 +83,7 @@ def read_resource(content: bytes, kind: str = "") -> Resource:
     """
     try:
         found = json.loads(
-            as_utf8(content)[0], parse_float=Decimal, parse_constant=_no_number, object_pairs_hook=once_each
+            as_utf8(content)[0], parse_float=Decimal, parse_constant=_no_number, object_pairs_hook=reject_duplicate_keys
         )
     except FhirError as error:
         raise ProblemError(400, error.code, str(error), field=error.field) from None
@@ -95,13 +98,13 @@ def read_resource(content: bytes, kind: str = "") -> Resource:
     return dict(found)
 
 
-def checked(resources: Mapping[str, Resource]) -> list[Resource]:
+def validate_resources(resources: Mapping[str, Resource]) -> list[Resource]:
     """Validate resources, and return them without empty elements. The keys are their paths, for error messages.
 
     Raises:
         InvalidResourceError: one of them is not valid R4.
     """
-    kept = {path: without_empty(resource) for path, resource in resources.items()}
+    kept = {path: without_empty_elements(resource) for path, resource in resources.items()}
     if faults := [fault for path, resource in kept.items() for fault in _faults(resource, path)]:
         raise InvalidResourceError(faults)
     return list(kept.values())
@@ -111,8 +114,8 @@ def _faults(resource: Resource, path: str) -> list[FhirError]:
     """Return what is not valid R4. A withdrawal may lack its code: it must not fail, or the wrong record stays."""
     return [
         each
-        for each in faults_in(resource, path)
-        if each.field != f"{path}.code" or "code" in resource or not is_withdrawn(resource)
+        for each in find_validation_errors(resource, path)
+        if each.field != f"{path}.code" or "code" in resource or not is_entered_in_error(resource)
     ]
 
 
@@ -135,7 +138,7 @@ def _check_depth(value: Any) -> None:
     raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
 
 
-def reply(resource: Resource, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def fhir_response(resource: Resource, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     """Return a response with a resource. No proxy may cache it, because only this caller may see it."""
     return Response(write_json(resource), status, {"cache-control": "no-store", **(headers or {})}, FHIR_MEDIA_TYPE)
 
@@ -161,7 +164,7 @@ def identifiers_of(resource: Resource) -> list[str]:
     return [f"{system}|{value}" for system, value in listed if isinstance(value, str) and isinstance(system, str)]
 
 
-def did_in(numbers: Sequence[str]) -> str | None:
+def find_did_identifier(numbers: Sequence[str]) -> str | None:
     """Return the DID among identifiers (``system|value``); None if there is none."""
     values = [number.removeprefix(f"{URI_SYSTEM}|") for number in numbers]
     return next((value for value in values if is_did(value)), None)
@@ -173,14 +176,16 @@ def person_reference(did: str, local_id: str = "") -> Resource:
     return {"reference": f"Patient/{local_id}", **named} if local_id else named
 
 
-def with_references(value: Any, references: Mapping[str, Resource]) -> Any:
+def replace_references(value: Any, references: Mapping[str, Resource]) -> Any:
     """Replace references by others, such as those to entries of a Bundle by references to their records."""
     if isinstance(value, list):
-        return [with_references(each, references) for each in value]
+        return [replace_references(each, references) for each in value]
     if not isinstance(value, dict):
         return value
     named = references.get(value["reference"]) if isinstance(value.get("reference"), str) else None
-    kept = {name: with_references(each, references) for name, each in value.items() if name != "reference" or not named}
+    kept = {
+        name: replace_references(each, references) for name, each in value.items() if name != "reference" or not named
+    }
     return kept | (named or {})
 
 
@@ -198,7 +203,7 @@ _OF_REFERENCE = frozenset({"id", "extension", "reference", "type", "identifier",
 
 
 @dataclass(frozen=True, slots=True)
-class References:
+class ReferenceRewriter:
     """What a reader's gateway knows about the references of one resource.
 
     ``source`` is the hospital that stored it; empty if that is the reader's own. ``kinds`` are the FHIR types of
@@ -248,7 +253,7 @@ class References:
         return named | ({"type": kind} if kind in R4_TYPES else {})
 
 
-def untyped_records(value: Any) -> Iterator[str]:
+def untyped_record_references(value: Any) -> Iterator[str]:
     """Yield the records that a resource refers to without saying their type."""
     within = [value]
     for each in within:
@@ -296,7 +301,7 @@ Filter = Callable[[Resource], bool]
 
 
 @dataclass(frozen=True, slots=True)
-class Search:
+class FhirSearch:
     """A search of one type, with its parameters in their original order."""
 
     kind: str
@@ -359,7 +364,7 @@ class Search:
         return found[0] if found else None
 
 
-def read_search(kind: str, query: str, form: bytes = b"") -> Search:
+def parse_search(kind: str, query: str, form: bytes = b"") -> FhirSearch:
     """Read the parameters of a search from the URL, and from the body of a search by POST.
 
     Raises:
@@ -383,12 +388,12 @@ def read_search(kind: str, query: str, form: bytes = b"") -> Search:
         raise _not_applied(f"{', '.join(twice)}: give it once, with commas between alternatives")
     # Many clients do not encode the + of a time zone, and it arrives as a space.
     given = [(name, value.replace(" ", "+") if name in repeatable else value) for name, value in given]
-    search = Search(kind, tuple((name, value) for name, value in given if value or name == "_summary"))
+    search = FhirSearch(kind, tuple((name, value) for name, value in given if value or name == "_summary"))
     _check_form(search)
     return search
 
 
-def _check_form(search: Search) -> None:
+def _check_form(search: FhirSearch) -> None:
     count, order = search.get("_count", "1"), search.get("_sort")
     if not (count.isascii() and count.isdecimal() and len(count) < 10):
         raise ProblemError(400, "request.invalid", "_count must be a whole number", field="_count")
@@ -416,9 +421,9 @@ def _not_applied(detail: str) -> ProblemError:
     return ProblemError(400, "fhir.not_enforced", detail)
 
 
-def searchset(
+def build_searchset(
     base: str,
-    search: Search,
+    search: FhirSearch,
     found: Sequence[Resource],
     following: str = "",
     total: int | None = None,
@@ -455,10 +460,12 @@ def _summary_of(resource: Resource) -> Resource:
     """Return the summary of a resource."""
     kept = _ALWAYS.union(_IN_SUMMARY[resource["resourceType"]].split())
     choices = tuple(name.removesuffix("[x]") for name in kept if name.endswith("[x]"))
-    return subsetted({name: value for name, value in resource.items() if name in kept or name.startswith(choices)})
+    return tag_as_subsetted(
+        {name: value for name, value in resource.items() if name in kept or name.startswith(choices)}
+    )
 
 
-def subsetted(resource: Resource) -> Resource:
+def tag_as_subsetted(resource: Resource) -> Resource:
     """Tag a resource as incomplete. It then names no profiles, because it may not meet them."""
     meta = {name: value for name, value in resource.get("meta", {}).items() if name != "profile"}
     return resource | {"meta": meta | {"tag": [*meta.get("tag", ()), _SUBSETTED]}}
@@ -480,11 +487,11 @@ def token_filter(wanted: str, *paths: str) -> Filter:
 
 
 def _token(text: str) -> tuple[str | None, str]:
-    *system, code = map(unescaped, _BAR.split(text, maxsplit=1))
+    *system, code = map(unescape_search_value, _BAR.split(text, maxsplit=1))
     return next(iter(system), None), code
 
 
-def unescaped(text: str) -> str:
+def unescape_search_value(text: str) -> str:
     """Return the value of a search without the backslashes that FHIR puts before some characters."""
     return _ESCAPED.sub(r"\1", text)
 
@@ -522,20 +529,20 @@ class FhirRequest:
     ``version`` is the one in the path, counted from 1.
     """
 
-    node: TokenSocket
+    node: TokenSocketClient
     about: Configuration
     base: str
     token: str
     who: Who
     kind: str
     id: str
-    search: Search
+    search: FhirSearch
     headers: Mapping[str, str]
     now_ms: int
     body: bytes = b""
     version: int | None = None
     interaction: str = ""
-    large: LargeRecords = field(default_factory=LargeRecords)
+    large: LargeRecordSpool = field(default_factory=LargeRecordSpool)
 
     async def get(self, path: str, form: type[T], **query: object) -> T:
         """Send a GET request to the node with the caller's token.
@@ -543,7 +550,7 @@ class FhirRequest:
         Raises:
             ProblemError: the node refuses, or does not answer.
         """
-        return await self.node.ask(self.token, "GET", path, form, query)
+        return await self.node.request_json(self.token, "GET", path, form, query)
 
     async def post(self, path: str, form: type[T], body: Any = None, **query: object) -> T:
         """Send a POST request to the node with the caller's token.
@@ -551,9 +558,9 @@ class FhirRequest:
         Raises:
             ProblemError: the node refuses, or does not answer.
         """
-        return await self.node.ask(self.token, "POST", path, form, query, body)
+        return await self.node.request_json(self.token, "POST", path, form, query, body)
 
-    async def fetch(self, path: str, sink: Sink | None = None, **query: object) -> Answer:
+    async def fetch(self, path: str, sink: Sink | None = None, **query: object) -> NodeResponse:
         """Fetch bytes from the node with the caller's token. If there is a ``sink``, it gets them.
 
         Raises:
@@ -561,7 +568,7 @@ class FhirRequest:
         """
         answer = await self.node.send(self.token, "GET", path, query, sink=sink)
         if answer.status >= 300:
-            raise refusal(answer)
+            raise response_to_problem(answer)
         return answer
 
 
@@ -570,7 +577,7 @@ INLINE_BYTES_MAX = 64 * 1024
 Arguments = TypeVarTuple("Arguments")
 
 
-async def with_thread(data: bytes, act: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def in_thread_if_large(data: bytes, act: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Process data in a thread, or directly if it is small."""
     if len(data) <= INLINE_BYTES_MAX:
         return act(*arguments)
@@ -583,21 +590,21 @@ async def with_thread(data: bytes, act: Callable[[*Arguments], T], *arguments: *
 _PREFERRED = re.compile(r"(?:^|[;,\s])return\s*=\s*\"?(minimal|OperationOutcome)\b")
 
 
-def created(
+def stored_resource_response(
     asked: FhirRequest, resource: Resource, status: int, headers: Mapping[str, str] | None = None, words: str = ""
 ) -> Response:
     """Return the stored resource, only its address, or an OperationOutcome that has the message ``words``."""
     about = {"location": f"{asked.base}/{resource['resourceType']}/{resource['id']}", **(headers or {})}
     preferred = _PREFERRED.search(asked.headers.get("prefer", ""))
     if preferred is None:
-        return reply(resource, status, about)
+        return fhir_response(resource, status, about)
     about["preference-applied"] = f"return={preferred[1]}"
     if preferred[1] == "minimal":
         return Response(status_code=status, headers={"cache-control": "no-store", **about})
-    return reply(information(words or f"{resource['resourceType']} is stored"), status, about)
+    return fhir_response(information_outcome(words or f"{resource['resourceType']} is stored"), status, about)
 
 
-def information(words: str) -> Resource:
+def information_outcome(words: str) -> Resource:
     """Return an OperationOutcome that reports no error."""
     issue = {"severity": "information", "code": "informational", "diagnostics": words}
     return {"resourceType": "OperationOutcome", "issue": [issue]}

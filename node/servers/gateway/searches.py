@@ -13,9 +13,9 @@ from starlette.responses import Response
 
 from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codes import CATEGORIES
-from node.formats.analysis.classification import is_withdrawn
+from node.formats.analysis.classification import is_entered_in_error
 from node.formats.fhir.elements import FhirError, values_at
-from node.formats.fhir.search import ADDED, DATES, DOCUMENT, LETTERS, TOKENS, Timing, dates_of
+from node.formats.fhir.search import ADDED, DATES, DOCUMENT, LETTERS, TOKENS, DateFilterAndSort, search_dates_of
 from node.hospital.sso.schemas import (
     CANDIDATES_MAX,
     Candidate,
@@ -23,26 +23,26 @@ from node.hospital.sso.schemas import (
 )
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.access import (
-    Reading,
-    Record,
+    FhirRecordReader,
+    LedgerRecordEntry,
     find_candidates,
     find_record,
-    find_to_read,
-    no_consent,
-    version_reply,
+    find_requested_record,
+    no_consent_error,
+    versioned_resource_response,
 )
-from node.servers.gateway.incomplete import SearchGaps, is_left_out
-from node.servers.gateway.people import Patient, patient_of, searched_patient
+from node.servers.gateway.incomplete import SearchGaps, may_omit_silently
+from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.requests import (
     RECORD_ID,
     FhirRequest,
+    FhirSearch,
     Resource,
-    Search,
     all_of,
+    build_searchset,
+    fhir_response,
     objects_in,
-    reply,
-    searchset,
-    subsetted,
+    tag_as_subsetted,
     token_filter,
 )
 
@@ -67,10 +67,10 @@ class _Result:
     following: Rank | None = None
 
 
-class RecordSearches:
+class RecordSearchHandlers:
     """Answers searches for records, and reads their DocumentReferences."""
 
-    def __init__(self, reading: Reading) -> None:
+    def __init__(self, reading: FhirRecordReader) -> None:
         """Read records with ``reading``."""
         self._reading = reading
 
@@ -93,36 +93,40 @@ class RecordSearches:
         shown = [] if search.only_counts else later[: search.length]
         following = shown[-1][0] if shown and len(later) > len(shown) else result.following
         page = "_".join(map(str, following or ()))
-        bundle = searchset(asked.base, search, [resource for _, resource in shown], page, total)
+        bundle = build_searchset(asked.base, search, [resource for _, resource in shown], page, total)
         result.gaps.write_into(bundle)
-        return reply(bundle)
+        return fhir_response(bundle)
 
     async def read_document(self, asked: FhirRequest) -> Response:
         """Return the DocumentReference of a record, or of one of its versions."""
-        record = await find_to_read(asked)
+        record = await find_requested_record(asked)
         if record.erasure:
             raise ProblemError(410, "record.erased", "the patient has had this record erased")
-        patient = await patient_of(asked, {"reference": record.patient})
-        scan = _Scan(self._reading, replace(asked, search=Search(DOCUMENT, ())), patient, {record.record: ""})
+        patient = await resolve_patient(asked, {"reference": record.patient})
+        scan = _Scan(self._reading, replace(asked, search=FhirSearch(DOCUMENT, ())), patient, {record.record: ""})
         await scan.run(result := _Result(SearchGaps(DOCUMENT)), None, 1)
         found = [resource for _, resource in result.matches]
         if record.servable and not found:
             # The custodian knows more than the ledger, and does not list it for this caller.
-            raise no_consent(asked, "http.not_yours")
-        return version_reply((found[0] if found else _document_reference(asked, record, patient)) | {"id": asked.id})
+            raise no_consent_error(asked, "http.not_yours")
+        return versioned_resource_response(
+            (found[0] if found else _document_reference(asked, record, patient)) | {"id": asked.id}
+        )
 
 
 class _Scan:
     """One search among the records of one patient."""
 
-    def __init__(self, reading: Reading, asked: FhirRequest, patient: Patient, named: dict[str, str]) -> None:
+    def __init__(
+        self, reading: FhirRecordReader, asked: FhirRequest, patient: LocalPatient, named: dict[str, str]
+    ) -> None:
         """``named`` restricts the search to some versions, and has the id by which the caller asked for each."""
         search, kind = asked.search, asked.kind
         self._reading, self._asked, self._patient, self._named = reading, asked, patient, named
         order = search.get("_sort") or ("-date" if kind == "Observation" else f"-{ADDED}")
         dates = tuple(pair for pair in search.given if pair[0] in (ADDED, *DATES[kind]))
         try:
-            self._timing = Timing(kind, dates, order)
+            self._timing = DateFilterAndSort(kind, dates, order)
         except FhirError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
         tokens = {name: paths for name, paths in TOKENS[kind].items() if search.get(name)}
@@ -148,7 +152,7 @@ class _Scan:
             )
             # A search by id lacks no other records, but those that it names may be outdated or gone.
             gaps = [each for each in found.gaps if not self._named or each.as_of or self._named.keys() & each.records]
-            result.gaps.add_of_sources(gaps, found.ehr_copies)
+            result.gaps.add_ehr_gaps(gaps, found.ehr_copies)
             await self._open([*found.sorted, *(found.unsorted if is_first else ())], result)
             result.matches = [each for each in result.matches if after is None or each[0] > after]
             if not found.goes_on:
@@ -179,18 +183,20 @@ class _Scan:
             resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
                 result.gaps.add_unsearched(candidate.custodian, candidate.record)
-            elif problem and not is_left_out(problem):
+            elif problem and not may_omit_silently(problem):
                 result.gaps.add_refused(candidate.custodian, candidate.record, problem)
             elif problem and problem.status == 403 and candidate.kind and not is_list:
                 # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
                 is_by_consent = problem.code.startswith("consent.")
-                refusal = no_consent(asked, problem.code, _NOT_READABLE) if is_by_consent else problem
+                refusal = no_consent_error(asked, problem.code, _NOT_READABLE) if is_by_consent else problem
                 result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
             if is_list:
-                entry = msgspec.convert(candidate.entry, Record, from_attributes=True)
+                entry = msgspec.convert(candidate.entry, LedgerRecordEntry, from_attributes=True)
                 listed = _document_reference(asked, entry, self._patient)
                 is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
-                resource = _with_letter(listed, resource) if resource else subsetted(listed) if is_closed else listed
+                resource = (
+                    _with_letter(listed, resource) if resource else tag_as_subsetted(listed) if is_closed else listed
+                )
             elif resource:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
                 if candidate.record in opened.unnamed:
@@ -206,22 +212,22 @@ class _Scan:
 
     def _rank(self, candidate: Candidate, resource: Resource) -> Rank | None:
         """Return the rank of a match; None if the resource does not match."""
-        dates = dates_of(resource, self._asked.kind, resource["meta"]["lastUpdated"])
+        dates = search_dates_of(resource, self._asked.kind, resource["meta"]["lastUpdated"])
         if not self._has_codes(resource) or not self._timing.matches(dates):
             return None
-        if self._hides_withdrawn and is_withdrawn(resource):
+        if self._hides_withdrawn and is_entered_in_error(resource):
             return None
         return candidate.position if candidate.is_placed else self._timing.position(dates), candidate.record
 
 
-async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]]:
+async def _searched_patients(asked: FhirRequest) -> dict[LocalPatient, dict[str, str]]:
     """Return the patients of a search. With ``_id``, each has the versions to read, and the ids that named them."""
-    patient, names = await searched_patient(asked, "patient", "subject"), asked.search.any_of("_id")
+    patient, names = await resolve_search_patient(asked, "patient", "subject"), asked.search.any_of("_id")
     if not names:
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
         return {patient: {}}
-    found = dict[Patient, dict[str, str]]()
+    found = dict[LocalPatient, dict[str, str]]()
     for name in filter(RECORD_ID.fullmatch, names):
         try:
             record = await find_record(asked, name)
@@ -229,7 +235,7 @@ async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]
             if problem.status not in (400, 403, 404, 410):
                 raise
             continue
-        owner = await patient_of(asked, {"reference": record.patient})
+        owner = await resolve_patient(asked, {"reference": record.patient})
         if patient in (None, owner):
             found.setdefault(owner, {})[name if asked.kind == DOCUMENT else record.newest] = name
     return found
@@ -242,7 +248,7 @@ def _read_page(text: str) -> Rank | None:
     return (int(found[1]), found[2]) if found else None
 
 
-def _document_reference(asked: FhirRequest, record: Record, patient: Patient) -> Resource:
+def _document_reference(asked: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient) -> Resource:
     """Return a record's DocumentReference, with what the ledger knows."""
     system = f"urn:caretrace:{asked.about.chain_id}"
     codings = [
@@ -285,7 +291,7 @@ def _with_letter(listed: Resource, letter: Resource) -> Resource:
     found = listed | letter | {name: listed[name] for name in ("id", "custodian")}
     if listed["status"] != "current":
         found["status"] = listed["status"]
-    elif is_withdrawn(letter):
+    elif is_entered_in_error(letter):
         found["status"] = "entered-in-error"
     # Clients rely on the first attachment being a link to this gateway.
     binaries = listed["content"][0]["attachment"]["url"].removesuffix(listed["id"])
@@ -300,7 +306,7 @@ def _with_letter(listed: Resource, letter: Resource) -> Resource:
     return found | {name: each for name, each in joined.items() if each}
 
 
-def _status(record: Record) -> str:
+def _status(record: LedgerRecordEntry) -> str:
     if record.newest != record.record:
         return "superseded"
     # The ledger shows a withdrawal like any other correction. Only the hospital that made it knows the difference.

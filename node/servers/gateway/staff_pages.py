@@ -22,7 +22,7 @@ from typing_extensions import override
 
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from node.config import without_default_port
-from node.hospital.sso.openid_client import BACK, TEST_STATE, Attempt, OpenIdClient, Tokens
+from node.hospital.sso.openid_client import REDIRECT_PATH, TEST_STATE, LoginAttempt, OpenIdClient, OpenIdTokens
 from node.hospital.sso.provider import ProviderError
 from node.hospital.sso.schemas import (
     ACCESS_TOKEN_HEADER,
@@ -33,12 +33,12 @@ from node.hospital.sso.schemas import (
     StaffLogin,
 )
 from node.hospital.sso.tokens import TokenError
-from node.servers.api.middleware import Entrance, Gate
-from node.servers.api.responses import ProblemError, reply
+from node.servers.api.middleware import AccessControlMiddleware, Authenticator
+from node.servers.api.responses import ProblemError, json_response
 from node.servers.api.routes import OFFICE_HEADER, Reveals, Route, RouteTable, route, routes_of
 from node.servers.api.security_log import SecurityLog
-from node.servers.api.web_pages import FOLDER, HEADERS, WebPages
-from node.servers.gateway.token_socket import Answer, TokenSocket, decoded, refusal
+from node.servers.api.web_pages import FOLDER, HEADERS, WebPagesMiddleware
+from node.servers.gateway.token_socket import NodeResponse, TokenSocketClient, decode_response, response_to_problem
 
 log = logging.getLogger("caretrace.gateway")
 
@@ -68,20 +68,20 @@ _FORWARDED = Route("ANY /{path}", reveals=Reveals.CONTENT, tokens=True)
 @dataclass(slots=True)
 class _Session:
     who: StaffLogin
-    tokens: Tokens
+    tokens: OpenIdTokens
     began_s: int
     active_s: int
     refreshing: trio.Lock = field(default_factory=trio.Lock)
 
 
-class StaffPages(Entrance):
+class StaffPagesMiddleware(Authenticator):
     """ASGI middleware that answers the requests of the pages, and leaves all others to the FHIR server."""
 
-    def __init__(self, fhir: ASGIApp, node: TokenSocket, wall_ms: Callable[[], int], client_secret: str) -> None:
+    def __init__(self, fhir: ASGIApp, node: TokenSocketClient, wall_ms: Callable[[], int], client_secret: str) -> None:
         """Serve the pages in front of ``fhir``, if the node's settings name a client for them."""
         self._handlers = dict(routes_of(self))
         super().__init__(RouteTable(self._handlers), SecurityLog("staff-pages", wall_ms))
-        self._gate = Gate(self._answer, self, {ProblemError: _answer_problem})
+        self._gate = AccessControlMiddleware(self._answer, self, {ProblemError: _answer_problem})
         self._fhir = fhir
         self._node = node
         self._wall_ms = wall_ms
@@ -93,19 +93,19 @@ class StaffPages(Entrance):
         """Handle one request."""
         if scope["type"] != "http":
             return
-        found = await self.find(Request(scope))
+        found = await self.find_route(Request(scope))
         is_ours = found is not None or scope["path"].endswith(_FILE_TYPES)
         client = await self._current_client(asks_again=scope["path"] in ("/", "/login")) if is_ours else None
         if client is None or found is None:
-            await (WebPages(self._fhir) if client else self._fhir)(scope, receive, send)
+            await (WebPagesMiddleware(self._fhir) if client else self._fhir)(scope, receive, send)
             return
         scope["openid_client"] = client
         await self._gate(scope, receive, send)
 
     @override
-    async def find(self, request: Request) -> Route | None:
+    async def find_route(self, request: Request) -> Route | None:
         """Return the declaration of a request; None if it is not one of the pages."""
-        found = await super().find(request)
+        found = await super().find_route(request)
         return found or (_FORWARDED if PERSON_HEADER in request.headers else None)
 
     @asynccontextmanager
@@ -130,7 +130,7 @@ class StaffPages(Entrance):
         if asks_again or self._client is None:
             # Without a previous one, the FHIR server gets the request, and reports that the node is down.
             with suppress(ProblemError):
-                about = await self._node.ask("", "GET", CONFIGURATION, Configuration)
+                about = await self._node.request_json("", "GET", CONFIGURATION, Configuration)
                 pages, secret = about.pages, self._client_secret
                 self._client = OpenIdClient(about.issuer, about.provider, pages, secret) if pages else None
         return self._client
@@ -144,7 +144,7 @@ class StaffPages(Entrance):
     @route("GET /login", reveals=Reveals.NETWORK, anybody=True)
     async def _login(self, request: Request, client: OpenIdClient) -> Response:
         """Send the browser to the provider. An earlier session goes on until the new login has succeeded."""
-        attempt = Attempt.begin(self._now_s(), _session_id(request, client))
+        attempt = LoginAttempt.begin(self._now_s(), _session_id(request, client))
         try:
             response = RedirectResponse(client.login_address(attempt), 303)
         except ProviderError as error:
@@ -153,12 +153,12 @@ class StaffPages(Entrance):
         _set_cookie(response, client, _attempt_name(attempt.value("state")), attempt.cookie, "Lax", ATTEMPT_S)
         return response
 
-    @route(f"GET {BACK}", reveals=Reveals.NOTHING, anybody=True)
+    @route(f"GET {REDIRECT_PATH}", reveals=Reveals.NOTHING, anybody=True)
     async def _back(self, request: Request, client: OpenIdClient) -> Response:
         if request.query_params.get("state", "").startswith(TEST_STATE):
             return PlainTextResponse(_TEST_PAGE)
         name = _attempt_name(request.query_params.get("state", ""))
-        attempt = Attempt.read(request.cookies.get(_cookie_name(client, name), ""))
+        attempt = LoginAttempt.read(request.cookies.get(_cookie_name(client, name), ""))
         # Attack: another site finishes its own login in this browser, and somebody works in a stranger's name.
         if attempt is None or attempt.value("state") != request.query_params.get("state"):
             detail = "this login has expired, or was started in another browser"
@@ -176,15 +176,21 @@ class StaffPages(Entrance):
         _set_cookie(response, client, name, "", "Lax", 0)
         return response
 
-    async def _who(self, client: OpenIdClient, tokens: Tokens) -> StaffLogin:
+    async def _who(self, client: OpenIdClient, tokens: OpenIdTokens) -> StaffLogin:
         answer = await self._send(client, tokens, "POST", STAFF, b"", {})
         if answer.status != 200:
-            raise refusal(answer)
-        return decoded(answer, StaffLogin)
+            raise response_to_problem(answer)
+        return decode_response(answer, StaffLogin)
 
     async def _send(
-        self, client: OpenIdClient, tokens: Tokens, method: str, target: str, body: bytes, headers: Mapping[str, str]
-    ) -> Answer:
+        self,
+        client: OpenIdClient,
+        tokens: OpenIdTokens,
+        method: str,
+        target: str,
+        body: bytes,
+        headers: Mapping[str, str],
+    ) -> NodeResponse:
         proof = client.proof(tokens)
         if proof.is_id_token:
             headers = {**headers, **ID_TOKEN_HEADERS, ACCESS_TOKEN_HEADER: proof.access_token}
@@ -196,7 +202,7 @@ class StaffPages(Entrance):
         self.events.write("login.failed", request.scope, code=problem.code)
         return RedirectResponse(f"/?{urlencode({'failed': problem.code})}", 303)
 
-    def _begin(self, client: OpenIdClient, who: StaffLogin, tokens: Tokens) -> str:
+    def _begin(self, client: OpenIdClient, who: StaffLogin, tokens: OpenIdTokens) -> str:
         """Begin a session and return its cookie. It is never refused: the person's oldest session ends instead."""
         self._sessions = {name: each for name, each in self._sessions.items() if self._is_valid(each, client)}
         own = [name for name, each in self._sessions.items() if each.who.person == who.person]
@@ -223,13 +229,13 @@ class StaffPages(Entrance):
     async def _describe(self, request: Request, client: OpenIdClient) -> Response:
         """Return who is logged in, or null."""
         session = self._find(request, client)
-        return reply(session and msgspec.structs.asdict(session.who) | {"idle_s": client.pages.idle_s})
+        return json_response(session and msgspec.structs.asdict(session.who) | {"idle_s": client.pages.idle_s})
 
     @route("POST /session", reveals=Reveals.NOTHING, tokens=True)
     async def _keep(self, request: Request, _: OpenIdClient) -> Response:
         """Mark the session as active. Other requests do not count, because pages also send them unasked."""
         request.scope["staff_session"].active_s = self._now_s()
-        return reply({})
+        return json_response({})
 
     @route("DELETE /session", reveals=Reveals.NOTHING, tokens=True)
     async def _sign_out(self, request: Request, client: OpenIdClient) -> Response:
@@ -240,7 +246,7 @@ class StaffPages(Entrance):
                 answer["next"] = client.logout_address(session.tokens)
             except ProviderError as error:
                 log.warning("gateway.provider_logout is set, but the provider's session could not be ended: %s", error)
-        response = reply(answer)
+        response = json_response(answer)
         del self._sessions[_session_id(request, client)]
         self.events.write("logout", request.scope)
         _set_cookie(response, client, "session", "", "Strict", 0)
@@ -264,15 +270,15 @@ class StaffPages(Entrance):
         if answer.status == 401 and await self._renew(session, tokens, client):
             answer = await self._send(client, session.tokens, request.method, target, body, headers)
         # The provider has new keys, which the node has not fetched yet.
-        if answer.status == 401 and (wait_s := refusal(answer).retry_after_s):
-            raise ProblemError(503, "provider.unreachable", refusal(answer).detail, retry_after_s=wait_s)
+        if answer.status == 401 and (wait_s := response_to_problem(answer).retry_after_s):
+            raise ProblemError(503, "provider.unreachable", response_to_problem(answer).detail, retry_after_s=wait_s)
         if answer.status == 401:
-            log.info("a session has ended: %s", refusal(answer))
+            log.info("a session has ended: %s", response_to_problem(answer))
             self._sessions.pop(_session_id(request, client), None)
             raise _ended()
         return _returned(answer)
 
-    async def _renew(self, session: _Session, refused: Tokens, client: OpenIdClient) -> bool:
+    async def _renew(self, session: _Session, refused: OpenIdTokens, client: OpenIdClient) -> bool:
         """Replace tokens that the node has refused, and tell whether there are new ones.
 
         Raises:
@@ -293,7 +299,7 @@ class StaffPages(Entrance):
         return self._wall_ms() // 1000
 
 
-def _returned(answer: Answer) -> Response:
+def _returned(answer: NodeResponse) -> Response:
     headers = {name: value for name, value in answer.headers.items() if name not in _NOT_RETURNED}
     return Response(answer.body, answer.status, headers)
 

@@ -40,7 +40,7 @@ ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 256 * 1024
 
 
-class Answer(NamedTuple):
+class NodeResponse(NamedTuple):
     """A response of any status. Header names are in lower case."""
 
     status: int
@@ -89,7 +89,9 @@ class _Connection:
         self._http = h11.Connection(h11.CLIENT)
         self._patience_s = math.inf
 
-    async def exchange(self, request: h11.Request, body: bytes, patience_s: float, sink: Sink | None = None) -> Answer:
+    async def exchange(
+        self, request: h11.Request, body: bytes, patience_s: float, sink: Sink | None = None
+    ) -> NodeResponse:
         is_new, self.idle_since, self._patience_s = self.idle_since is None, None, patience_s
         if is_new:
             await self._patiently(self.socket.connect, str(self._path))
@@ -106,7 +108,7 @@ class _Connection:
             self.idle_since = trio.current_time()
         return answer
 
-    async def _read_answer(self, sink: Sink | None) -> Answer:
+    async def _read_answer(self, sink: Sink | None) -> NodeResponse:
         status, headers, pieces, size = 0, dict[str, str](), list[bytes](), 0
         while True:
             event = self._http.next_event()
@@ -123,7 +125,7 @@ class _Connection:
                 if size > ANSWER_BYTES_MAX:
                     raise ProblemError(413, "record.too_large", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
             elif isinstance(event, h11.EndOfMessage):
-                return Answer(status, headers, b"".join(pieces))
+                return NodeResponse(status, headers, b"".join(pieces))
 
     async def _patiently(self, act: Callable[[Any], Awaitable[T]], argument: object) -> T:
         """Give up if the node hangs. A node that is busy, such as with a large record, gets more time."""
@@ -147,7 +149,7 @@ async def _is_alive(path: Path) -> bool:
     return False
 
 
-class Connections:
+class ConnectionPool:
     """A pool of HTTP connections to a node. Recently used ones are reused."""
 
     def __init__(self, path: Path, patience_s: float = PATIENCE_S) -> None:
@@ -159,7 +161,7 @@ class Connections:
 
     async def exchange(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", sink: Sink | None = None
-    ) -> Answer:
+    ) -> NodeResponse:
         """Send a request and return the complete response, however long the transfer takes.
 
         Raises:
@@ -197,7 +199,7 @@ def _close_all(connections: Iterable[_Connection]) -> None:
         connection.plain.close()  # trio may have ended.
 
 
-def refusal(answer: Answer) -> ProblemError:
+def response_to_problem(answer: NodeResponse) -> ProblemError:
     """Convert a node's refusal into the problem that the gateway returns."""
     try:
         problem = msgspec.json.decode(answer.body, type=_Problem)
@@ -246,12 +248,12 @@ class _Turns:
         self.users = 0
 
 
-class TokenSocket:
+class TokenSocketClient:
     """Sends requests to the node with a caller's token."""
 
     def __init__(self, path: Path) -> None:
         """Ask the node that listens at ``path``."""
-        self._connections = Connections(path)
+        self._connections = ConnectionPool(path)
         self._turns: dict[tuple[str, int], _Turns] = {}
 
     async def send(
@@ -266,7 +268,7 @@ class TokenSocket:
         *,
         sink: Sink | None = None,
         at_once: int = AT_ONCE_MAX,
-    ) -> Answer:
+    ) -> NodeResponse:
         """Send a request, again while the node is busy, and return the response.
 
         Raises:
@@ -282,12 +284,12 @@ class TokenSocket:
         async with self._turn(token, at_once, deadline):
             while True:
                 answer = await self._connections.exchange(method, target, headers, body, sink)
-                wait_s = refusal(answer).retry_after_s or RETRY_AFTER_S if answer.status == _BUSY else 0
+                wait_s = response_to_problem(answer).retry_after_s or RETRY_AFTER_S if answer.status == _BUSY else 0
                 if answer.status != _BUSY or trio.current_time() + wait_s > deadline:
                     return answer
                 await trio.sleep(wait_s)
 
-    async def ask(
+    async def request_json(
         self, token: str, method: str, path: str, form: type[T], query: Query | None = None, body: Any = None
     ) -> T:
         """Send JSON, and decode the response as ``form``.
@@ -298,8 +300,8 @@ class TokenSocket:
         content = b"" if body is None else msgspec.json.encode(body)
         answer = await self.send(token, method, path, query, content, "application/json" if content else "")
         if answer.status >= 300:
-            raise refusal(answer)
-        return decoded(answer, form)
+            raise response_to_problem(answer)
+        return decode_response(answer, form)
 
     @asynccontextmanager
     async def _turn(self, token: str, at_once: int, deadline: float) -> AsyncIterator[None]:
@@ -323,7 +325,7 @@ class TokenSocket:
                 del self._turns[token, at_once]
 
 
-def decoded(answer: Answer, form: type[T]) -> T:
+def decode_response(answer: NodeResponse, form: type[T]) -> T:
     """Decode a response in JSON.
 
     Raises:

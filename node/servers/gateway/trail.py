@@ -6,18 +6,18 @@ from starlette.responses import Response
 from node.formats.fhir.search import PAGE
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.capabilities import PAGE_LENGTH_MAX
-from node.servers.gateway.consent import next_page
-from node.servers.gateway.people import searched_patient
+from node.servers.gateway.consent import next_page_token
+from node.servers.gateway.people import resolve_search_patient
 from node.servers.gateway.requests import (
     FhirRequest,
+    FhirSearch,
     Filter,
     Json,
     Resource,
-    Search,
     all_of,
-    did_in,
-    reply,
-    searchset,
+    build_searchset,
+    fhir_response,
+    find_did_identifier,
     string_filter,
     token_filter,
 )
@@ -44,19 +44,19 @@ async def search_events(asked: FhirRequest) -> Response:
     search = asked.search
     query, filters = await _people(asked)
     if query is None:
-        return reply(searchset(asked.base, search, [], total=0 if search.wants_total else None))
+        return fhir_response(build_searchset(asked.base, search, [], total=0 if search.wants_total else None))
     query |= {"date": search.all("date", "_lastUpdated"), "_id": search.get("_id")}
     query["_sort"] = search.get("_sort").replace("_lastUpdated", "date")
     filters += _filters(search)
     total, bundle = await _count(asked, query, filters) if search.wants_total else (None, None)
     if search.only_counts:
-        return reply(searchset(asked.base, search, [], total=total, source=bundle))
+        return fhir_response(build_searchset(asked.base, search, [], total=total, source=bundle))
     is_wanted, deadline, following = all_of(filters), trio.current_time() + _LOOK_S, search.page
     while True:
         bundle = await _page(asked, query, following, search.length)
-        kept, following = list(filter(is_wanted, _events(bundle))), next_page(bundle)
+        kept, following = list(filter(is_wanted, _events(bundle))), next_page_token(bundle)
         if kept or not following or trio.current_time() > deadline:
-            return reply(searchset(asked.base, search, kept, following, total, bundle))
+            return fhir_response(build_searchset(asked.base, search, kept, following, total, bundle))
 
 
 async def read_event(asked: FhirRequest) -> Response:
@@ -65,15 +65,15 @@ async def read_event(asked: FhirRequest) -> Response:
     if query is not None:
         found = _events(await _page(asked, query | {"_id": asked.id}, "", 1))
         for event in filter(all_of(filters), found):
-            return reply(event)
+            return fhir_response(event)
     raise ProblemError(404, "audit.not_found", "there is no such event that you may see")
 
 
 async def _people(asked: FhirRequest) -> tuple[Json | None, list[Filter]]:
     """Return the node's parameters for people, and the remaining filters; None if no event can match."""
-    patient = await searched_patient(asked, "patient")
+    patient = await resolve_search_patient(asked, "patient")
     named = asked.search.person("agent")
-    agent = did_in([named[1]]) if named else None
+    agent = find_did_identifier([named[1]]) if named else None
     if named and agent is None:
         raise ProblemError(400, "fhir.not_enforced", "name the agent by DID: agent.identifier=DID", field="agent")
     if not asked.who.is_person:
@@ -88,7 +88,7 @@ def _about(patient: str) -> Filter:
     return token_filter(patient, "entity.what.identifier")
 
 
-def _filters(search: Search) -> list[Filter]:
+def _filters(search: FhirSearch) -> list[Filter]:
     given = [(name, _identified(value) if name == "entity" else value) for name, value in search.given]
     found = [token_filter(value, *_TOKENS[name]) for name, value in given if name in _TOKENS]
     return found + [string_filter(value, "agent.name") for value in search.all("agent-name")]
@@ -123,7 +123,7 @@ async def _count(asked: FhirRequest, query: Json, filters: list[Filter]) -> tupl
     while True:
         bundle = await _page(asked, query, following, PAGE_LENGTH_MAX)
         total += sum(map(is_wanted, _events(bundle)))
-        if not (following := next_page(bundle)):
+        if not (following := next_page_token(bundle)):
             return total, bundle
         if trio.current_time() > deadline:
             raise ProblemError(400, "fhir.too_costly", "too many events to count: give a shorter period (date)")

@@ -10,42 +10,42 @@ from contextlib import asynccontextmanager, nullcontext
 from fastapi import Request
 from typing_extensions import override
 
-from node.hospital.access_log.ingest import clean
-from node.hospital.access_log.officer import Officer
-from node.hospital.services import Services
-from node.hospital.sso.people import (
-    People,
+from node.hospital.access_log.ingest import sanitise_text
+from node.hospital.access_log.officer import OfficerIdentity
+from node.hospital.services import NodeServices
+from node.hospital.sso.schemas import ACCESS_TOKEN_HEADER, ID_TOKEN_HEADERS
+from node.hospital.sso.service_clients import BearerAuthenticator, ServiceClientLogin, has_scope_for
+from node.hospital.sso.staff_roles import StaffRoleAuthoriser
+from node.hospital.sso.tokens import Login, ScopeError, require_recent_login
+from node.hospital.sso.users import (
+    UserEnrolment,
     why_no_role,
 )
-from node.hospital.sso.schemas import ACCESS_TOKEN_HEADER, ID_TOKEN_HEADERS
-from node.hospital.sso.service_clients import Authentication, ProgramLogin, may
-from node.hospital.sso.staff_roles import Offices
-from node.hospital.sso.tokens import Login, ScopeError, require_fresh
-from node.ledger.views.trail import Viewer
-from node.servers.api.authentication import NodeEntrance, operator_only
+from node.ledger.views.trail import LedgerViewer
+from node.servers.api.authentication import NodeAuthenticator, operator_only_error
 from node.servers.api.authorization import Caller, limit_to_member
-from node.servers.api.middleware import whole
+from node.servers.api.middleware import read_whole_body
 from node.servers.api.responses import (
     ProblemError,
 )
-from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable, Scopes
-from node.servers.api.staff_access_events import OfficeHolder
+from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable, SmartScopes
+from node.servers.api.staff_access_events import StaffRoleUser
 
 LOGINS_REMEMBERED = 10_000
 _NO_RECORDS = ("Consent", "AuditEvent")
 
 
-class TokenEntrance(NodeEntrance):
+class TokenAuthenticator(NodeAuthenticator):
     """Checks the token of each request, and whether its person still works here."""
 
     def __init__(
         self,
         table: RouteTable,
         own: Collection[Route],
-        services: Services,
-        authentication: Authentication,
-        people: People,
-        offices: Offices,
+        services: NodeServices,
+        authentication: BearerAuthenticator,
+        people: UserEnrolment,
+        offices: StaffRoleAuthoriser,
     ) -> None:
         """Guard the routes of a node, and the socket's ``own`` ones, which are in ``table`` too."""
         super().__init__("logins", table, services)
@@ -73,7 +73,7 @@ class TokenEntrance(NodeEntrance):
         request.scope["who"] = {"user": login.subject if isinstance(login, Login) else "", "client": login.client}
         # An EHR may send thirty requests of one person at once. They must not delay other people.
         who = f"{login.issuer} {login.subject}".encode() if isinstance(login, Login) else b""
-        with self._places.one_more(who) if who else nullcontext():
+        with self._places.slot(who) if who else nullcontext():
             if isinstance(login, Login):
                 await self._people.require_not_revoked(login)
                 self._log_if_new(login, request)
@@ -81,7 +81,7 @@ class TokenEntrance(NodeEntrance):
                 self._require_in_service(request)
             await self._require_permitted(route, request, login)
             if route and route.fresh and isinstance(login, Login):
-                require_fresh(login, self._services.wall_ms() // 1000, route.fresh)
+                require_recent_login(login, self._services.wall_ms() // 1000, route.fresh)
             yield
 
     def _log_if_new(self, login: Login, request: Request) -> None:
@@ -93,12 +93,14 @@ class TokenEntrance(NodeEntrance):
             if len(self._logins) > LOGINS_REMEMBERED:
                 del self._logins[next(iter(self._logins))]
 
-    async def _require_permitted(self, route: Route | None, request: Request, login: Login | ProgramLogin) -> None:
+    async def _require_permitted(
+        self, route: Route | None, request: Request, login: Login | ServiceClientLogin
+    ) -> None:
         if office := request.headers.get(OFFICE_HEADER):
             request.scope["office"] = self._holder(office, route, login)
         elif route and route.tokens:
             pass
-        elif isinstance(login, ProgramLogin):
+        elif isinstance(login, ServiceClientLogin):
             _require_program(route, login)
         elif route and route.staff and _grants(login, route.staff):
             if not login.role:
@@ -110,32 +112,38 @@ class TokenEntrance(NodeEntrance):
             await self._require_person(route, request, login)
             return
         if route and route not in self._own:
-            limit_to_member(route.view, request, Viewer(self._services.custodian.member), self._services.ledger.state)
+            limit_to_member(
+                route.view, request, LedgerViewer(self._services.custodian.member), self._services.ledger.state
+            )
 
-    def _holder(self, office: str, route: Route | None, login: Login | ProgramLogin) -> OfficeHolder:
-        if not isinstance(login, Login) or office not in self._offices.of(login):
+    def _holder(self, office: str, route: Route | None, login: Login | ServiceClientLogin) -> StaffRoleUser:
+        if not isinstance(login, Login) or office not in self._offices.roles_of(login):
             raise ScopeError("office.not_yours", f"your login does not have the staff role {office[:40]!r}")
         if route is None or office not in route.offices:
             raise ScopeError("office.not_permitted", f"the {office} may not {route.name if route else 'request this'}")
-        return OfficeHolder(office, Officer(login.subject, clean(login.name or login.subject), logged_in=True))
+        return StaffRoleUser(
+            office, OfficerIdentity(login.subject, sanitise_text(login.name or login.subject), logged_in=True)
+        )
 
     async def _require_person(self, route: Route | None, request: Request, login: Login) -> None:
         """Give a person the rights that they have over the network, for routes that are open to their app."""
         if route is None:
             return
         # Attack: an app that a pharmacist has allowed to read dispenses packs in their name.
-        is_open = route.with_login == "any app" or (route.with_login == "pages" and self._offices.is_of_pages(login))
+        is_open = route.with_login == "any app" or (
+            route.with_login == "pages" and self._offices.is_staff_pages_token(login)
+        )
         if route.method != "GET" and not is_open:
             detail = "people who are logged in can only read and open emergencies here"
             raise ProblemError(403, "http.operator_only", detail)
-        known = await self._people.know(login)
+        known = await self._people.identify(login)
         if route.people is None:
-            raise operator_only()
-        request.scope["body"] = await whole(request.receive)
+            raise operator_only_error()
+        request.scope["body"] = await read_whole_body(request.receive)
         self._require_right(route, request, Caller(known.did, known.person))
 
 
-def _require_program(route: Route | None, login: ProgramLogin) -> None:
+def _require_program(route: Route | None, login: ServiceClientLogin) -> None:
     needed = route.programs if route else None
     if needed and _grants(login, needed):
         return
@@ -149,10 +157,10 @@ def _require_program(route: Route | None, login: ProgramLogin) -> None:
     raise ScopeError("token.scope", detail)
 
 
-def _grants(login: Login | ProgramLogin, needed: Scopes) -> bool:
+def _grants(login: Login | ServiceClientLogin, needed: SmartScopes) -> bool:
     if needed.named:
         return needed.named in login.scopes
     if needed.type == "record":
         types = {scope.partition("/")[2].partition(".")[0] for scope in login.scopes}
-        return any(may(login, each, needed.acts) for each in types - {"", *_NO_RECORDS})
-    return not needed.acts or may(login, "" if needed.type == "*" else needed.type, needed.acts)
+        return any(has_scope_for(login, each, needed.acts) for each in types - {"", *_NO_RECORDS})
+    return not needed.acts or has_scope_for(login, "" if needed.type == "*" else needed.type, needed.acts)

@@ -20,23 +20,13 @@ from typing_extensions import override
 from caretrace.keys.did import encode_did
 from node.config import Config, GatewaySettings
 from node.home import Home
-from node.hospital.member.transaction_outbox import OwedCalls
-from node.hospital.services import Services
-from node.hospital.sso.access import JointReads, Reads, find_candidates
-from node.hospital.sso.consent import ConsentRequests
-from node.hospital.sso.emergency import Emergencies
-from node.hospital.sso.people import (
-    Acting,
-    Calls,
-    LoggedInPerson,
-    LoginJournal,
-    People,
-    StaffKeys,
-    watch_new_people,
-    why_no_role,
-)
-from node.hospital.sso.presets import pages_settings, people_rules
-from node.hospital.sso.provider import AGAIN_S, KnownProvider, ProviderError, authority, provider_of
+from node.hospital.member.transaction_outbox import TransactionOutbox
+from node.hospital.services import NodeServices
+from node.hospital.sso.access import BatchReader, PermitService, find_search_candidates
+from node.hospital.sso.consent import ConsentRequester
+from node.hospital.sso.emergency import BreakGlassService
+from node.hospital.sso.presets import staff_pages_settings, user_token_rules
+from node.hospital.sso.provider import AGAIN_S, CachedProvider, ProviderError, fetch_provider_metadata, read_provider_ca
 from node.hospital.sso.schemas import (
     CANDIDATES,
     CONFIGURATION,
@@ -63,80 +53,96 @@ from node.hospital.sso.schemas import (
     Emergency,
     EmergencyRequest,
     Enrolment,
-    Failure,
+    FailedRead,
+    FailureKind,
     GatewayReport,
     IssuedToken,
     Keys,
-    LoginError,
     PermitRequest,
     Permits,
     ReadingRequest,
     Readings,
     RefusedRead,
+    SsoRequestError,
     StaffLogin,
     TokenRefusal,
-    Unread,
     VouchRequest,
     Who,
 )
-from node.hospital.sso.service_clients import Authentication, ProgramLogin, Programs, TokenRequestError, load_programs
-from node.hospital.sso.staff_roles import Offices
+from node.hospital.sso.service_clients import (
+    BearerAuthenticator,
+    ServiceClientLogin,
+    ServiceTokenIssuer,
+    TokenRequestError,
+    load_service_clients,
+)
+from node.hospital.sso.staff_roles import StaffRoleAuthoriser
 from node.hospital.sso.tokens import Login, ScopeError, TokenError
+from node.hospital.sso.users import (
+    LoggedInPerson,
+    LoginJournal,
+    StaffKeyStore,
+    UserEnrolment,
+    UserTransactionSender,
+    UserWithKeys,
+    alert_on_many_new_users,
+    why_no_role,
+)
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.folder import Folder
+from node.hospital.vault.folder import PrivateFolder
 from node.ledger.contracts.protocol import version_in_force
 from node.metrics import Metrics
 from node.servers.api.app import create_routes, error_handlers
-from node.servers.api.middleware import BodyReplay, ErrorHandlers, Gate, whole
+from node.servers.api.middleware import AccessControlMiddleware, BodyReplay, ErrorHandlers, read_whole_body
 from node.servers.api.responses import (
     JSON_TYPE,
     RETRY_AFTER_S,
-    Content,
+    JsonResponse,
     ProblemError,
-    Reply,
-    answer_bug,
-    answer_disk_error,
-    answer_http_error,
-    answer_problem,
+    ResponseSpec,
     decode_json,
-    hint_of,
+    handle_disk_error,
+    handle_http_error,
+    handle_internal_error,
+    handle_problem,
+    hint_for_code,
 )
 from node.servers.api.routes import (
     FORM,
     JSON,
-    DescribedApp,
+    OpenApiApp,
     Reveals,
     Route,
     RouteTable,
-    Scopes,
+    SmartScopes,
     add_routes,
     route,
     routes_of,
 )
 from node.servers.api.security_log import SecurityLog
-from node.servers.api.server import Limits
-from node.servers.token_socket.authentication import TokenEntrance
+from node.servers.api.server import RequestLimitMiddleware
+from node.servers.token_socket.authentication import TokenAuthenticator
 from storage.database import DatabaseCorruptError
 
 # --- The routes that only this socket has, and error responses --------------------------------------------------------
 
-_READER = Scopes("r")
+_READER = SmartScopes("r")
 STATUSES = {
-    Failure.INVALID: 400,
-    Failure.NOT_PERMITTED: 403,
-    Failure.NOT_FOUND: 404,
-    Failure.CONFLICT: 409,
-    Failure.GONE: 410,
-    Failure.BUSY: 429,
-    Failure.DAMAGED: 500,
-    Failure.BAD_CUSTODIAN: 502,
-    Failure.UNAVAILABLE: 503,
-    Failure.TIMED_OUT: 504,
+    FailureKind.INVALID: 400,
+    FailureKind.NOT_PERMITTED: 403,
+    FailureKind.NOT_FOUND: 404,
+    FailureKind.CONFLICT: 409,
+    FailureKind.GONE: 410,
+    FailureKind.BUSY: 429,
+    FailureKind.DAMAGED: 500,
+    FailureKind.BAD_CUSTODIAN: 502,
+    FailureKind.UNAVAILABLE: 503,
+    FailureKind.TIMED_OUT: 504,
 }
 """The HTTP status of each failure."""
 _ASSERTION = ("grant_type", "scope", "client_assertion_type", "client_assertion")
 _TOKEN_REQUEST = FORM.of({"type": "object", "properties": {name: {"type": "string"} for name in _ASSERTION}})
-OAuthRefusal = Annotated[Response, Content(JSON_TYPE, form=TokenRefusal, is_error=True)]
+OAuthRefusal = Annotated[Response, ResponseSpec(JSON_TYPE, form=TokenRefusal, is_error=True)]
 _TOKEN_STATUSES = {"invalid_client": 401, "temporarily_unavailable": 429}
 
 
@@ -152,16 +158,16 @@ class BearerProblemError(ProblemError):
         return response
 
 
-def problem_of(error: Exception) -> ProblemError:
+def error_to_problem(error: Exception) -> ProblemError:
     """Convert an error into the problem that the client gets."""
     match error:
-        case LoginError():
+        case SsoRequestError():
             return ProblemError(
                 STATUSES[error.failure],
                 error.code,
                 str(error),
                 field=error.field,
-                hint=hint_of(error.code) if error.hint is None else error.hint,
+                hint=hint_for_code(error.code) if error.hint is None else error.hint,
                 transaction=error.transaction,
                 retry_after_s=error.retry_after_s,
                 facts=error.facts,
@@ -177,27 +183,27 @@ def problem_of(error: Exception) -> ProblemError:
 
 async def _answer_refusal(request: Request, error: Exception) -> Response:
     """Respond to a refusal that a route raised."""
-    return await answer_problem(request, problem_of(error))
+    return await handle_problem(request, error_to_problem(error))
 
 
-_REFUSALS: ErrorHandlers = dict.fromkeys((ProblemError, LoginError, TokenError, ProviderError), _answer_refusal)
+_REFUSALS: ErrorHandlers = dict.fromkeys((ProblemError, SsoRequestError, TokenError, ProviderError), _answer_refusal)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Logins:
+class SsoComponents:
     """The components that act for people and service clients.
 
     ``about`` is the configuration without the parts that change: the provider's document and the protocol version.
     """
 
-    authentication: Authentication
-    people: People
-    reads: Reads
-    joint_reads: JointReads
-    emergencies: Emergencies
+    authentication: BearerAuthenticator
+    people: UserEnrolment
+    reads: PermitService
+    joint_reads: BatchReader
+    emergencies: BreakGlassService
     candidates: Callable[[LoggedInPerson, CandidateRequest], Awaitable[Candidates]]
-    consent_requests: ConsentRequests
-    offices: Offices
+    consent_requests: ConsentRequester
+    offices: StaffRoleAuthoriser
     about: Configuration
     protocol_version: Callable[[], int]
     on_damage: Callable[[DatabaseCorruptError], None]
@@ -205,10 +211,10 @@ class Logins:
     events: SecurityLog
 
 
-class OwnRoutes:
+class TokenSocketRoutes:
     """The routes that only the token socket has. The request's scope contains the login."""
 
-    def __init__(self, logins: Logins) -> None:
+    def __init__(self, logins: SsoComponents) -> None:
         """Use these components."""
         self._logins = logins
 
@@ -216,14 +222,14 @@ class OwnRoutes:
     async def configuration(self) -> Configuration:
         """Return the node's member, and where clients get tokens."""
         provider, document = self._logins.authentication.provider, dict[str, Any]()
-        # ``KnownProvider`` logs the failure. Service clients need no provider.
+        # ``CachedProvider`` logs the failure. Service clients need no provider.
         with suppress(ProviderError):
             document = (await provider.get()).document if provider else document
         version = self._logins.protocol_version()
         return msgspec.structs.replace(self._logins.about, provider=document, protocol_version=version)
 
     @route(f"POST {TOKEN}", reveals=Reveals.NOTHING, anybody=True, body=_TOKEN_REQUEST)
-    async def token(self, request: Request) -> Reply[IssuedToken] | OAuthRefusal:
+    async def token(self, request: Request) -> JsonResponse[IssuedToken] | OAuthRefusal:
         """Issue an access token to a service client for its signed assertion (SMART Backend Services)."""
         headers = {"cache-control": "no-store"}
         try:
@@ -239,7 +245,7 @@ class OwnRoutes:
             return Response(msgspec.json.encode(refusal), status, headers, "application/json")
         if program := self._logins.authentication.programs.find(issued.access_token):
             self._logins.events.write("login", request.scope, client=program.client)
-        return Reply(msgspec.json.encode(issued), 200, headers)
+        return JsonResponse(msgspec.json.encode(issued), 200, headers)
 
     @route(f"POST {GATEWAY_REPORT}", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GatewayReport))
     async def gateway_report(self, request: Request) -> Confirmation:
@@ -253,7 +259,7 @@ class OwnRoutes:
     @route(f"GET {WHO}", reveals=Reveals.STAFF, tokens=True)
     async def who(self, request: Request) -> Who:
         """Return the person or service client that the token belongs to, and what it permits."""
-        login: Login | ProgramLogin = request.scope["login"]
+        login: Login | ServiceClientLogin = request.scope["login"]
         who = Who(
             is_person=isinstance(login, Login),
             client=login.client,
@@ -275,10 +281,10 @@ class OwnRoutes:
             )
         return who
 
-    @route(f"POST {ENROLMENT}", reveals=Reveals.STAFF, staff=Scopes())
+    @route(f"POST {ENROLMENT}", reveals=Reveals.STAFF, staff=SmartScopes())
     async def enrolment(self, request: Request) -> Enrolment:
         """Enrol the person who is logged in, if necessary."""
-        who = await self._logins.people.act(_person(request))
+        who = await self._logins.people.identify_with_keys(_person(request))
         return Enrolment(did=encode_did(who.did), role=who.person.role, until_s=who.person.valid_until_s)
 
     @route(f"POST {STAFF}", reveals=Reveals.STAFF, tokens=True)
@@ -290,7 +296,7 @@ class OwnRoutes:
     async def permits(self, request: Request) -> Permits:
         """Ask the ledger for permits to read records."""
         asked = decode_json(await request.body(), PermitRequest)
-        decided = await self._logins.reads.permit(await self._reader(request), asked)
+        decided = await self._logins.reads.request_permits(await self._reader(request), asked)
         return Permits(permits=decided.permits, refused=tuple(map(_refused, decided.refused)))
 
     @route(f"POST {KEYS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(Accesses))
@@ -300,7 +306,7 @@ class OwnRoutes:
         For a permit of another token, the node requests a new one.
         """
         asked = decode_json(await request.body(), Accesses)
-        return await self._logins.reads.keys(await self._reader(request), asked.accesses)
+        return await self._logins.reads.fetch_keys(await self._reader(request), asked.accesses)
 
     @route(f"POST {READINGS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
     async def readings(self, request: Request, confirm: bool = False) -> Readings:
@@ -310,23 +316,25 @@ class OwnRoutes:
         refused = tuple(map(_refused, found.refused))
         return Readings(read=found.read, refused=refused, patients=found.patients, versions=found.versions)
 
-    @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=Scopes(), body=JSON.of(CandidateRequest))
+    @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=SmartScopes(), body=JSON.of(CandidateRequest))
     async def candidates(self, request: Request) -> Candidates:
         """Name the records that a search has to read, in their order."""
         asked = decode_json(await request.body(), CandidateRequest)
-        return await self._logins.candidates(await self._logins.people.know(_person(request)), asked)
+        return await self._logins.candidates(await self._logins.people.identify(_person(request)), asked)
 
     @route(
         f"POST {CONSENT_REQUESTS}",
         reveals=Reveals.NOTHING,
-        staff=Scopes("c", "Consent"),
+        staff=SmartScopes("c", "Consent"),
         body=JSON.of(ConsentRequest),
         status=201,
     )
     async def consent_requests(self, request: Request) -> ConsentRequestId:
         """Ask a patient for a consent."""
         asked, login = decode_json(await request.body(), ConsentRequest), _person(request)
-        return await self._logins.consent_requests.ask(await self._logins.people.act(login), asked)
+        return await self._logins.consent_requests.request_consent(
+            await self._logins.people.identify_with_keys(login), asked
+        )
 
     @route(f"POST {RECEIVED}", reveals=Reveals.NOTHING, staff=_READER, body=JSON.of(Accesses))
     async def received(self, request: Request, wait: bool = True) -> Confirmation:
@@ -335,7 +343,7 @@ class OwnRoutes:
         After ``tx.not_committed`` or ``node.not_ready``, the node signs it again until it is committed.
         """
         asked = decode_json(await request.body(), Accesses)
-        await self._logins.reads.receive(await self._reader(request), asked.accesses, waits=wait)
+        await self._logins.reads.confirm_receipt(await self._reader(request), asked.accesses, waits=wait)
         return Confirmation()
 
     @route(f"POST {EMERGENCIES}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(EmergencyRequest), status=201)
@@ -350,17 +358,17 @@ class OwnRoutes:
         asked = decode_json(await request.body(), VouchRequest)
         return await self._logins.emergencies.vouch(await self._reader(request), asked)
 
-    async def _reader(self, request: Request) -> Acting:
-        return await self._logins.people.act(_person(request))
+    async def _reader(self, request: Request) -> UserWithKeys:
+        return await self._logins.people.identify_with_keys(_person(request))
 
 
-def _refused(unread: Unread) -> RefusedRead:
+def _refused(unread: FailedRead) -> RefusedRead:
     error = unread.error
     return RefusedRead(
         record=unread.record,
         code=error.code,
         detail=str(error),
-        hint=hint_of(error.code),
+        hint=hint_for_code(error.code),
         transaction=unread.transaction,
         status=STATUSES[error.failure],
         retry_after_s=error.retry_after_s,
@@ -374,35 +382,35 @@ def _person(request: Request) -> Login:
     return login
 
 
-def create_own_app(logins: Logins) -> FastAPI:
+def create_own_app(logins: SsoComponents) -> FastAPI:
     """Return the routes that only the token socket has."""
-    app = DescribedApp(
+    app = OpenApiApp(
         title="CareTrace's token socket",
         version="1",
         openapi_url=None,
         exception_handlers={
             **_REFUSALS,
-            HTTPException: answer_http_error,
-            VaultError: partial(answer_disk_error, on_damage=logins.on_damage),
-            Exception: answer_bug,
+            HTTPException: handle_http_error,
+            VaultError: partial(handle_disk_error, on_damage=logins.on_damage),
+            Exception: handle_internal_error,
         },
     )
     app.login = "token"
-    RouteTable(add_routes(app, OwnRoutes(logins))).require_all_of(app)
+    RouteTable(add_routes(app, TokenSocketRoutes(logins))).require_all_declared(app)
     return app
 
 
 # --- Handing admitted requests on -------------------------------------------------------------------------------------
 
 REQUESTS_MAX = 128
-OWN_ROUTES = tuple(each for each, _ in routes_of(OwnRoutes))
+OWN_ROUTES = tuple(each for each, _ in routes_of(TokenSocketRoutes))
 _SPONSOR = "POST /v1/sponsor"
 
 
 class _Dispatcher:
     """The ASGI app behind the access control, which chooses the app that handles a request."""
 
-    def __init__(self, logins: Logins, for_people: ASGIApp, for_operator: ASGIApp) -> None:
+    def __init__(self, logins: SsoComponents, for_people: ASGIApp, for_operator: ASGIApp) -> None:
         """``for_people`` answers requests that concern the ``caller`` in the scope; ``for_operator`` the others."""
         self._offices = logins.offices
         self._own = create_own_app(logins)
@@ -421,7 +429,7 @@ class _Dispatcher:
 
     async def _have_signed(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Have the member sign a transaction for a staff role. The signature is journalled before it is sent."""
-        body, answer = await whole(receive), list[Message]()
+        body, answer = await read_whole_body(receive), list[Message]()
 
         async def hold(message: Message) -> None:
             answer.append(message)
@@ -430,7 +438,7 @@ class _Dispatcher:
             await self._for_operator(scope, BodyReplay(body, receive), hold)
             return bool(answer[0]["status"] == 200)
 
-        await self._offices.have_signed(scope["login"], scope["office"].office, body, sign)
+        await self._offices.authorise_signature(scope["login"], scope["office"].office, body, sign)
         for message in answer:
             await send(message)
 
@@ -438,11 +446,11 @@ class _Dispatcher:
 def create_token_socket(
     home: Home,
     config: Config,
-    services: Services,
+    services: NodeServices,
     metrics: Metrics,
     for_operator: ASGIApp,
     on_report: Callable[[GatewayReport], None],
-) -> tuple[ASGIApp, OwedCalls]:
+) -> tuple[ASGIApp, TransactionOutbox]:
     """Build the token socket's app from the settings in ``[gateway]``, and its worker for pending transactions.
 
     The caller runs this worker, which signs them again, while the app is served. ``on_report`` gets the heartbeats of
@@ -458,28 +466,31 @@ def create_token_socket(
 
     about, provider = _configuration(home, settings, services), None
     if settings.issuer:
-        provider = KnownProvider(partial(provider_of, home, settings), people_rules(settings), wall_s)
-    programs = Programs(load_programs(home, settings.programs), about.token_url, wall_s)
-    folder = Folder(home.logins_folder)
-    on_new = partial(watch_new_people, metrics, settings.new_people_per_day)
-    keys = StaffKeys(folder, custodian.encryption_key, custodian.encryption_secrets, on_new)
-    calls = Calls(services, folder.path / "owed", keys)
+        provider = CachedProvider(partial(fetch_provider_metadata, home, settings), user_token_rules(settings), wall_s)
+    programs = ServiceTokenIssuer(load_service_clients(home, settings.programs), about.token_url, wall_s)
+    folder = PrivateFolder(home.logins_folder)
+    on_new = partial(alert_on_many_new_users, metrics, settings.new_people_per_day)
+    keys = StaffKeyStore(folder, custodian.encryption_key, custodian.encryption_secrets, on_new)
+    calls = UserTransactionSender(services, folder.path / "owed", keys)
     journal = LoginJournal(folder.path, services.custodian.encryption_key)
-    emergencies = Emergencies(services, calls, journal)
-    reads = Reads(services, calls, journal, emergencies, metrics, settings.reads_per_hour)
-    people = People(services, keys, calls, lists_names=settings.names)
-    authentication, offices = Authentication(provider, programs), Offices(services, settings, people, journal, metrics)
+    emergencies = BreakGlassService(services, calls, journal)
+    reads = PermitService(services, calls, journal, emergencies, metrics, settings.reads_per_hour)
+    people = UserEnrolment(services, keys, calls, lists_names=settings.names)
+    authentication, offices = (
+        BearerAuthenticator(provider, programs),
+        StaffRoleAuthoriser(services, settings, people, journal, metrics),
+    )
     for_people, table = create_routes(services, settings.url)
     table = RouteTable((*OWN_ROUTES, *table.routes))
-    entrance = TokenEntrance(table, OWN_ROUTES, services, authentication, people, offices)
-    logins = Logins(
+    entrance = TokenAuthenticator(table, OWN_ROUTES, services, authentication, people, offices)
+    logins = SsoComponents(
         authentication=authentication,
         people=people,
         reads=reads,
-        joint_reads=JointReads(services, reads, emergencies),
+        joint_reads=BatchReader(services, reads, emergencies),
         emergencies=emergencies,
-        candidates=partial(find_candidates, services),
-        consent_requests=ConsentRequests(services, calls, journal),
+        candidates=partial(find_search_candidates, services),
+        consent_requests=ConsentRequester(services, calls, journal),
         offices=offices,
         about=about,
         protocol_version=lambda: version_in_force(services.ledger.state),
@@ -487,15 +498,17 @@ def create_token_socket(
         on_report=on_report,
         events=entrance.events,
     )
-    gate = Gate(_Dispatcher(logins, for_people, for_operator), entrance, {**error_handlers(services), **_REFUSALS})
-    return Limits(gate, requests_max=REQUESTS_MAX), calls.owed
+    gate = AccessControlMiddleware(
+        _Dispatcher(logins, for_people, for_operator), entrance, {**error_handlers(services), **_REFUSALS}
+    )
+    return RequestLimitMiddleware(gate, requests_max=REQUESTS_MAX), calls.owed
 
 
-def _configuration(home: Home, settings: GatewaySettings, services: Services) -> Configuration:
+def _configuration(home: Home, settings: GatewaySettings, services: NodeServices) -> Configuration:
     ca = ""
-    # If the file cannot be read, nobody can log in, and ``KnownProvider`` logs the reason.
+    # If the file cannot be read, nobody can log in, and ``CachedProvider`` logs the reason.
     with suppress(ProviderError):
-        ca = authority(home.resolve(settings.ca) if settings.ca else None)
+        ca = read_provider_ca(home.resolve(settings.ca) if settings.ca else None)
     return Configuration(
         member=services.custodian.member,
         chain_id=services.custodian.chain_id.hex(),
@@ -506,5 +519,5 @@ def _configuration(home: Home, settings: GatewaySettings, services: Services) ->
         provider={},
         record_bytes_max=services.record_bytes_max,
         classifies=True,
-        pages=pages_settings(settings, ca) if settings.client_id else None,
+        pages=staff_pages_settings(settings, ca) if settings.client_id else None,
     )

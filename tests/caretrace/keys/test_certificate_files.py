@@ -7,7 +7,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
 from caretrace.keys.certificates import FILE_BYTES_MAX, CertificateError, read_certificates
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 
 def test_every_form_gives_the_same_certificate(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from caretrace.protocol.erasure_certificate import HOLDERS, ErasureCertificate, 
 from caretrace.protocol.receipt import ReceiptError, StateReceipt
 from caretrace.protocol.record import DestroyedRecord, RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
-from tests.support.council import vote_out
+from tests.support.governance_ledger import vote_out
 from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service

@@ -17,7 +17,7 @@ from caretrace.protocol.signatures import (
     sign,
     verify_signature,
 )
-from tests.support.twin import second_signature
+from tests.support.second_signature import second_signature
 from tests.support.vectors import vectors
 
 EDGES = vectors("signatures")

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import KEPT_BYTES_MAX, KEPT_MAX, Key, Table
 from caretrace.protocol.transaction import seen_key
-from tests.support.state_forms import TABLES
+from tests.support.state_tables import TABLES
 
 USES = Table(Key("uses").by_id("consent").by_name("member"), int, "How many permits were given", default=0)
 PAGES = Table(Key("page").by_number("number"), tuple[bytes, ...], "One page")

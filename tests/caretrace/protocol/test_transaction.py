@@ -24,10 +24,10 @@ from caretrace.protocol.transaction import (
     signing_preimage,
     transaction_id,
 )
-from tests.support.any_changes import joining, proposed, proposed_from_version_3
-from tests.support.product_calls import PRODUCT_CALLS
-from tests.support.record_calls import RECORD_CALLS
-from tests.support.twin import second_signature
+from tests.support.product_strategies import PRODUCT_CALLS
+from tests.support.proposal_strategies import joining, proposed, proposed_from_version_3
+from tests.support.record_strategies import RECORD_CALLS
+from tests.support.second_signature import second_signature
 from tests.support.vectors import from_shown, shown, vector_genesis, vectors
 
 TRANSACTIONS = vectors("transactions")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.formats.fhir.audit_event import bundle
+from node.formats.fhir.audit_event import audit_event_bundle
 from tests.support.fhir_profiles import claimed, faults
 from tests.support.small_ledger import make_genesis
 from tests.support.source_tree import ROOT
@@ -42,7 +42,7 @@ READ: dict[str, Any] = {
 
 
 def event_of(**other: Any) -> dict[str, Any]:
-    (entry,) = bundle([READ | other], make_genesis(), MEMBERS)["entry"]
+    (entry,) = audit_event_bundle([READ | other], make_genesis(), MEMBERS)["entry"]
     event: dict[str, Any] = entry["resource"]
     return event
 
@@ -77,7 +77,7 @@ def test_a_line_is_an_event_of_the_profile_whose_demands_it_meets(line: dict[str
 
 
 def test_a_disclosure_is_told_as_its_custodian_would_record_it() -> None:
-    (entry,) = bundle([READ], make_genesis(), MEMBERS, are_disclosures=True)["entry"]
+    (entry,) = audit_event_bundle([READ], make_genesis(), MEMBERS, are_disclosures=True)["entry"]
 
     assert (claimed(entry["resource"]), faults(entry["resource"])) == ([f"{BALP}PrivacyDisclosure.Source"], [])
     assert entry["resource"]["source"]["observer"]["display"] == "north"

@@ -8,22 +8,28 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from caretrace.protocol.codes import CATEGORIES
-from node.formats.analysis.classification import BEGUN, LABEL_GUESSES, STRICTEST_FIRST, Classification, classify
+from node.formats.analysis.classification import (
+    BEGUN,
+    LABEL_GUESSES,
+    STRICTEST_FIRST,
+    Classification,
+    classify_resource,
+)
 from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, FhirError
-from node.formats.fhir.patient_matching import PatientNames, numbers_named
+from node.formats.fhir.patient_matching import PatientReferenceMatcher, patient_identifiers_in
 
 V2_0074 = "http://terminology.hl7.org/CodeSystem/v2-0074"
 US_CORE = "http://hl7.org/fhir/us/core/CodeSystem/us-core-observation-category"
 ACT_CODE = "http://terminology.hl7.org/CodeSystem/v3-ActCode"
 INLINE_LABEL = "http://hl7.org/fhir/uv/security-label-ds4p/StructureDefinition/extension-inline-sec-label"
 OBSERVATION_CATEGORY = "http://terminology.hl7.org/CodeSystem/observation-category"
-IVES = PatientNames(frozenset({"k-100"}), identifiers=frozenset({("urn:kis", "77-0001")}))
+IVES = PatientReferenceMatcher(frozenset({"k-100"}), identifiers=frozenset({("urn:kis", "77-0001")}))
 OWN = {"reference": "Patient/k-100"}
 OTHER = {"reference": "Patient/k-200"}
 
 
 def filed(kind: str, **fields: Any) -> Classification:
-    return classify({"resourceType": kind, "subject": OWN, **fields}, IVES, 2027)
+    return classify_resource({"resourceType": kind, "subject": OWN, **fields}, IVES, 2027)
 
 
 def stated(*codes: str, system: str = V2_0074) -> dict[str, Any]:
@@ -188,8 +194,11 @@ def test_a_patient_is_named_by_every_number_in_a_bundle_and_in_what_lies_in_a_re
     contained = {"resourceType": "Condition", "subject": {"reference": "#p"}, "contained": [person]}
     inner = {"resourceType": "Bundle", "entry": [{"resource": person}, {"resource": {"resourceType": "Condition"}}]}
 
-    assert numbers_named(contained) == ("urn:kis|77-0002",)
-    assert set(numbers_named({"resourceType": "Bundle", "entry": [{"resource": inner}]})) == {"|p", "urn:kis|77-0002"}
+    assert patient_identifiers_in(contained) == ("urn:kis|77-0002",)
+    assert set(patient_identifiers_in({"resourceType": "Bundle", "entry": [{"resource": inner}]})) == {
+        "|p",
+        "urn:kis|77-0002",
+    }
 
 
 def test_a_report_is_also_about_the_days_of_the_results_that_lie_in_it() -> None:
@@ -282,21 +291,21 @@ def test_what_was_entered_in_error_is_withdrawn() -> None:
 )
 def test_a_letter_that_is_only_a_link_is_missing_unless_it_came_along(kind: str, elements: dict[str, Any]) -> None:
     letter = {"resourceType": kind, "subject": OWN, **elements}
-    with_it = PatientNames(IVES.ids, entries={"Binary/b": "Binary"})
+    with_it = PatientReferenceMatcher(IVES.ids, entries={"Binary/b": "Binary"})
     by_its_whole_address = json.loads(json.dumps(letter).replace("Binary/b", "https://kis.example/fhir/Binary/b"))
 
-    assert classify(letter, IVES, 2027).missing == ("Binary/b",)
-    assert classify(letter, with_it, 2027).missing == ()
-    assert classify(by_its_whole_address, with_it, 2027).missing == ()
+    assert classify_resource(letter, IVES, 2027).missing == ("Binary/b",)
+    assert classify_resource(letter, with_it, 2027).missing == ()
+    assert classify_resource(by_its_whole_address, with_it, 2027).missing == ()
 
 
 def test_long_ids_that_differ_at_their_end_are_two_people() -> None:
     start = "e" + "Ab9." * 21
-    names = PatientNames(frozenset({start + "me1"}))
+    names = PatientReferenceMatcher(frozenset({start + "me1"}))
 
-    classify({"resourceType": "Condition", "subject": {"reference": f"Patient/{start}me1"}}, names, 2027)
+    classify_resource({"resourceType": "Condition", "subject": {"reference": f"Patient/{start}me1"}}, names, 2027)
     with pytest.raises(FhirError, match="xx2 is not provably this patient"):
-        classify({"resourceType": "Condition", "subject": {"reference": f"Patient/{start}xx2"}}, names, 2027)
+        classify_resource({"resourceType": "Condition", "subject": {"reference": f"Patient/{start}xx2"}}, names, 2027)
 
 
 @pytest.mark.parametrize(
@@ -324,19 +333,19 @@ def test_a_document_with_a_patient_entry_of_its_own_is_read_by_it() -> None:
     entries = [{"fullUrl": "urn:uuid:1", "resource": person}, {"resource": inner}]
     document = {"resourceType": "Bundle", "entry": entries}
 
-    assert classify(document, IVES, 2027).categories == ("condition", "document")
+    assert classify_resource(document, IVES, 2027).categories == ("condition", "document")
     person["identifier"] = [{"system": "urn:kis", "value": "77-0002"}]
     with pytest.raises(FhirError, match="urn:uuid:1 is not provably"):
-        classify(document, IVES, 2027)
+        classify_resource(document, IVES, 2027)
 
 
 @pytest.mark.parametrize("kind", [kind for kind, known in R4_TYPES.items() if known.subjects or known.participants])
 def test_each_type_is_refused_if_any_element_names_another_patient(kind: str) -> None:
     known = R4_TYPES[kind]
     for path in (*known.subjects, *known.participants):
-        assert classify({"resourceType": kind, **placed(path, OWN)}, IVES, 2027).categories
+        assert classify_resource({"resourceType": kind, **placed(path, OWN)}, IVES, 2027).categories
         with pytest.raises(FhirError, match="k-200 is not provably this patient"):
-            classify({"resourceType": kind, **placed(path, OTHER)}, IVES, 2027)
+            classify_resource({"resourceType": kind, **placed(path, OTHER)}, IVES, 2027)
 
 
 @pytest.mark.parametrize("kind", [kind for kind, known in R4_TYPES.items() if known.happened or known.written])
@@ -344,7 +353,7 @@ def test_each_type_is_dated_by_each_element_that_r4_has_for_it(kind: str) -> Non
     known = R4_TYPES[kind]
     for path in (*known.happened, *known.written):
         element = placed(path.replace("[x]", "DateTime"), "2019-05")
-        result = classify({"resourceType": kind, **element}, IVES, 2027)
+        result = classify_resource({"resourceType": kind, **element}, IVES, 2027)
         assert (result.first_day, result.last_day) == ("2019-05-01", "2019-05-31")
 
 
@@ -366,7 +375,7 @@ json_values = st.recursive(
 def test_whatever_a_resource_of_any_type_holds_it_gets_categories_and_days_in_order(
     kind: str, fields: dict[str, Any]
 ) -> None:
-    result = classify({"resourceType": kind, **fields}, IVES, 2027)
+    result = classify_resource({"resourceType": kind, **fields}, IVES, 2027)
 
     assert set(result.categories) <= set(CATEGORIES)
     assert list(result.categories) == sorted(set(result.categories), key=STRICTEST_FIRST.index) != []

@@ -4,9 +4,9 @@ from base64 import b64encode
 
 import pytest
 
-from node.formats.analysis.classification import Classification, classify
-from node.formats.fhir.file_formats import entries_in_xml, resource_in
-from node.formats.fhir.patient_matching import numbers_named
+from node.formats.analysis.classification import Classification, classify_resource
+from node.formats.fhir.file_formats import entries_in_xml, read_file_as_resource
+from node.formats.fhir.patient_matching import patient_identifiers_in
 
 CDA = """<?xml version="1.0" encoding="UTF-8"?>
 <ClinicalDocument xmlns="urn:hl7-org:v3">
@@ -31,9 +31,9 @@ CONDITION = """<Condition xmlns="http://hl7.org/fhir"><id value="c"/>
 
 
 def filed(xml: str) -> Classification:
-    resource = resource_in(xml.encode())
+    resource = read_file_as_resource(xml.encode())
     assert resource is not None
-    return classify(resource, None, 2027)
+    return classify_resource(resource, None, 2027)
 
 
 def test_a_cda_document_has_the_categories_days_and_labels_of_its_sections_and_entries() -> None:
@@ -45,10 +45,10 @@ def test_a_cda_document_has_the_categories_days_and_labels_of_its_sections_and_e
 
 
 def test_a_cda_document_names_its_patient_by_number() -> None:
-    resource = resource_in(CDA.encode())
+    resource = read_file_as_resource(CDA.encode())
 
     assert resource is not None
-    assert "urn:oid:1.2.3|4711" in numbers_named(resource)
+    assert "urn:oid:1.2.3|4711" in patient_identifiers_in(resource)
 
 
 def test_a_letter_within_a_cda_document_is_read() -> None:
@@ -71,8 +71,11 @@ def test_the_resources_of_a_bundle_in_xml_stand_alone_in_their_own_words(encodin
     person, condition = entries_in_xml(bundle.encode(encoding)) or ()
 
     assert person.url == "urn:uuid:1"
-    assert resource_in(person.content) == {"resourceType": "Patient", "id": "5", "name": {"family": "Müller"}}
-    assert (condition.url, resource_in(condition.content)) == (None, resource_in(CONDITION.encode()))
+    assert read_file_as_resource(person.content) == {"resourceType": "Patient", "id": "5", "name": {"family": "Müller"}}
+    assert (condition.url, read_file_as_resource(condition.content)) == (
+        None,
+        read_file_as_resource(CONDITION.encode()),
+    )
     assert entries_in_xml(CDA.encode()) is None
 
 

@@ -2,14 +2,14 @@
 
 import json
 
-from cli.commands.record.bundle_reader import Resource
+from cli.commands.record.bundle_reader import ClassifiedResource
 from node.formats.analysis.classification import Classification
-from node.formats.analysis.identity_keys import referred_first
+from node.formats.analysis.identity_keys import dependency_order
 
 
-def resource(name: str, *references: str, source: str | None = None) -> Resource:
+def resource(name: str, *references: str, source: str | None = None) -> ClassifiedResource:
     content = json.dumps([{"reference": each} for each in references]).encode()
-    return Resource(
+    return ClassifiedResource(
         type="Basic",
         title=name,
         filed=Classification(categories=("document",)),
@@ -27,7 +27,7 @@ def test_entries_come_behind_those_that_they_refer_to_and_circles_end() -> None:
         resource("Basic/4", "Basic/1", source="urn:uuid:4"),
     ]
 
-    order = list(referred_first(resources))
+    order = list(dependency_order(resources))
 
     assert order == [3, 2, 1, 0]
 
@@ -35,4 +35,4 @@ def test_entries_come_behind_those_that_they_refer_to_and_circles_end() -> None:
 def test_a_long_chain_of_references_is_followed_to_its_end() -> None:
     resources = [resource(f"Basic/{number}", f"Basic/{number + 1}") for number in range(5000)]
 
-    assert list(referred_first(resources)) == list(reversed(range(5000)))
+    assert list(dependency_order(resources)) == list(reversed(range(5000)))

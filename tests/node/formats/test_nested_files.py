@@ -14,17 +14,17 @@ from node.formats.analysis import contents
 from node.formats.analysis.classification import (
     NO_CONTENT,
     UNREAD,
-    StatedFacts,
-    classify,
-    is_about_unread,
+    ClassificationHints,
+    classify_resource,
+    is_unread_content_warning,
     security_labels,
 )
-from node.formats.analysis.contents import documents_in
-from node.formats.dicom import resource_in_dicom
+from node.formats.analysis.contents import embedded_documents_in
+from node.formats.dicom import dicom_to_resource
 from node.formats.fhir import file_formats
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import UNREADABLE, resource_in, resource_in_pieces
-from node.formats.fhir.patient_matching import PatientNames, numbers_named
+from node.formats.fhir.file_formats import UNREADABLE, read_file_as_resource, read_stream_as_resource
+from node.formats.fhir.patient_matching import PatientReferenceMatcher, patient_identifiers_in
 from tests.support.clinical_files import ALLERGIES, FILES, cda, dicom, encoded, in_hl7, letter, message, zipped
 
 SECRET = cda("V", body=ALLERGIES)
@@ -60,14 +60,14 @@ WRAPPINGS = {
 
 
 def filed(content, *categories):
-    return classify(resource_in(content), None, 2027, StatedFacts(categories))
+    return classify_resource(read_file_as_resource(content), None, 2027, ClassificationHints(categories))
 
 
 def is_shut(result):
     return (
         (set(result.labels), set(result.categories)) == (set(security_labels(UNREADABLE)), set(CATEGORIES))
         and result.last_day == "9999-12-31"
-        and any("every exclusion" in each and is_about_unread(each) for each in result.guesses)
+        and any("every exclusion" in each and is_unread_content_warning(each) for each in result.guesses)
     )
 
 
@@ -80,7 +80,10 @@ def test_a_wrapped_document_keeps_its_label_its_categories_and_its_patient(name)
     assert "V" in result.labels
     assert "allergy" in result.categories
     assert not is_shut(result)
-    assert any("urn:oid:2.999.7|880031" in numbers_named(each) for each in documents_in(resource_in(content)))
+    assert any(
+        "urn:oid:2.999.7|880031" in patient_identifiers_in(each)
+        for each in embedded_documents_in(read_file_as_resource(content))
+    )
 
 
 @pytest.mark.parametrize("order", range(20))
@@ -131,15 +134,15 @@ DAMAGED = {
 @pytest.mark.parametrize("name", DAMAGED)
 def test_a_damaged_document_is_refused_as_a_file_and_shut_as_an_attachment(name):
     with pytest.raises(FhirError, match=r"looks like FHIR or CDA, but cannot be read: ."):
-        documents_in(resource_in(DAMAGED[name]))
+        embedded_documents_in(read_file_as_resource(DAMAGED[name]))
 
-    assert documents_in(letter(DAMAGED[name])) == []
+    assert embedded_documents_in(letter(DAMAGED[name])) == []
     assert is_shut(filed(as_json(letter(DAMAGED[name]))))
 
 
 @pytest.mark.parametrize("text", ["<html><p>Dear colleague<br></html>", '{"a": ', "see http://hl7.org/fhir"])
 def test_other_text_that_does_not_parse_is_only_text(text):
-    assert documents_in(resource_in(text.encode())) == []
+    assert embedded_documents_in(read_file_as_resource(text.encode())) == []
     assert filed(text.encode()).labels == ()
 
 
@@ -183,7 +186,9 @@ def test_a_result_in_hl7_is_read_with_any_line_end_and_framing(line_end, around)
     result = filed(content, "laboratory")
 
     assert (result.labels, result.days, result.categories) == (("HIV",), "2019-03-04", ("laboratory",))
-    assert [numbers_named(each) for each in documents_in(resource_in(content))] == [("NORTH|N-900",)]
+    assert [patient_identifiers_in(each) for each in embedded_documents_in(read_file_as_resource(content))] == [
+        ("NORTH|N-900",)
+    ]
 
 
 def test_an_image_has_the_date_and_topic_of_its_study_and_says_that_its_pixels_were_not_read():
@@ -200,10 +205,10 @@ def test_an_image_with_too_many_elements_is_refused_before_it_is_parsed(syntax, 
     fitting, larger = (dicom(syntax, ContentSequence=[finding] * count) for count in (32, 33))
     monkeypatch.setattr("node.formats.dicom.ELEMENTS_MAX", 99)
 
-    assert len(resource_in_dicom(fitting)["note"]) == 32
+    assert len(dicom_to_resource(fitting)["note"]) == 32
     monkeypatch.delattr("node.formats.dicom.dcmread")
     with pytest.raises(ValueError, match="more than 99 elements"):
-        resource_in_dicom(larger)
+        dicom_to_resource(larger)
 
 
 def test_the_name_of_an_institution_is_no_topic_of_an_image():
@@ -219,8 +224,8 @@ def test_any_damage_to_a_file_gives_a_filing_and_no_crash(name):
         damaged = bytearray(content[: chance.choice([len(content), chance.randrange(4, len(content))])])
         for _ in range(3):
             damaged[chance.randrange(len(damaged))] = chance.choice(b"|^~\\&\r\0\xffA9")
-        resource = resource_in(bytes(damaged))
-        assert resource is None or classify(resource, None, 2027).categories
+        resource = read_file_as_resource(bytes(damaged))
+        assert resource is None or classify_resource(resource, None, 2027).categories
 
 
 def test_files_too_large_to_hold_are_filed_by_their_beginning_or_shut(monkeypatch):
@@ -229,7 +234,9 @@ def test_files_too_large_to_hold_are_filed_by_their_beginning_or_shut(monkeypatc
     long_letter = cda(body="<p>text</p>" * 500).encode()
 
     def large(content):
-        return classify(resource_in_pieces(content[at : at + 1500] for at in range(0, len(content), 1500)), None, 2027)
+        return classify_resource(
+            read_stream_as_resource(content[at : at + 1500] for at in range(0, len(content), 1500)), None, 2027
+        )
 
     image = large(dicom(StudyDescription="pregnancy", BitsAllocated=8, PixelData=bytes(9000)))
     assert (image.labels, UNREAD in image.guesses) == (("PREGNANT",), True)
@@ -238,16 +245,16 @@ def test_files_too_large_to_hold_are_filed_by_their_beginning_or_shut(monkeypatc
 
 
 def test_an_attached_letter_with_another_number_of_the_same_system_is_refused():
-    ines = PatientNames(identifiers=frozenset({("urn:oid:2.999.7", "880031")}))
+    ines = PatientReferenceMatcher(identifiers=frozenset({("urn:oid:2.999.7", "880031")}))
 
-    assert classify(letter(cda("V").encode()), ines, 2027).labels == ("V",)
+    assert classify_resource(letter(cda("V").encode()), ines, 2027).labels == ("V",)
     with pytest.raises(FhirError, match="880032"):
-        classify(letter(cda(number="880032").encode()), ines, 2027)
+        classify_resource(letter(cda(number="880032").encode()), ines, 2027)
 
 
 def test_an_attachment_without_data_and_url_is_missing():
-    assert classify(letter(b""), None, 2027).missing == (NO_CONTENT,)
-    assert classify(letter(b"text"), None, 2027).missing == ()
+    assert classify_resource(letter(b""), None, 2027).missing == (NO_CONTENT,)
+    assert classify_resource(letter(b"text"), None, 2027).missing == ()
 
 
 @pytest.mark.parametrize("line_end", ["\\r", "<CR>", " "])

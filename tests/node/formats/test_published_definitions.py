@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from node.formats.analysis.classification import PEOPLE_AND_PLACES, WRITTEN, Classification, classify
+from node.formats.analysis.classification import PEOPLE_AND_PLACES, WRITTEN, Classification, classify_resource
 from node.formats.fhir.elements import R4_TYPES, FhirError
-from node.formats.fhir.patient_matching import PatientNames
+from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from tests.support import r4_definitions
 
 DEFINITIONS: dict[str, dict[str, Any]] = json.loads(r4_definitions.TARGET.read_text())
-PIA = PatientNames(frozenset({"pia"}))
+PIA = PatientReferenceMatcher(frozenset({"pia"}))
 MOMENT = "2019-05-06T23:30:00+02:00"
 DATES = {
     "date": "2019-05-06",
@@ -45,7 +45,7 @@ def types_with(*names: str) -> list[str]:
 
 
 def filed(kind: str, **elements: Any) -> Classification:
-    return classify({"resourceType": kind, **elements}, PIA, 2027)
+    return classify_resource({"resourceType": kind, **elements}, PIA, 2027)
 
 
 def naming(kind: str, patient: str) -> dict[str, Any]:

@@ -8,9 +8,9 @@ from openpyxl import Workbook, load_workbook
 
 from caretrace.client.errors import CareTraceError
 from cli.commands.product.packs import read_pack_list
-from cli.import_files import read_parts
+from cli.import_files import read_file_or_sheets
 from node.formats.xlsx import COLUMNS_MAX
-from node.hospital.research.loinc_map import LoincMapError, parse_map
+from node.hospital.research.loinc_map import LoincMapError, parse_loinc_map
 
 NAMED = {"gtin": "00614141123452", "lot": "A-17", "expiry_s": 1_846_022_399}  # 2028-06-30
 
@@ -87,9 +87,9 @@ def test_a_list_that_would_lose_a_pack_is_refused(tmp_path: Path, sheets: list, 
 def test_a_table_of_loinc_codes_keeps_its_zeros_and_names_a_code_that_became_a_date(tmp_path: Path) -> None:
     file = saved(tmp_path, [["Code", "LOINC"], [17, "4548-4"], ["NEW"]], number_format="0000")
 
-    assert parse_map(file.read_bytes()) == {("", "0017"): "4548-4"}
+    assert parse_loinc_map(file.read_bytes()) == {("", "0017"): "4548-4"}
     with pytest.raises(LoincMapError, match="row 2: '4548-04-01' is not a valid"):
-        parse_map(saved(tmp_path, [["Code", "LOINC"], ["HB", date(4548, 4, 1)]]).read_bytes())
+        parse_loinc_map(saved(tmp_path, [["Code", "LOINC"], ["HB", date(4548, 4, 1)]]).read_bytes())
 
 
 def with_hidden_rows(folder: Path, *numbers: int) -> Path:
@@ -115,7 +115,7 @@ def test_hidden_packs_are_counted_and_require_a_choice(tmp_path: Path) -> None:
 def test_the_importers_of_tables_name_the_hidden_rows_that_they_read(tmp_path: Path) -> None:
     read = list[bytes]()
 
-    notes = read_parts(with_hidden_rows(tmp_path, 2, 5), lambda part: read.append(part.read(1000)))
+    notes = read_file_or_sheets(with_hidden_rows(tmp_path, 2, 5), lambda part: read.append(part.read(1000)))
 
     assert notes == ["list.xlsx: the sheet 'Sheet1' hides 2 rows (rows 2, 5); hidden rows were read too"]
     assert b"7102" in read[0]

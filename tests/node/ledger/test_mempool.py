@@ -97,7 +97,7 @@ def test_what_is_taken_for_a_block_takes_turns_between_payers() -> None:
     for transaction in [*flood, waiting(200, "south"), waiting(201, "south")]:
         pool.add(transaction)
 
-    chosen = pool.fair(4)
+    chosen = pool.in_fair_order(4)
 
     assert [transaction.body.payer for transaction in chosen] == ["north", "south", "north", "south"]
     assert chosen[0] is flood[0]
@@ -110,7 +110,7 @@ def test_a_revocation_comes_before_all_that_is_not_urgent() -> None:
     revocation = waiting(99, urgent=True)
     pool.add(revocation)
 
-    chosen = pool.fair(3)
+    chosen = pool.in_fair_order(3)
 
     assert chosen[0] is revocation
     assert len(chosen) == 3
@@ -150,6 +150,6 @@ def test_an_emergency_passes_the_backlog_of_its_own_hospital_and_takes_no_turn_f
         pool.add(waiting(3))
 
     assert pool.add(emergency)
-    assert pool.fair(3) == [emergency, other, backlog]
+    assert pool.in_fair_order(3) == [emergency, other, backlog]
     pool.remove([emergency.id])
-    assert pool.fair(2) == [backlog, other]
+    assert pool.in_fair_order(2) == [backlog, other]

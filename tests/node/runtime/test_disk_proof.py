@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from node.runtime import disk_proof
-from node.runtime.disk_proof import DiskProof
+from node.runtime.disk_proof import DiskHeartbeat
 from node.servers.api.app import create_health_app
 from tests.support.patience import PATIENCE_S
 
@@ -23,7 +23,7 @@ def failing(number):
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.EROFS])
 async def test_a_disk_that_refuses_the_write_ends_the_node(tmp_path, monkeypatch, number):
-    proof = DiskProof(tmp_path)
+    proof = DiskHeartbeat(tmp_path)
     await proof.prove()
     monkeypatch.setattr(os, "fdatasync", failing(number))
 
@@ -33,7 +33,7 @@ async def test_a_disk_that_refuses_the_write_ends_the_node(tmp_path, monkeypatch
 
 async def test_a_full_disk_is_still_there(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fdatasync", failing(errno.ENOSPC))
-    proof = DiskProof(tmp_path)
+    proof = DiskHeartbeat(tmp_path)
 
     await proof.prove()
 
@@ -41,7 +41,7 @@ async def test_a_full_disk_is_still_there(tmp_path, monkeypatch):
 
 
 async def test_the_node_is_not_live_while_its_disk_hangs(tmp_path, monkeypatch):
-    answering, proof = Event(), DiskProof(tmp_path)
+    answering, proof = Event(), DiskHeartbeat(tmp_path)
     monkeypatch.setattr(os, "fdatasync", lambda _file: answering.wait(PATIENCE_S))
     monkeypatch.setattr(disk_proof, "SILENT_S", 0)
     app = create_health_app(list, None, lambda: not proof.problem)

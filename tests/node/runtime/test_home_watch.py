@@ -19,34 +19,34 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import create_key_file, new_secrets
 from node.config import Config
 from node.home import Home
-from node.hospital.access_log.databases import month_of
+from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.entries import Line
-from node.hospital.access_log.login_journal import Proof, Signature, sealed_line
-from node.hospital.backup.sets import write_note
+from node.hospital.access_log.login_journal import Proof, StaffSigningEntry, encrypt_journal_entry
+from node.hospital.backup.sets import write_backup_status
 from node.hospital.ehr import smart
-from node.hospital.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
+from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.search_log import SearchNote, SearchNotes
+from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.errors import VaultError
-from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, Inventory, kind_of_file
+from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, FileInventory, kind_of_file
 from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime import home_watch
-from node.runtime.home_watch import HomeWatch
+from node.runtime.home_watch import HomeIntegrityWatch
 from node.runtime.ledger import OpenLedger, open_ledger
 from node.runtime.status import NodeStatus
-from node.runtime.wiring import Parts, wall_ms
+from node.runtime.wiring import NodeComponents, wall_ms
 from storage.sqlite import FileDamagedError
 from tests.support.live_node import sealing_secret
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import of_member, service
 from tests.support.source_tree import ROOT
-from tests.support.stored import damage_row, flip
+from tests.support.store_damage import damage_row, flip
 from tests.support.vectors import vector_bytes
 from tests.support.wired_nodes import make_genesis
 
 GENESIS = make_genesis()
 CONFIG = Config(name="north", listen=("/ip4/127.0.0.1/tcp/0",))
-MONTH = f"own_log/{month_of(wall_ms())}"
+MONTH = f"own_log/{month_file_name(wall_ms())}"
 STORE, ROW_KEYS = "vault/store/store.db", "datakeys/caretrace.keys"
 WRITTEN_ONCE = [
     *("genesis.json", "keys/node.key", "keys/retired-0123.key", "keys/source.pem", "keys/source-es384.pem"),
@@ -69,11 +69,11 @@ OTHERS = {
 
 
 @contextmanager
-def parts_of(folder: Path) -> Iterator[Parts]:
+def parts_of(folder: Path) -> Iterator[NodeComponents]:
     keys = {"node": of_member("north", "node").seed, "service": service("north").seed}
     keys["encryption"] = sealing_secret(of_member("north", "encryption"))
     with closing(open_ledger(folder / "data", GENESIS)) as ledger:
-        parts = Parts(Home(folder), CONFIG, GENESIS, keys, OpenLedger(ledger, None))
+        parts = NodeComponents(Home(folder), CONFIG, GENESIS, keys, OpenLedger(ledger, None))
         with closing(parts.trade), closing(parts.capture), closing(parts.own_log), closing(parts.store):
             yield parts
 
@@ -86,7 +86,7 @@ def set_up(home: Home) -> None:
     create_key_file(home.key_file, "node", new_secrets("node"), None)
     create_key_file(home.path / "keys" / "retired-0123.key", "retired", new_secrets("retired"), None)
     with patch.object(smart, "KEY_BITS", 1024), catch_warnings(action="ignore"):  # A real one is slow to check.
-        smart.create_keys(home.source_key_file)
+        smart.create_keys(home.ehr_key_file)
     (home.path / WRITTEN_ONCE[-1]).write_text("sealed keys")
 
 
@@ -94,26 +94,26 @@ def use(folder: Path, number: int) -> None:
     """Store something in each kind of file."""
     home, patient = Home(folder), bytes([number]) * 32
     with parts_of(folder) as parts:
-        parts.data_keys.keep_known(patient, b"a name")
+        parts.data_keys.put_value(patient, b"a name")
         parts.trade.book.new_key()
         KeyBoxStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
         mailbox = Mailbox(id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0)
-        code = Note(patient, mailbox, "code", 0, patient)
+        code = QueuedNotification(patient, mailbox, "code", 0, patient)
         mail = MailStore(home.mail_file, parts.custodian, parts.store)
-        mail.keep(patient, Subscriber(pending=mailbox), [code], Progress(0), 0)
+        mail.keep(patient, Subscriber(pending=mailbox), [code], BlockScanProgress(0), 0)
         with closing(sqlite3.connect(folder / "trade" / "events.db")) as events, events:
             events.execute("INSERT INTO events (id, context, content) VALUES (?, '[]', '{}')", (number,))
         TombstoneFile(folder).add("north", [patient])
         line = Line(time_ms=wall_ms(), who="ben", name="", act="read", what="", purpose="", outcome="", source="kis")
         parts.own_log.add([("kis|1", line)], wall_ms())
         parts.own_log.confirm(parts.own_log.prepare(number, wall_ms()).number, b"receipt")
-        SearchNotes(home.logins_folder, parts.custodian).add(SearchNote(time_ms=0, who="ben", member="north"))
-    signature = Signature(time_s=1, office="desk", sub="ben", name="", login="ab", method="", transaction="")
+        PatientSearchLog(home.logins_folder, parts.custodian).add(SearchLogEntry(time_ms=0, who="ben", member="north"))
+    signature = StaffSigningEntry(time_s=1, office="desk", sub="ben", name="", login="ab", method="", transaction="")
     for name, entry in ((LINES[0], Proof(login="ab", key="cd", said="{}")), (LINES[2], signature)):
         with (folder / name).open("ab") as journal:
-            journal.write(sealed_line(msgspec.json.encode(entry), parts.custodian.encryption_key) + b"\n")
+            journal.write(encrypt_journal_entry(msgspec.json.encode(entry), parts.custodian.encryption_key) + b"\n")
     (home.staff_folder / "east").write_text(f"list {number}")
-    Inventory(home, CONFIG).update(month_of(wall_ms()))
+    FileInventory(home, CONFIG).update(month_file_name(wall_ms()))
 
 
 @pytest.fixture(scope="module")
@@ -137,9 +137,9 @@ def home(homes: Path, tmp_path: Path) -> Path:
 
 
 @asynccontextmanager
-async def watched(folder: Path) -> AsyncIterator[tuple[Parts, HomeWatch]]:
+async def watched(folder: Path) -> AsyncIterator[tuple[NodeComponents, HomeIntegrityWatch]]:
     with parts_of(folder) as parts:
-        watch = HomeWatch(parts, Home(folder))
+        watch = HomeIntegrityWatch(parts, Home(folder))
         await watch.read_all()
         yield parts, watch
 
@@ -152,7 +152,7 @@ async def complaints(folder: Path) -> str:
             if not watch.losses:
                 boxes = KeyBoxStore(Home(folder).key_boxes_file, parts.store)
                 for patient in (bytes(32), b"\x01" * 32):
-                    assert (parts.data_keys.find_known(patient), boxes.find(patient)) == (b"a name", b"boxes")
+                    assert (parts.data_keys.get_value(patient), boxes.find(patient)) == (b"a name", b"boxes")
             return "\n".join(f"{each.what}: {each.do}" for each in watch.losses)
     except (FileDamagedError, VaultError) as error:
         return str(error)
@@ -254,14 +254,14 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
 
 async def test_notes_that_shrink_when_a_patient_is_forgotten_are_no_loss(home: Path) -> None:
     with parts_of(home) as parts:
-        notes = SearchNotes(Home(home).logins_folder, parts.custodian)
-        notes.rewrite(home / LINES[1], lambda _: SearchNote(time_ms=0, who="", member=""))
+        notes = PatientSearchLog(Home(home).logins_folder, parts.custodian)
+        notes.rewrite(home / LINES[1], lambda _: SearchLogEntry(time_ms=0, who="", member=""))
 
     assert await complaints(home) == ""
 
 
 async def test_a_month_that_has_expired_is_not_missed(home: Path) -> None:
-    inventory, old = Inventory(Home(home), CONFIG), shutil.copyfile(home / MONTH, home / "own_log" / "2001-01.db")
+    inventory, old = FileInventory(Home(home), CONFIG), shutil.copyfile(home / MONTH, home / "own_log" / "2001-01.db")
     inventory.update("2001-02")
     old.unlink()
 
@@ -283,8 +283,8 @@ async def test_a_damaged_row_is_named_until_it_is_mended(home: Path, homes: Path
     async with watched(home) as (parts, watch):
         (loss,) = watch.losses
         with closing(sqlite3.connect(homes / "older" / STORE)) as copy:
-            parts.store.mend(copy.execute("SELECT slot, sealed FROM items"))
-        await watch.look()
+            parts.store.restore_rows(copy.execute("SELECT slot, sealed FROM items"))
+        await watch.quick_check()
 
     assert ("vault verify --backup" in loss.do, watch.losses) == (True, [])
 
@@ -293,10 +293,10 @@ async def test_the_damage_that_a_backup_has_met_is_a_duty_without_the_daily_chec
     with parts_of(home) as parts:
         status = NodeStatus(parts, Home(home))
         change(home / "mail.db")
-        write_note(Home(home), wall_ms(), "record.damaged")
-        await status.duty_watch.read_notes()
+        write_backup_status(Home(home), wall_ms(), "record.damaged")
+        await status.duty_watch.read_backup_status()
 
-        assert [each.kind for each in status.duties() if "--file mail.db" in each.do] == ["files_damaged"]
+        assert [each.kind for each in status.alerts() if "--file mail.db" in each.do] == ["files_damaged"]
 
 
 async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_loss(home: Path) -> None:
@@ -304,20 +304,20 @@ async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_los
     with parts_of(home) as parts:
         parts.sampling.closed_in_doubt, parts.label_keys.outdated_rules = [with_lost_record], {with_lost_key}
 
-        named = [(each.kind, each.what.split()[-1]) for each in NodeStatus(parts, Home(home)).duties()]
+        named = [(each.kind, each.what.split()[-1]) for each in NodeStatus(parts, Home(home)).alerts()]
 
     assert named == [("closed_in_doubt", encode_did(each)) for each in (with_lost_record, with_lost_key)]
 
 
 async def test_a_running_node_moves_a_new_row_out_of_the_write_ahead_log(home: Path) -> None:
     with parts_of(home) as parts, closing(sqlite3.connect(home / STORE)) as reader:
-        parts.data_keys.keep_known(b"later", b"a name")
+        parts.data_keys.put_value(b"later", b"a name")
         (row,) = reader.execute("SELECT sealed FROM items ORDER BY slot DESC LIMIT 1").fetchone()
         assert row not in (home / STORE).read_bytes()
 
         with trio.fail_after(PATIENCE_S):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(HomeWatch(parts, Home(home)).run)
+                nursery.start_soon(HomeIntegrityWatch(parts, Home(home)).run)
                 while row not in (home / STORE).read_bytes():  # noqa: ASYNC110
                     await trio.sleep(0.05)
                 nursery.cancel_scope.cancel()
@@ -332,6 +332,6 @@ async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch
 
     with parts_of(home) as parts:
         status = NodeStatus(parts, Home(home))
-        await status.duty_watch.home_watch.look()
+        await status.duty_watch.home_watch.quick_check()
 
-        assert [(each.kind, "is full" in each.what) for each in status.duties()] == [("files_damaged", True)]
+        assert [(each.kind, "is full" in each.what) for each in status.alerts()] == [("files_damaged", True)]

@@ -9,9 +9,9 @@ FIRST, LATER = ((Peer("east", bytes([number]) * 32, ("/dns4/east.example/tcp/400
 
 
 def test_the_note_counts_until_a_new_ledger_has_reached_it_and_old_blocks_do_not_replace_it(tmp_path: Path) -> None:
-    KnownMembers(tmp_path / "members.json", None).note(90, LATER)
+    KnownMembers(tmp_path / "members.json", None).save(90, LATER)
 
-    KnownMembers(tmp_path / "members.json", None).note(10, FIRST)
+    KnownMembers(tmp_path / "members.json", None).save(10, FIRST)
 
     restored = KnownMembers(tmp_path / "members.json", None)
     assert [restored.newer_than(height) for height in (0, 89, 90)] == [LATER, LATER, None]
@@ -22,6 +22,6 @@ def test_a_damaged_note_is_written_again_and_a_failed_write_ends_nothing(tmp_pat
     for file in (tmp_path / "gone" / "members.json", tmp_path / "members.json"):
         known = KnownMembers(file, None)
         assert known.newer_than(0) is None
-        known.note(5, FIRST)
+        known.save(5, FIRST)
 
     assert KnownMembers(tmp_path / "members.json", None).newer_than(0) == FIRST

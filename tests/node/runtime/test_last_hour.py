@@ -13,21 +13,21 @@ from node.runtime.last_hour import (
     EVENTS_MAX,
     HOUR_MS,
     STARTING_MS,
-    TIMED_CALLS_MAX,
-    Observation,
-    Recorder,
-    Sampler,
-    lag_of,
+    TIMED_TRANSACTIONS_MAX,
+    LastHourRecorder,
+    NetworkObservation,
+    NetworkSampler,
+    max_block_lag,
 )
 
 START_MS = 1_800_000_000_000
-WELL = Observation(connected={"east": True, "west": True}, has_quorum=True, leader="east", view=(0, 0), lag=0)
+WELL = NetworkObservation(connected={"east": True, "west": True}, has_quorum=True, leader="east", view=(0, 0), lag=0)
 
 
 class Node:
     def __init__(self) -> None:
         self.now_ms = START_MS
-        self.recorder = Recorder(lambda: self.now_ms)
+        self.recorder = LastHourRecorder(lambda: self.now_ms)
 
     def sees(self, after_ms: int = 1000, **changes: object) -> None:
         self.now_ms += after_ms
@@ -82,7 +82,9 @@ async def test_the_node_looks_each_second_and_first_after_the_other_tasks_have_s
     looks = []
     node, context = Node(), SimpleNamespace(wall_ms=lambda: START_MS)
     with trio.move_on_after(3.5):
-        await Sampler(context, node.recorder, lambda: looks.append(trio.current_time()) or replace(WELL, lag=2)).run()
+        await NetworkSampler(
+            context, node.recorder, lambda: looks.append(trio.current_time()) or replace(WELL, lag=2)
+        ).run()
 
     assert (looks, node.figures("lag")) == ([1, 2, 3], [2])
 
@@ -102,8 +104,8 @@ async def test_the_slowest_call_of_this_node_sets_the_time_to_commit(autojump_cl
 
 
 def test_the_lag_is_that_of_the_slowest_but_an_observer_knows_only_its_own() -> None:
-    assert [lag_of(80, 0, reported, is_observer=False) for reported in ([], [79, 10**9], [69, 80])] == [0, 0, 10]
-    assert lag_of(80, 3, [69], is_observer=True) == 3
+    assert [max_block_lag(80, 0, reported, is_observer=False) for reported in ([], [79, 10**9], [69, 80])] == [0, 0, 10]
+    assert max_block_lag(80, 3, [69], is_observer=True) == 3
 
 
 def test_votes_are_listed_with_their_block() -> None:
@@ -122,6 +124,10 @@ async def test_memory_stays_bounded_and_nothing_is_older_than_an_hour() -> None:
         node.recorder.on_accepted(b"never committed %d" % number)
     kept = vars(node.recorder)
 
-    assert [len(kept[name]) for name in ("_samples", "_events", "_accepted_s")] == [361, EVENTS_MAX, TIMED_CALLS_MAX]
+    assert [len(kept[name]) for name in ("_samples", "_events", "_accepted_s")] == [
+        361,
+        EVENTS_MAX,
+        TIMED_TRANSACTIONS_MAX,
+    ]
     node.now_ms += HOUR_MS + 1
     assert (node.figures("calls"), node.events()) == ([], [])

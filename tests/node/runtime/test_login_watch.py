@@ -11,15 +11,15 @@ import trio
 import trio.testing
 
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import Config, GatewaySettings, SourceSettings
+from node.config import Config, EhrSettings, GatewaySettings
 from node.home import Home
 from node.hospital.sso.schemas import GatewayReport
 from node.runtime import login_watch
 from node.runtime.login_watch import GATEWAY_SILENT_S, LoginWatch
 from testnet.openid_provider import OpenIdProvider
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
-from tests.support.tls_front import make_certificate, tls_front
+from tests.support.tls_proxy import make_certificate, tls_front
 
 DAY_S, URL = 86_400, "http://localhost:8120"
 
@@ -65,7 +65,7 @@ async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there
         at_start = watch.is_gateway_silent
         await trio.sleep(GATEWAY_SILENT_S + 1)
         warnings = list(watch.warnings(0))
-        watch.note_report(GatewayReport({}))
+        watch.record_report(GatewayReport({}))
 
         assert (at_start, watch.is_gateway_silent, without.is_gateway_silent) == (False, False, False)
         assert ["no gateway" in each for each in warnings] == [True]
@@ -76,11 +76,11 @@ async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(
 ) -> None:
     ending, renewed = GatewayReport({"atna.pem": 13 * DAY_S}), GatewayReport({"atna.pem": 15 * DAY_S})
     async with watching(tmp_path, gateway=GatewaySettings(url=URL)) as watch:
-        watch.note_report(ending)
-        watch.note_report(renewed)
+        watch.record_report(ending)
+        watch.record_report(renewed)
         before = list(watch.warnings(0))
         await trio.sleep(GATEWAY_SILENT_S + 1)
-        watch.note_report(renewed)
+        watch.record_report(renewed)
 
         assert ["atna.pem expires at 1970-01-14" in each for each in before] == [True]
         assert list(watch.warnings(0)) == []
@@ -109,7 +109,7 @@ async def test_certificates_are_read_from_files_and_servers_and_a_missing_one_is
 
 async def test_the_authority_of_the_ehr_is_watched_too(tmp_path: Path) -> None:
     make_certificate(tmp_path, "localhost")
-    async with watching(tmp_path, source=SourceSettings(ca="front.pem")) as watch:
+    async with watching(tmp_path, source=EhrSettings(ca="front.pem")) as watch:
         await soon(lambda: "source.ca" in watch.certificate_ends_s())
 
         assert any("source.ca" in each for each in watch.warnings(time.time_ns() // 1_000_000))

@@ -19,17 +19,17 @@ from caretrace.protocol.versions import NEWEST
 from node.config import Config
 from node.home import Home
 from node.ledger.replication.chain import DivergedError
-from node.ledger.replication.peer_info import RivalRuns, Run
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.replication.peer_info import NodeRun, RivalRuns
+from node.ledger.views.rendering import format_time_ms
 from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log
 from node.runtime.status import NodeStatus
-from node.runtime.wiring import Parts, wall_ms
+from node.runtime.wiring import NodeComponents, wall_ms
 from storage.files import votes_file
 from storage.vote_log import VoteLogError
 from tests.support.full_disk import refusing_writes
 from tests.support.json_views import as_json
+from tests.support.libp2p_members import until
 from tests.support.live_node import sealing_secret
-from tests.support.members import until
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.vectors import vector_bytes
 from tests.support.wired_nodes import WiredNode, make_genesis, registration, running
@@ -52,7 +52,7 @@ async def node_status_of(
         vote_log = None
     keys = {"node": node.seed, "service": service(name).seed}
     keys["encryption"] = sealing_secret(of_member(name, "encryption"))
-    parts = Parts(home, config, genesis, keys, OpenLedger(ledger, vote_log), invite=invite)
+    parts = NodeComponents(home, config, genesis, keys, OpenLedger(ledger, vote_log), invite=invite)
     async with parts.network.run(), trio.open_nursery() as nursery:
         parts.start(nursery, partial(secrets.token_bytes, 16))
         await trio.testing.wait_all_tasks_blocked(0.01)
@@ -93,7 +93,7 @@ async def test_a_node_alone_says_that_it_waits_and_how_many_it_lacks(tmp_path: P
     ]
     assert status["quorum"] == {"have": 1, "need": 3}
     assert [peer["connected"] for peer in status["peers"]] == [False, False, False]
-    assert all(show_time_ms(before_ms) <= peer["unreachable_since"] for peer in status["peers"])
+    assert all(format_time_ms(before_ms) <= peer["unreachable_since"] for peer in status["peers"])
     assert status["height"] == 0
     assert status["chain_id"] == genesis.chain_id.hex()
     assert status["validators"] == ["east", "north", "south", "west"]
@@ -266,10 +266,10 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
 
 @pytest.mark.usefixtures("long_silence")
 async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness(tmp_path: Path) -> None:
-    report = encode(RivalRuns((Run(bytes(32), "10.0.4.7"),)))
+    report = encode(RivalRuns((NodeRun(bytes(32), "10.0.4.7"),)))
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
         await node_status._parts.twins._answer("east", report)
-        assert node_status.other_machine() == ""
+        assert node_status.duplicate_node_warning() == ""
         assert ["10.0.4.7" in warning for warning in node_status.warnings()] == [True]
 
         await node_status._parts.twins._answer("north", report)

@@ -6,7 +6,7 @@ import pytest
 
 from node.hospital.vault.errors import DiskMissingError, RowDamagedError, VaultFullError
 from node.ledger.network.peers import RequestRefusedError
-from node.runtime.supervision import despite_vault_faults
+from node.runtime.supervision import refuse_on_vault_error
 
 
 @pytest.mark.parametrize(
@@ -14,7 +14,7 @@ from node.runtime.supervision import despite_vault_faults
 )
 async def test_the_member_is_refused_and_only_the_log_names_the_place(fault, caplog):
     with pytest.raises(RequestRefusedError) as refusal:
-        await despite_vault_faults(AsyncMock(side_effect=fault))("south", b"")
+        await refuse_on_vault_error(AsyncMock(side_effect=fault))("south", b"")
 
     assert "/srv" not in str(refusal.value)
     assert "a request of south is refused: /srv" in caplog.text
@@ -22,4 +22,4 @@ async def test_the_member_is_refused_and_only_the_log_names_the_place(fault, cap
 
 async def test_an_internal_error_is_not_hidden():
     with pytest.raises(KeyError):
-        await despite_vault_faults(AsyncMock(side_effect=KeyError))("south", b"")
+        await refuse_on_vault_error(AsyncMock(side_effect=KeyError))("south", b"")

@@ -8,9 +8,9 @@ import trio
 
 from caretrace.protocol.members import Upgrade
 from node.runtime.ledger import open_ledger
-from node.runtime.process import check_state, prepare_split
+from node.runtime.process import check_state, precompute_split_state_tree
 from storage.database import STATE, Database, DatabaseCorruptError
-from tests.support.council import Council
+from tests.support.governance_ledger import Council
 from tests.support.small_ledger import make_genesis
 
 GENESIS = make_genesis()
@@ -48,7 +48,7 @@ async def test_a_node_prepares_version_3_once_it_is_accepted_and_stops_when_it_h
 
     with closing(council.ledger):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(prepare_split, state)
+            nursery.start_soon(precompute_split_state_tree, state)
             council.decide(upgrade.proposed_by("north"), "north", "south", "east")
             while not caplog.records:
                 await trio.lowlevel.checkpoint()

@@ -10,10 +10,10 @@ from pathlib import Path
 import plyvel
 import pytest
 
-from cli.running import last_ending
+from cli.running import last_node_failure
 from node.home import Home
-from node.runtime.ledger import noting_read_errors
-from storage.database import DiskFailedError, DiskFullError, translate
+from node.runtime.ledger import recording_read_errors
+from storage.database import DiskFailedError, DiskFullError, translate_leveldb_error
 
 READS_A_TABLE_THAT_IS_GONE = """
 import os, sys
@@ -48,7 +48,7 @@ def test_a_node_that_the_kernel_ends_for_an_unreadable_page_names_its_disk(home:
     done = subprocess.run([sys.executable, "-c", READS_A_TABLE_THAT_IS_GONE, home.path], check=False)
 
     assert done.returncode == -signal.SIGBUS
-    ending = last_ending(home)
+    ending = last_node_failure(home)
     assert ending is not None
     assert (ending.code, str(home.path / "data") in ending.message) == ("disk.failed", True)
 
@@ -60,21 +60,23 @@ def test_the_next_start_names_the_file_until_it_is_readable_again(home: Home) ->
     table.symlink_to("/proc/self/mem")  # Its first page is nobody's: reading it is an input/output error.
 
     for _ in range(2):
-        with pytest.raises(OSError, match=r"000005\.ldb") as caught, noting_read_errors(home, home.path / "data"):
+        with pytest.raises(OSError, match=r"000005\.ldb") as caught, recording_read_errors(home, home.path / "data"):
             pass
         assert caught.value.errno == errno.EIO
     table.unlink()
-    with noting_read_errors(home, home.path / "data"):
+    with recording_read_errors(home, home.path / "data"):
         pass
 
-    assert last_ending(home) is None
+    assert last_node_failure(home) is None
 
 
 @pytest.mark.parametrize(
     ("number", "kind"), [(errno.EIO, DiskFailedError), (errno.EROFS, DiskFailedError), (errno.ENOSPC, DiskFullError)]
 )
 def test_a_failed_sync_of_the_ledger_names_the_file_and_is_the_disks_fault(number: int, kind: type) -> None:
-    error = translate(plyvel.IOError(f"IO error: /data/ledger/000007.log: {os.strerror(number)}".encode()), "state")
+    error = translate_leveldb_error(
+        plyvel.IOError(f"IO error: /data/ledger/000007.log: {os.strerror(number)}".encode()), "state"
+    )
 
     assert type(error) is kind
     assert "/data/ledger/000007.log" in str(error)

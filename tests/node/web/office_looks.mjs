@@ -1,4 +1,4 @@
-// The page "Activity" with a look of the desk. tests/node/servers/gateway/test_looks_of_offices.py gives the node's list.
+// The page "Activity" with a look of the desk. tests/node/servers/gateway/test_staff_access_events.py gives the node's list.
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { drawn } from './document.mjs';

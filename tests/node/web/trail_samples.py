@@ -12,11 +12,11 @@ from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
-from node.ledger.views.rendering import show_id
-from storage.ledger import TrailPages
+from node.ledger.views.rendering import format_id
+from storage.ledger import TrailProofBuilder
+from tests.support.break_glass_ledger import Glass
 from tests.support.chain import NAMES
-from tests.support.council import Council, organisation
-from tests.support.glass import Glass
+from tests.support.governance_ledger import Council, organisation
 from tests.support.json_views import Accesses, audit, list_cases
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -28,7 +28,7 @@ WORDS = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
 
 def proof_of(story: Story) -> dict[str, Any]:
     """Return the genesis file and the pages of pia's proof, by the value of ``before`` that asks for them."""
-    pages = TrailPages(story.ledger, story.pia.key)
+    pages = TrailProofBuilder(story.ledger, story.pia.key)
     page = pages.newest(FIRST_PAGE)
     found = {"": encode(page).hex()}
     while (before := page.next) is not None:
@@ -47,7 +47,7 @@ def answers_of(story: Story) -> dict[str, Any]:
     for line in audit(ledger, pia, header.height):
         lines.add(line, ("list-records", "hold-record"))
     cases = [case | {"actor": case["practitioner"]} for case in list_cases(ledger.state, pia, header.time_ms)["cases"]]
-    people = {"patient": show_id("patient", pia), "ben": show_id("patient", story.ben.key)}
+    people = {"patient": format_id("patient", pia), "ben": format_id("patient", story.ben.key)}
     status = {"time_ms": header.time_ms, "protocol": {"version": header.version}}
     return proof_of(story) | people | {"accesses": lines.lines, "cases": cases, "status": status}
 

@@ -17,7 +17,7 @@ from caretrace.protocol.consent import Grant, Provision, Revoke
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import Transaction, derived_id
-from node.runtime.replica import Replica
+from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.costs import Hardware, draw_hardware
 from tests.simulation.whole.many_members import ManyMembers
 from tests.simulation.whole.wires import Weather
@@ -103,7 +103,7 @@ class Burst:
                 await trio.sleep(0.02)
 
 
-def _is_busy(replica: Replica, batch: Sequence[Transaction]) -> bool:
+def _is_busy(replica: ReplicaComponents, batch: Sequence[Transaction]) -> bool:
     return replica.intake.refusal_of_bulk([call.envelope for call in batch]) is not None
 
 

@@ -10,7 +10,7 @@ from consensus.pbft.state import MESSAGE, RECORD, ViewChange, epoch_of
 from consensus.votes import Proposal, Vote, VoteRecord, proposal_vote
 from node.ledger.replication.chain import NewBlock
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.runtime.replica import Replica
+from node.runtime.replica import ReplicaComponents
 from tests.simulation.ledger_checks import ViolationError
 from tests.simulation.whole.world import World
 
@@ -45,7 +45,7 @@ class Checks:
 
     # ------------------------------------------------------------------------------------------------------- starts
 
-    def on_boot(self, name: str, replica: Replica) -> None:
+    def on_boot(self, name: str, replica: ReplicaComponents) -> None:
         """What a node told of is still there after any crash, unless its disk was damaged."""
         height = replica.chain.head.height
         self.world.note(name, f"starts at {height}{'' if replica.opened.vote_log else ', without its vote log'}")
@@ -124,7 +124,7 @@ class Checks:
         before = self.places.setdefault(tx_id, place)
         self.demand(before == place, f"{name} commits a transaction at {place} that stands at {before}")
 
-    def _check_head(self, name: str, replica: Replica) -> None:
+    def _check_head(self, name: str, replica: ReplicaComponents) -> None:
         head = replica.chain.head
         if head.height:
             # It may have died between writing its block and telling of it; opening has checked the certificate.
@@ -134,7 +134,7 @@ class Checks:
                 for index, envelope in enumerate(replica.chain.ledger.block(head.height).envelopes):
                     self._place(name, decode_transaction(envelope).id, (head.height, index))
 
-    def check_pool(self, name: str, replica: Replica, transactions_max: int) -> None:
+    def check_pool(self, name: str, replica: ReplicaComponents, transactions_max: int) -> None:
         """The pool keeps its bound, and counts its bytes right; what is committed has left it."""
         pool = replica.mempool
         waiting = pool.oldest(10 * transactions_max)
@@ -146,7 +146,7 @@ class Checks:
 
     # ---------------------------------------------------------------------------------------------------------- end
 
-    def check_whole_ledger(self, name: str, replica: Replica) -> None:
+    def check_whole_ledger(self, name: str, replica: ReplicaComponents) -> None:
         """What one node holds, from its lowest block on, is what was agreed, and every transaction is where it was."""
         ledger = replica.chain.ledger
         self._check_head(name, replica)

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import trio
 
 from caretrace.protocol.transaction import Transaction
-from node.ledger.execution.includable import Rejection
-from node.runtime.replica import Replica
+from node.ledger.execution.includable import TransactionRejection
+from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.chain_checks import Checks
 from tests.simulation.whole.member import Member, NodeGoneError
 from tests.simulation.whole.world import World
@@ -52,13 +52,13 @@ class Client:
     async def _hand_in(self, member: Member, batch: list[Transaction]) -> None:
         envelopes = [transaction.envelope for transaction in batch]
         answers = await member.ask(lambda replica: replica.intake.submit(envelopes))
-        codes = sorted(answer.code for answer in answers if isinstance(answer, Rejection))
+        codes = sorted(answer.code for answer in answers if isinstance(answer, TransactionRejection))
         self._world.note(member.name, f"is handed {len(batch)}{' and refuses ' if codes else ''}{' '.join(codes)}")
         # Full is a pool for now only; and what is committed already is found by looking.
         self._checks.demand({*codes} <= {"mempool.full", "tx.replayed"}, f"{member.name} refuses good calls: {codes}")
         self._world.seen["pools full"] += "mempool.full" in codes
 
 
-async def _committed(replica: Replica, ids: Sequence[bytes]) -> list[bytes]:
+async def _committed(replica: ReplicaComponents, ids: Sequence[bytes]) -> list[bytes]:
     await trio.lowlevel.checkpoint()
     return [tx_id for tx_id in ids if replica.chain.ledger.contains(tx_id)]

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import trio
 
-from node.runtime.replica import Replica
+from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.world import speaker
 
 # Of the size that docs/scaling.md measures. They stay fixed, so that each seed keeps its schedule.
@@ -60,7 +60,7 @@ class Costs:
         self._downlink_s[name] = max(now_s, self._downlink_s[name]) + 8 * size_bytes / self.hardware[name].downlink
         return max(self._downlink_s[name], self._core_s[name])
 
-    def charge(self, name: str, replica: Replica) -> None:
+    def charge(self, name: str, replica: ReplicaComponents) -> None:
         """Let a replica pay for checking, executing and storing transactions."""
 
         def charged(work: Callable[..., Any], cost_s: Callable[..., float]) -> Callable[..., Any]:

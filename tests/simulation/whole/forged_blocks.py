@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import decode_certified_block
 from caretrace.protocol.codec import encode
-from node.ledger.replication.wire import BLOCKS_ANSWER, BLOCKS_SERVICE, NEXT_BLOCKS_SERVICE
+from node.ledger.replication.wire import BLOCKS_RESPONSE, BLOCKS_SERVICE, NEXT_BLOCKS_SERVICE
 from tests.simulation.whole.world import World
 
 
@@ -12,7 +12,7 @@ def forge_blocks(world: World, liar: str, sender: str, service: str, answer: byt
     """Change the first block that the liar gives, and say that it is certified as well."""
     if sender != liar or service not in (BLOCKS_SERVICE, NEXT_BLOCKS_SERVICE):
         return answer
-    decoded = BLOCKS_ANSWER.decode(answer)
+    decoded = BLOCKS_RESPONSE.decode(answer)
     if not decoded.blocks:
         return answer
     block = decode_certified_block(decoded.blocks[0])

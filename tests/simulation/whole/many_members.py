@@ -17,7 +17,7 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
 from node.ledger.replication.chain import NewBlock
 from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE
-from node.runtime.replica import Replica
+from node.runtime.replica import ReplicaComponents
 from tests.simulation.whole.chain_checks import Checks
 from tests.simulation.whole.disks import laid_under
 from tests.simulation.whole.member import Member
@@ -96,7 +96,7 @@ class ManyMembers:
             nursery.cancel_scope.cancel()
         return result
 
-    def _on_boot(self, name: str, replica: Replica, port: Port) -> None:
+    def _on_boot(self, name: str, replica: ReplicaComponents, port: Port) -> None:
         replica.chain.listen(partial(self._on_commit, name))
         if name in self._old:
             del port._services[NEXT_BLOCKS_SERVICE], port._services[NEXT_HEIGHT_SERVICE]
@@ -107,7 +107,7 @@ class ManyMembers:
             self.committed_s.setdefault(transaction.id, {})[name] = trio.current_time()
             self.proposers[transaction.id] = committed.header.proposer
 
-    def replica(self, name: str) -> Replica:
+    def replica(self, name: str) -> ReplicaComponents:
         replica = self.members[name].replica
         assert replica is not None, f"{name} is down"
         return replica

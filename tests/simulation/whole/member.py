@@ -11,11 +11,11 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import encode_body, encode_envelope, sign_body
 from caretrace.protocol.versions import NEWEST
 from node.ledger.mempool import Mempool
-from node.ledger.replication.peer_info import Program
-from node.runtime.ledger import opened, put_aside
-from node.runtime.replica import Identity, Replica
+from node.ledger.replication.peer_info import ReleaseInfo
+from node.runtime.ledger import open_ledger_and_vote_log, quarantine_damaged_ledger
+from node.runtime.replica import ReplicaComponents, ReplicaIdentity
 from storage.database import DatabaseCorruptError, DatabaseError, DatabaseLostError
-from storage.files import arriving_folder, votes_file
+from storage.files import incoming_snapshot_folder, votes_file
 from storage.vote_log import VoteLogError
 from tests.simulation.whole.chain_checks import Checks
 from tests.simulation.whole.machine import Machine, PowerLossError
@@ -48,9 +48,9 @@ class Member:
         self.key = of_member(name, "node")
         self.clock_ms = 0
         self.mempool_max, self.blocks_behind_max = MEMPOOL_MAX, BLOCKS_BEHIND_MAX
-        self.on_boot: Callable[[Replica, Port], None] = lambda *_: None
+        self.on_boot: Callable[[ReplicaComponents, Port], None] = lambda *_: None
         """May change a replica before it starts."""
-        self.replica: Replica | None = None
+        self.replica: ReplicaComponents | None = None
         self.lives = 0
         self._may_run = trio.Event()
         self._scope = trio.CancelScope()
@@ -116,7 +116,7 @@ class Member:
                 self.world.note(self.name, f"puts its ledger aside: {damage.code}")
                 self.world.seen["ledgers put aside"] += 1
                 self.checks.on_ruin(self.name)
-                put_aside(self.machine.folder, damage, self.votes.name)
+                quarantine_damaged_ledger(self.machine.folder, damage, self.votes.name)
         except* PowerLossError:
             pass
         except* (DatabaseError, OSError, VoteLogError):
@@ -131,10 +131,10 @@ class Member:
                 self.start()
 
     async def _run_replica(self) -> DatabaseError | None:
-        with opened(self.machine.folder, self.genesis, self.key.key) as disk:
+        with open_ledger_and_vote_log(self.machine.folder, self.genesis, self.key.key) as disk:
             port = Port(self.name, self.wires, self.machine, self._on_send)
-            replica = Replica(
-                Identity(self.name, self.key.seed, self._sign, self.wall_ms, Program("simulated", NEWEST)),
+            replica = ReplicaComponents(
+                ReplicaIdentity(self.name, self.key.seed, self._sign, self.wall_ms, ReleaseInfo("simulated", NEWEST)),
                 self.genesis,
                 disk,
                 port,
@@ -153,7 +153,7 @@ class Member:
                 await replica.restart.requested.wait()
                 self.world.note(self.name, "begins again")
                 self.world.seen["begun again"] += 1
-                self.world.seen["states fetched"] += arriving_folder(self.ledger).exists()
+                self.world.seen["states fetched"] += incoming_snapshot_folder(self.ledger).exists()
                 nursery.cancel_scope.cancel()
             return replica.restart.damage
 
@@ -165,7 +165,7 @@ class Member:
         body = encode_body(self.genesis.chain_id, nonce, not_after_s, self.name, [key.key], method, arguments)
         return body, encode_envelope(body, [sign_body(body, key.seed)])
 
-    async def ask(self, work: Callable[[Replica], Awaitable[T]]) -> T:
+    async def ask(self, work: Callable[[ReplicaComponents], Awaitable[T]]) -> T:
         """Let the node do something for a client.
 
         Raises:

@@ -9,10 +9,10 @@ import pytest
 from consensus.engine import Effect, Persist
 from node.ledger.mempool import Mempool
 from node.ledger.replication import catch_up
-from node.ledger.replication.chain import Chain, NewBlock
-from node.ledger.replication.driver import Driver, StoredVotes
+from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.replication.driver import ConsensusDriver, StoredVotes
 from storage import accepted_log
-from storage.accepted_log import AcceptedLog
+from storage.accepted_log import PendingTransactionLog
 from storage.ledger import Ledger
 from tests.simulation.whole import disks
 
@@ -27,7 +27,7 @@ def _commit_without_sync(patch: pytest.MonkeyPatch) -> None:
 
 def _tell_before_commit(patch: pytest.MonkeyPatch) -> None:
     """Clients hear of a block before it is written."""
-    commit = Chain.commit
+    commit = Blockchain.commit
 
     def commit_later(chain: Any, header: Any, transactions: Any, execution: Any, certificate: Any) -> None:
         listeners, chain._listeners = chain._listeners, []
@@ -36,7 +36,7 @@ def _tell_before_commit(patch: pytest.MonkeyPatch) -> None:
         commit(chain, header, transactions, execution, certificate)
         chain._listeners = listeners
 
-    patch.setattr(Chain, "commit", commit_later)
+    patch.setattr(Blockchain, "commit", commit_later)
 
 
 def _promise_without_sync(patch: pytest.MonkeyPatch) -> None:
@@ -46,12 +46,12 @@ def _promise_without_sync(patch: pytest.MonkeyPatch) -> None:
 
 def _send_before_promise(patch: pytest.MonkeyPatch) -> None:
     """Effects are not carried out in order: what is to be kept comes last."""
-    carry_out = Driver._carry_out
+    carry_out = ConsensusDriver._carry_out
 
     def carry_out_late(driver: Any, effects: tuple[Effect, ...]) -> None:
         carry_out(driver, tuple(sorted(effects, key=lambda effect: isinstance(effect, Persist))))
 
-    patch.setattr(Driver, "_carry_out", carry_out_late)
+    patch.setattr(ConsensusDriver, "_carry_out", carry_out_late)
 
 
 def _truncate_too_early(patch: pytest.MonkeyPatch) -> None:
@@ -72,7 +72,7 @@ def _believe_certificates(patch: pytest.MonkeyPatch) -> None:
 
 def _keep_abandoned_execution(patch: pytest.MonkeyPatch) -> None:
     """What executing a block gave stays in the state, also if another block is committed."""
-    execute = Chain.execute
+    execute = Blockchain.execute
 
     def execute_for_good(chain: Any, header: Any, transactions: Any) -> Any:
         execution = execute(chain, header, transactions)
@@ -80,7 +80,7 @@ def _keep_abandoned_execution(patch: pytest.MonkeyPatch) -> None:
             chain.ledger.state._values.put_all(execution.writes)
         return execution
 
-    patch.setattr(Chain, "execute", execute_for_good)
+    patch.setattr(Blockchain, "execute", execute_for_good)
 
 
 def _keep_committed_waiting(patch: pytest.MonkeyPatch) -> None:
@@ -101,8 +101,8 @@ def _forget_seen_ids(patch: pytest.MonkeyPatch) -> None:
 
 def _accept_without_sync(patch: pytest.MonkeyPatch) -> None:
     """An urgent call is accepted while the disk could still forget it."""
-    add = AcceptedLog.add
-    patch.setattr(AcceptedLog, "add", lambda log, calls, **_: add(log, calls, sync=False))
+    add = PendingTransactionLog.add
+    patch.setattr(PendingTransactionLog, "add", lambda log, calls, **_: add(log, calls, sync=False))
 
 
 def _forget_accepted_calls(patch: pytest.MonkeyPatch) -> None:

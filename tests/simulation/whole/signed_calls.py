@@ -23,7 +23,7 @@ from caretrace.protocol.transaction import (
     sign_body,
 )
 from tests.support.chain import NAMES, START_MS
-from tests.support.council import card, organisation
+from tests.support.governance_ledger import card, organisation
 from tests.support.small_ledger import Actor, make_genesis, service
 
 CALLS = 64

@@ -15,7 +15,7 @@ from consensus.raft import state as raft
 from consensus.votes import Proposal, Vote
 from node.ledger.replication.catch_up import AVOID_S, SURVEY_EVERY_S
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE, TRANSACTIONS_TOPIC, BlocksAnswer
+from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE, TRANSACTIONS_TOPIC, BlocksResponse
 from tests.simulation.whole.forged_blocks import forge_blocks
 from tests.simulation.whole.many_members import ManyMembers
 from tests.support.small_ledger import of_member, service
@@ -82,7 +82,7 @@ FAULTS: dict[str, Callable[[ManyMembers, str], None]] = {
     "loses its power": lambda network, peer: network.members[peer].stop(loses_power=True),
     "never answers": lambda network, peer: replace_service(network, peer, NEXT_BLOCKS_SERVICE, None),
     "denies blocks": lambda network, peer: replace_service(
-        network, peer, NEXT_BLOCKS_SERVICE, encode(BlocksAnswer(0, (), ()))
+        network, peer, NEXT_BLOCKS_SERVICE, encode(BlocksResponse(0, (), ()))
     ),
     "forges blocks": forge,
 }
@@ -109,7 +109,7 @@ def test_a_neighbour_that_reports_blocks_which_do_not_exist_is_replaced_and_the_
         following = network.replica("o00").following
         feeder, liar, _ = following.neighbours
         replace_service(network, liar, NEXT_HEIGHT_SERVICE, encode(2**40))
-        replace_service(network, liar, NEXT_BLOCKS_SERVICE, encode(BlocksAnswer(2**40, (), ())))
+        replace_service(network, liar, NEXT_BLOCKS_SERVICE, encode(BlocksResponse(2**40, (), ())))
 
         delays = [(await network.order("o00"))["o00"] for _ in range(12)]
 

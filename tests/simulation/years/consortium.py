@@ -13,7 +13,7 @@ from caretrace.protocol.members import Admit, Change, FirstChange, Propose, Prop
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id, encode_envelope, sign_body
 from caretrace.protocol.transaction import encode_body as encode_call
-from node.hospital.member.custodian import outcome_of
+from node.hospital.member.custodian import wait_for_outcome
 from node.ledger.contracts.entries import PROPOSALS
 from tests.simulation.years.sites import Calendar, Site
 from tests.support.chain import NAMES
@@ -83,7 +83,7 @@ class Consortium:
         )
         (tx_id,) = await node.intake.submit([encode_envelope(body, [sign_body(body, each.seed) for each in signers])])
         assert isinstance(tx_id, bytes), f"{site.name} rejects {call}: {tx_id}"
-        outcome = await outcome_of(node.opened.ledger, node.commits, tx_id, PATIENCE_S)
+        outcome = await wait_for_outcome(node.opened.ledger, node.commits, tx_id, PATIENCE_S)
         assert outcome is not None, f"no block has {call}"
         return outcome
 

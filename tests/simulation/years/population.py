@@ -13,7 +13,7 @@ from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.simulation.years.consortium import Consortium
 from tests.simulation.years.sites import Site
@@ -103,8 +103,10 @@ class Population:
 
     async def add_record(self, patient: Patient, site: Site, *, is_hidden: bool) -> None:
         content = self._chance.randbytes(self._chance.randint(1, 3000))
-        about = About(patient=patient.actor.key, categories=("laboratory",), sensitivities=("HIV",) * is_hidden)
-        record = (await site.node.deposits.take(content_of(content), about)).record
+        about = RecordMetadata(
+            patient=patient.actor.key, categories=("laboratory",), sensitivities=("HIV",) * is_hidden
+        )
+        record = (await site.node.deposits.upload(content_of(content), about)).record
         await self._network.until("a record is registered", lambda: RECORDS.get(self._network.state, record))
         patient.records.append(Record(record, content, is_hidden))
 

@@ -18,23 +18,23 @@ from caretrace.keys.keyfile import KeyFile, create_key_file, load_key_file, new_
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.invite import INVITE_VERSION, Contact, Invite, sign_invite
 from caretrace.protocol.signatures import public_key_of
-from cli.home import NewHome, appoint, create_home
+from cli.home import NewHomeSettings, create_home, install_appointed_keys
 from node.home import Home, load_config
-from node.hospital.backup.backups import adopt, create, restore
-from node.hospital.backup.sets import Backups
+from node.hospital.backup.backups import adopt_backup, create_backup, restore_home
+from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.vault import Vault
 from node.ledger.network.peers import Peer
 from node.runtime import process, wiring
-from node.runtime.ledger import opened
-from node.runtime.supervision import locked
+from node.runtime.ledger import open_ledger_and_vote_log
+from node.runtime.supervision import lock_home
 from storage import vote_log
 from tests.simulation.whole.disks import HALF_BYTES
 from tests.simulation.whole.machine import Machine
 from tests.simulation.whole.port import Port
 from tests.simulation.whole.wires import Line, Weather, Wires
 from tests.simulation.whole.world import World, speaker
-from tests.support.backed_up import ignored
-from tests.support.council import organisation
+from tests.support.backup_home import ignored
+from tests.support.governance_ledger import organisation
 
 ADDRESS = "/ip4/127.0.0.1/tcp/4101"
 BACKUPS_KEPT = timedelta(days=28)
@@ -111,12 +111,12 @@ class Site:
         self.name = name
         self.home = Home(folder / name)
         self.officers = [organisation(name)]
-        self.node: wiring.Parts | None = None
+        self.node: wiring.NodeComponents | None = None
         self._calendar = calendar
         self._nursery = nursery
-        self._backups, self._backup_key = Backups(folder / f"{name}-backups"), x25519.Identity.generate()
+        self._backups, self._backup_key = BackupFolder(folder / f"{name}-backups"), x25519.Identity.generate()
         self._scope, self._ended = trio.CancelScope(), trio.Event()
-        wanted = NewHome(
+        wanted = NewHomeSettings(
             home=self.home,
             name=name,
             listen=(ADDRESS,),
@@ -148,11 +148,13 @@ class Site:
         older = [load_key_file(path).open_secrets(None)["encryption"] for path in home.retired_key_files]
         genesis_file = home.genesis_file.read_bytes()
         genesis = load_file(genesis_file)
-        with self._scope, locked(home):
+        with self._scope, lock_home(home):
             while True:
-                with opened(home.resolve(config.data), genesis, public_key_of(secrets["node"])) as disk:
+                with open_ledger_and_vote_log(
+                    home.resolve(config.data), genesis, public_key_of(secrets["node"])
+                ) as disk:
                     invite = process._invite_of(home)
-                    self.node = node = wiring.Parts(
+                    self.node = node = wiring.NodeComponents(
                         home, config, genesis, secrets, disk, older_encryption=older, invite=invite
                     )
                     try:
@@ -192,13 +194,13 @@ class Site:
     async def restart(self, keys: KeyFile | None = None) -> None:
         await self.stop()
         if keys:
-            appoint(self.home, keys)
+            install_appointed_keys(self.home, keys)
         self.start()
 
     def back_up(self) -> None:
         now, to = datetime.fromtimestamp(self._calendar.wall_ms() / 1000, UTC), [self._backup_key.to_public()]
         home, chain_id = self.home, self.node.genesis.chain_id
-        made = create(home, load_config(home, {}), chain_id, self._backups, to, now, now - BACKUPS_KEPT, ignored)
+        made = create_backup(home, load_config(home, {}), chain_id, self._backups, to, now, now - BACKUPS_KEPT, ignored)
         assert made.damaged == {}
 
     async def lose_home(self) -> None:
@@ -206,10 +208,10 @@ class Site:
         shutil.rmtree(self.home.path)
 
     def restore(self) -> None:
-        assert restore(self._backups, self._backups.newest(), [self._backup_key], self.home, ignored).missing == {}
+        assert restore_home(self._backups, self._backups.newest(), [self._backup_key], self.home, ignored).missing == {}
 
     def adopt(self, old: "Site") -> None:
-        adopted = adopt(
+        adopted = adopt_backup(
             old._backups,
             old._backups.newest(),
             [old._backup_key],

@@ -27,9 +27,9 @@ from caretrace.protocol.members import AssignPrefix, SetTreating, Succeed, Upgra
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from cli.main import caretrace
 from node.home import load_config
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
-from node.ledger.contracts.log_checkpoints import SEALS
+from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_versions
 from tests.simulation.whole.signed_calls import remembered_signatures
@@ -40,7 +40,7 @@ from tests.simulation.years.consortium import Consortium
 from tests.simulation.years.sites import Calendar, simulated
 from tests.support.hospitals import content_of
 from tests.support.patience import PATIENCE_S
-from tests.support.supply import GTIN, PREFIX
+from tests.support.product_ledger import GTIN, PREFIX
 
 pytestmark = [pytest.mark.simulation, pytest.mark.long]
 
@@ -185,7 +185,7 @@ async def a_revocation_outlives_its_node_and_the_change_of_version(at: Hospitals
     consent = (await at.do("harbour", "consent grant --patient pia --to wim --purpose TREAT"))["consent"]
     with at.cut_off("harbour"):
         await at.type_at("harbour", f"consent revoke {consent} --as pia --timeout 2")
-        (revocation,) = harbour.node.mempool.fair(1)
+        (revocation,) = harbour.node.mempool.in_fair_order(1)
         await harbour.stop()
         await network.decide(Upgrade(3, (network.now_s // 60 + 60) * 60_000).proposed_by("east"), at.sites["east"])
         await network.skip(2 * HOUR)
@@ -231,7 +231,7 @@ async def south_merges_into_east(at: Hospitals) -> None:
     for name in ("south", "east"):
         await at.do(name, f"patient name {NUMBERS}|4712 --given Pia --family Weiss --born 9.2.1951 --patient pia")
     await at.log_a_look("south", "sealed-at-south")
-    await at.network.until("south seals its log", lambda: SEALS.get(at.network.state, "south"))
+    await at.network.until("south seals its log", lambda: LOG_CHECKPOINTS.get(at.network.state, "south"))
     await at.log_a_look("south", "left-by-south")
 
     await at.hand_over("south", "east")
@@ -279,8 +279,8 @@ async def pia_takes_back_the_copy_at_east(at: Hospitals) -> None:
 async def her_diagnosis_gets_a_65th_version(at: Hospitals) -> None:
     newest = first = parse_typed_id("r", at.records["diagnosis"])
     for number in range(2, 65):
-        about = About(patient=parse_did(at.pia), categories=("condition",), amends=newest)
-        newest = (await at.sites["harbour"].node.deposits.take(content_of(b"%d" % number), about)).record
+        about = RecordMetadata(patient=parse_did(at.pia), categories=("condition",), amends=newest)
+        newest = (await at.sites["harbour"].node.deposits.upload(content_of(b"%d" % number), about)).record
         await at.network.until("a version is registered", lambda new=newest: RECORDS.get(at.network.state, new))
 
     amended = await at.do("harbour", f"record amend {typed_id('r', newest)} {at.file('65', 'the 65th')}")
@@ -301,9 +301,9 @@ async def her_physician_moves_and_she_agrees(at: Hospitals) -> None:
 
 async def east_seals_the_logs_of_both_hospitals(at: Hospitals) -> None:
     await at.log_a_look("east", "clerk-of-east")
-    before = SEALS.get(at.network.state, "east")
+    before = LOG_CHECKPOINTS.get(at.network.state, "east")
     await at.network.skip(2 * HOUR)
-    await at.network.until("east seals its log", lambda: SEALS.get(at.network.state, "east") != before)
+    await at.network.until("east seals its log", lambda: LOG_CHECKPOINTS.get(at.network.state, "east") != before)
 
     rows = (await at.do("west", "audit patient pia --looks --prove"))["looks"]
     looks = [each for row in rows for each in row["entries"] if each["origin"] == "ehr"]

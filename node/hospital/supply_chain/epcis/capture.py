@@ -19,14 +19,14 @@ from caretrace.keys.did import DidError
 from caretrace.protocol.gs1 import Gs1Error
 from caretrace.protocol.product import LotRecalled
 from node.hospital.supply_chain.epcis.comparison import (
-    OBSERVED_WORDS,
-    Contents,
-    LedgerParts,
-    Observed,
-    UnprovenError,
-    makes_packs,
+    OBSERVATION_MESSAGES,
+    ContainerContents,
+    ObservationReason,
+    TrackedGoodsFilter,
+    UnconfirmedEventError,
+    commissions_packs,
 )
-from node.hospital.supply_chain.epcis.document import Document, read_event
+from node.hospital.supply_chain.epcis.document import EpcisDocument, read_event
 from node.hospital.supply_chain.epcis.model import (
     AggregationEvent,
     AnyEvent,
@@ -34,18 +34,18 @@ from node.hospital.supply_chain.epcis.model import (
     TransformationEvent,
     canonical_uri,
     event_id,
-    milliseconds,
-    plain_id,
-    things_of,
+    normalised_event_id,
+    parse_timestamp_ms,
+    uris_with_roles,
 )
-from node.hospital.supply_chain.epcis.operations import Acts, OtherEvents, SharedAnswers
-from node.hospital.supply_chain.epcis.parsing import RECEIVING, LaterShipments, quantities_of, step_of
+from node.hospital.supply_chain.epcis.operations import EventExecutor, RelatedEvents, ShipmentEventBatcher
+from node.hospital.supply_chain.epcis.parsing import RECEIVING, ShippingEventIndex, business_step_of, quantities_of
 from node.hospital.supply_chain.epcis.store import CapturedEvent, EventStore, Key, NewEvent, StoreFullError
-from node.hospital.supply_chain.epcis.transformations import RemadePacks, Transformations, used_first
-from node.hospital.supply_chain.sending import Settlement, Submission
+from node.hospital.supply_chain.epcis.transformations import RecallPropagator, TransformationTracker, order_inputs_first
+from node.hospital.supply_chain.sending import CommitWaiter, Submission
 from node.hospital.supply_chain.stock import TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.epcis")
@@ -55,31 +55,31 @@ log = logging.getLogger("caretrace.epcis")
 
 
 JOBS_WAITING_MAX = 16
-_BUGS = (ArithmeticError, AssertionError, AttributeError, HistoryError, LookupError, TypeError, ValueError)
+_BUGS = (ArithmeticError, AssertionError, AttributeError, HistoryIncompleteError, LookupError, TypeError, ValueError)
 """Exceptions that indicate a bug, and fail only their job. Disk errors stop the node instead."""
 
 
-class Capture:
+class CaptureService:
     """Runs capture jobs, and stores the captured events."""
 
     def __init__(self, path: Path, trade: SupplyChain, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
         """Store events in the file at ``path``."""
         self.store = EventStore(path)
-        parts = LedgerParts(trade, ledger, self.store)
-        remade = RemadePacks(trade, ledger, self.store)
+        parts = TrackedGoodsFilter(trade, ledger, self.store)
+        remade = RecallPropagator(trade, ledger, self.store)
         trade.recalls.listeners.append(self._on_recall)
-        self._tools = Tools(
-            acts=Acts(trade, ledger),
+        self._tools = CaptureComponents(
+            acts=EventExecutor(trade, ledger),
             parts=parts,
-            shared=SharedAnswers(trade, ledger),
+            shared=ShipmentEventBatcher(trade, ledger),
             remade=remade,
             settlement=trade.settlement,
             store=self.store,
             wall_ms=wall_ms,
         )
         self._jobs: dict[str, Json] = {}
-        self._recalls_during: dict[DocumentRun, list[LotRecalled]] = {}
-        self._send, self._waiting = trio.open_memory_channel[tuple[str, Document]](JOBS_WAITING_MAX)
+        self._recalls_during: dict[DocumentCapture, list[LotRecalled]] = {}
+        self._send, self._waiting = trio.open_memory_channel[tuple[str, EpcisDocument]](JOBS_WAITING_MAX)
 
     def close(self) -> None:
         """Close the file."""
@@ -103,16 +103,16 @@ class Capture:
             else:
                 del self._jobs[job_id]
 
-    async def _run_job(self, document: Document, job: Json) -> list[Json]:
+    async def _run_job(self, document: EpcisDocument, job: Json) -> list[Json]:
         """Capture a document. A bug that the document triggers fails the job, but not the node."""
         try:
-            return await self.take(document, job, stops=job["behaviour"] == "rollback")
+            return await self.capture_document(document, job, stops=job["behaviour"] == "rollback")
         except* _BUGS as errors:
             log.error("a document could not be captured", exc_info=errors)
         failed = {"status": "refused", "code": "node.failed", "detail": "internal error in the node; see its log"}
         return [failed for _ in document.events]
 
-    def start(self, document: Document, behaviour: str) -> str | None:
+    def start(self, document: EpcisDocument, behaviour: str) -> str | None:
         """Accept a document. Return the id of its job, or None if too many jobs are pending.
 
         With the behaviour ``rollback``, the first error ends the job. With ``proceed``, an error affects only its
@@ -138,9 +138,9 @@ class Capture:
         """Return the progress or the result of a job. Jobs that were running when the node stopped are unknown."""
         return self._jobs.get(job_id) or self.store.job(job_id)
 
-    async def take(self, document: Document, job: Json, *, stops: bool = False) -> list[Json]:
+    async def capture_document(self, document: EpcisDocument, job: Json, *, stops: bool = False) -> list[Json]:
         """Capture a document's events now, and return the result of each; see ``DocumentCapture``."""
-        run = DocumentRun(document, self._tools, job)
+        run = DocumentCapture(document, self._tools, job)
         self._recalls_during[run] = recalls = list[LotRecalled]()
         try:
             results = await run.run(stops=stops)
@@ -167,14 +167,14 @@ _MAY_COME_TRUE = frozenset(("product.no_series", "product.not_holder", "product.
 """Refusals that may disappear after other events, because the goods are not commissioned, packed or received yet."""
 
 
-class Tools(msgspec.Struct, frozen=True, kw_only=True):
+class CaptureComponents(msgspec.Struct, frozen=True, kw_only=True):
     """The components that a ``DocumentCapture`` uses."""
 
-    acts: Acts
-    parts: LedgerParts
-    shared: SharedAnswers
-    remade: RemadePacks
-    settlement: Settlement
+    acts: EventExecutor
+    parts: TrackedGoodsFilter
+    shared: ShipmentEventBatcher
+    remade: RecallPropagator
+    settlement: CommitWaiter
     store: EventStore
     wall_ms: Callable[[], int]
 
@@ -188,10 +188,10 @@ class ValidEvent(NamedTuple):
     id: str
 
 
-class DocumentRun:
+class DocumentCapture:
     """Processes the events of one document in order, and retries events that needed a later one."""
 
-    def __init__(self, document: Document, tools: Tools, job: Json) -> None:
+    def __init__(self, document: EpcisDocument, tools: CaptureComponents, job: Json) -> None:
         """Prepare a run. It updates ``job`` with the number of finished events."""
         self._document = document
         self._tools = tools
@@ -200,10 +200,10 @@ class DocumentRun:
         self._unwritten: list[tuple[int, NewEvent]] = []
         self._unwritten_names: set[str] = set()
         self._known: Mapping[Key, CapturedEvent] = {}
-        self._contents: Contents = {}
+        self._contents: ContainerContents = {}
         self._wrong: set[str] = set()
-        self._transformations = Transformations(tools.acts.first_expiry_s, tools.store)
-        self._later = LaterShipments({})
+        self._transformations = TransformationTracker(tools.acts.first_expiry_s, tools.store)
+        self._later = ShippingEventIndex({})
         self._answering: dict[int, AnyEvent] = {}
         self._answered: dict[int, list[Submission]] = {}
 
@@ -217,7 +217,7 @@ class DocumentRun:
         self._job["done"] = len(self._results) - len(checked)
         is_stopped = stops and len(checked) < len(self._results)
         self._wrong = {each.id for each in checked if each.event.error_declaration is not None}
-        self._later = await trio.to_thread.run_sync(LaterShipments, {each.place: each.event for each in checked})
+        self._later = await trio.to_thread.run_sync(ShippingEventIndex, {each.place: each.event for each in checked})
         self._answering = await trio.to_thread.run_sync(self._answers_in, checked)
         for group in _groups(_in_order(checked)):
             if is_stopped:
@@ -230,7 +230,7 @@ class DocumentRun:
         if not stops:
             late = _in_order(self._listed_too_early(checked))
             for each in late:
-                self._transformations.note(each.place, each.content, {})
+                self._transformations.record_result(each.place, each.content, {})
             for group in _groups(late):
                 before = [self._results[each.place]["status"] for each in group]
                 await self._take_group(group)
@@ -242,7 +242,7 @@ class DocumentRun:
 
     def _answers_in(self, checked: Sequence[ValidEvent]) -> dict[int, AnyEvent]:
         """Return this member's new events that receive or cancel shipments."""
-        answers = [each for each in checked if step_of(each.event) in RECEIVING | {"void_shipping"}]
+        answers = [each for each in checked if business_step_of(each.event) in RECEIVING | {"void_shipping"}]
         known = {event_id for event_id, _ in self._tools.store.known({each.id for each in answers})}
         own = (each for each in answers if not self._tools.acts.is_partners(self._later.after(each.place)))
         return {each.place: each.event for each in own if each.id not in self._wrong | known}
@@ -255,7 +255,7 @@ class DocumentRun:
         found: list[tuple[int, ValidEvent]] = []
         earliest_ms: float = inf
         for each in reversed(checked):
-            event_ms, result = milliseconds(each.event.event_time), self._results[each.place]
+            event_ms, result = parse_timestamp_ms(each.event.event_time), self._results[each.place]
             if result["transactions"]:
                 earliest_ms = min(earliest_ms, event_ms)
             elif event_ms > earliest_ms and (
@@ -272,17 +272,19 @@ class DocumentRun:
                 prefixes = self._document.prefixes_of(content)
                 event = read_event(content, prefixes)
                 its_id = event_id(content, prefixes)
-                checked.append((ValidEvent(place, event, content, its_id), plain_id(content, prefixes, its_id)))
+                checked.append(
+                    (ValidEvent(place, event, content, its_id), normalised_event_id(content, prefixes, its_id))
+                )
             except ValueError as error:
                 self._results[place] = {"status": "refused", "code": "epcis.invalid", "detail": str(error)}
-                self._transformations.note(place, content, self._results[place])
+                self._transformations.record_result(place, content, self._results[place])
         ids = self._tools.store.stored_ids({name for each, plain in checked for name in (each.id, plain)})
         return [each._replace(id=ids.get(each.id) or ids.setdefault(plain, each.id)) for each, plain in checked]
 
     async def _take_group(self, group: Sequence[ValidEvent]) -> None:
         # New packs contain nothing, so their contents need not be looked up.
-        events = [each.event for each in group if not makes_packs(each.event)]
-        names = {canonical_uri(uri) for event in events for _, uri in things_of(event)}
+        events = [each.event for each in group if not commissions_packs(each.event)]
+        names = {canonical_uri(uri) for event in events for _, uri in uris_with_roles(event)}
         hashes = {each.id for each in group}
         if len(self._unwritten) >= UNWRITTEN_MAX or self._unwritten_names & (names | hashes):
             await self._write()
@@ -290,15 +292,21 @@ class DocumentRun:
             lambda: (self._tools.store.known(hashes), self._tools.parts.contents(names))
         )
         if any(each.place in self._answering for each in group):
-            is_arriving = step_of(group[0].event) in RECEIVING
-            same = {place for place, event in self._answering.items() if (step_of(event) in RECEIVING) == is_arriving}
-            self._answered |= await self._tools.shared.give({place: self._answering.pop(place) for place in same})
+            is_arriving = business_step_of(group[0].event) in RECEIVING
+            same = {
+                place
+                for place, event in self._answering.items()
+                if (business_step_of(event) in RECEIVING) == is_arriving
+            }
+            self._answered |= await self._tools.shared.submit_batches(
+                {place: self._answering.pop(place) for place in same}
+            )
         async with trio.open_nursery() as nursery:
             for each in group:
                 nursery.start_soon(self._take, each)
         for each in group:
             if each.id not in self._wrong and (each.id, True) not in self._known:
-                self._transformations.note(each.place, each.content, self._results[each.place])
+                self._transformations.record_result(each.place, each.content, self._results[each.place])
                 await self._stop_remade(each)
                 if isinstance(each.event, TransformationEvent) and self._results[each.place].get("status") != "refused":
                     await self._tools.remade.connect_lots(each.event)
@@ -310,7 +318,7 @@ class DocumentRun:
         result = self._results[each.place]
         if made := self._transformations.made_from_unusable(each.content, result):
             try:
-                count = await self._tools.remade.put_aside(made)
+                count = await self._tools.remade.quarantine(made)
             except TradeError as error:
                 log.error("packs that were made from unusable ones may be in use: %s", error)
                 return
@@ -335,7 +343,7 @@ class DocumentRun:
         if before is not None and (is_wrong or before.transactions or not before.observed):
             self._results[each.place] = _result(each, "known", before.transactions, before)
             return
-        sent, observed = list(before.transactions if before else ()), tuple[Observed, ...]()
+        sent, observed = list(before.transactions if before else ()), tuple[ObservationReason, ...]()
         status, missing = "captured", tuple[str, ...]()
         if (each.id, True) in self._known:
             observed = ("declared_wrong",)
@@ -358,30 +366,32 @@ class DocumentRun:
         if is_wrong and done is not None and done.transactions:
             self._results[each.place]["detail"] = "the event is marked as wrong; what it did on the ledger stays"
         if observed:
-            detail = "; ".join(OBSERVED_WORDS[reason] for reason in observed)
+            detail = "; ".join(OBSERVATION_MESSAGES[reason] for reason in observed)
             if missing:
                 named = ", ".join(missing[:MISSING_SHOWN_MAX]) + (", …" if len(missing) > MISSING_SHOWN_MAX else "")
                 detail += f"; nobody has commissioned {named}"
             self._results[each.place] |= {"observed": list(observed), "detail": detail}
 
-    async def _act(self, each: ValidEvent, sent: list[str]) -> tuple[str, tuple[Observed, ...], tuple[str, ...]]:
+    async def _act(
+        self, each: ValidEvent, sent: list[str]
+    ) -> tuple[str, tuple[ObservationReason, ...], tuple[str, ...]]:
         """Submit the transactions for the part of an event that the ledger tracks. Add their ids to ``sent``.
 
         Returns the status, what the ledger does not prove, and the serial numbers and lots that nobody commissioned.
         """
-        await self._tools.parts.learn(each.event)
+        await self._tools.parts.fetch_serial_lists(each.event)
         part = await self._tools.parts.without_missing(self._tools.parts.of(each.event, self._contents))
         if part.event is None:
             return "captured", part.observed, ()
         prefixes = self._document.prefixes_of(each.content)
         try:
-            others = OtherEvents(
+            others = RelatedEvents(
                 partial(self._transformations.check_used, each.place, each.id, each.content),
                 partial(self._transformations.made_until_s, each.content),
                 self._later.after(each.place),
             )
-            calls = await self._tools.acts.carry_out(part.event, each.content, prefixes, others)
-        except UnprovenError as error:
+            calls = await self._tools.acts.execute(part.event, each.content, prefixes, others)
+        except UnconfirmedEventError as error:
             for transaction in error.transactions:
                 await self._tools.settlement.wait_for(transaction)
                 sent.append(transaction.hex())
@@ -403,7 +413,7 @@ def _result(each: ValidEvent, status: str, sent: Sequence[str], known: CapturedE
 
 
 def _in_order(checked: Sequence[ValidEvent]) -> list[ValidEvent]:
-    return [checked[place] for place in used_first([each.content for each in checked])]
+    return [checked[place] for place in order_inputs_first([each.content for each in checked])]
 
 
 def _groups(checked: Sequence[ValidEvent]) -> Iterator[list[ValidEvent]]:
@@ -414,7 +424,7 @@ def _groups(checked: Sequence[ValidEvent]) -> Iterator[list[ValidEvent]]:
     for each in checked:
         event = each.event
         its_kind = (type(event), getattr(event, "action", None), event.biz_step)
-        things = {uri for _, uri in things_of(event)}
+        things = {uri for _, uri in uris_with_roles(event)}
         # Unpack containers one by one: each may be inside the one before it, even if no event says so.
         opens = isinstance(event, AggregationEvent) and event.action == "DELETE"
         if group and (its_kind != kind or opens or len(group) == TOGETHER_MAX or seen & things):

@@ -36,45 +36,45 @@ from node.hospital.supply_chain.epcis.model import (
     Quantity,
     TransformationEvent,
     canonical_uri,
-    identifiers,
-    milliseconds,
-    things_of,
+    gs1_identifiers,
+    parse_timestamp_ms,
+    uris_with_roles,
 )
 from node.hospital.supply_chain.epcis.parsing import (
-    ENDED_WORDS,
-    ENDING,
-    GIVEN_WORDS,
-    GIVING,
+    DECOMMISSIONED_DISPOSITIONS,
+    DECOMMISSIONING,
+    DISPENSED_DISPOSITIONS,
+    DISPENSING,
     QUANTITY_FIELDS,
     QUARANTINE_REASONS,
     RECEIVING,
     SHIPPING,
-    Condition,
+    Dispositions,
     NamedGoods,
-    Shipment,
-    condition_of,
-    count_of,
-    goods_of,
-    is_ending,
+    ShippingEvent,
+    business_step_of,
+    decommissions_goods,
+    dispositions_of,
+    goods_in_event,
+    goods_in_uris,
     lots_in,
-    named,
+    pack_count_of,
     quantities_of,
-    step_of,
 )
 from node.hospital.supply_chain.epcis.store import EventStore
-from node.hospital.supply_chain.stock import Pack, Terms, TradeError, runs_by_series
+from node.hospital.supply_chain.stock import Pack, ShipmentTerms, TradeError, runs_by_series
 from node.hospital.supply_chain.verification import LEARN_TIMEOUT_S
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.ledger.contracts.entries import acts_for, present_name
-from node.ledger.views.rendering import show_time_s
+from node.ledger.contracts.entries import acts_for, current_member_name
+from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
 # --- What the ledger does not prove -----------------------------------------------------------------------------------
 # What the ledger does not prove is stored as an observation of the event's sender, in the field ``observed``.
 
 
-Observed = Literal["goods", "packs", "container", "receiver", "partner", "lot", "condition", "declared_wrong"]
-OBSERVED_WORDS: Mapping[Observed, str] = {
+ObservationReason = Literal["goods", "packs", "container", "receiver", "partner", "lot", "condition", "declared_wrong"]
+OBSERVATION_MESSAGES: Mapping[ObservationReason, str] = {
     "goods": "the ledger does not have all goods that the event names",
     "packs": "the event names an amount of a lot: the ledger needs its serial numbers, or a number if it has none",
     "container": "the ledger does not have this case, only the packs in it",
@@ -86,23 +86,23 @@ OBSERVED_WORDS: Mapping[Observed, str] = {
 }
 
 
-class UnprovenError(Exception):
+class UnconfirmedEventError(Exception):
     """The ledger does not confirm an event, and this member cannot change that. The event is stored as an observation.
 
     ``transactions`` have executed the rest of the event.
     """
 
-    def __init__(self, observed: Observed, transactions: Sequence[bytes] = ()) -> None:
+    def __init__(self, observed: ObservationReason, transactions: Sequence[bytes] = ()) -> None:
         """Give the reason."""
-        super().__init__(OBSERVED_WORDS[observed])
-        self.observed: Observed = observed
+        super().__init__(OBSERVATION_MESSAGES[observed])
+        self.observed: ObservationReason = observed
         self.transactions = transactions
 
 
 # --- The part that the ledger can prove -------------------------------------------------------------------------------
 
 
-Contents = Mapping[str, tuple[str, ...]]
+ContainerContents = Mapping[str, tuple[str, ...]]
 """The contents of containers according to earlier events, as canonical URIs."""
 CONTAINER_DEPTH_MAX = 8
 _THINGS = ("epc_list", "child_epcs", "input_epc_list", "output_epc_list")
@@ -110,18 +110,18 @@ _OTHER_STEP = BUSINESS_STEP.address + "other"
 """Replaces the step of a shipment that is not on the ledger. An event without any step could start a recall."""
 
 
-class LedgerPart(NamedTuple):
+class TrackedEvent(NamedTuple):
     """An event with only those goods that the ledger tracks; None if it tracks none of them.
 
     ``observed`` says what the ledger does not prove. ``missing`` are serial numbers and lots that nobody commissioned.
     """
 
     event: AnyEvent | None
-    observed: tuple[Observed, ...] = ()
+    observed: tuple[ObservationReason, ...] = ()
     missing: tuple[str, ...] = ()
 
 
-class LedgerParts:
+class TrackedGoodsFilter:
     """Tells which goods of an event the ledger tracks.
 
     The ledger tracks packs of products that a member makes, and containers with an SSCC. A case with an SGTIN is
@@ -133,10 +133,10 @@ class LedgerParts:
         self._trade = trade
         self._ledger = ledger
         self._store = store
-        self._origin = Origin(trade, ledger)
+        self._origin = EventAttribution(trade, ledger)
         self._products: set[str] = set()
 
-    def contents(self, uris: Iterable[str]) -> Contents:
+    def contents(self, uris: Iterable[str]) -> ContainerContents:
         """Return the contents of these containers, and of the containers inside them."""
         found: dict[str, tuple[str, ...]] = {}
         asked = set(map(canonical_uri, uris))
@@ -146,10 +146,12 @@ class LedgerParts:
             asked = {uri for children in inside.values() for uri in children} - found.keys()
         return found
 
-    def of(self, event: AnyEvent, contents: Contents) -> LedgerPart:
+    def of(self, event: AnyEvent, contents: ContainerContents) -> TrackedEvent:
         """Return the part of an event that the node must check or put on the ledger."""
         if not COMPANY_PREFIXES.get(self._ledger.state):
-            return LedgerPart(event)  # The members have not registered any company prefix yet, so accept all products.
+            return TrackedEvent(
+                event
+            )  # The members have not registered any company prefix yet, so accept all products.
         changes: dict[str, tuple[Any, ...]] = {}
         named_count = missing_count = 0
         for field in (*_THINGS, *QUANTITY_FIELDS):
@@ -162,59 +164,63 @@ class LedgerParts:
         if not named_count and isinstance(event, AggregationEvent) and event.parent_id:
             named_count, missing_count = 1, not self._followed(event.parent_id, contents, set())
         if named_count and missing_count == named_count:
-            return LedgerPart(None, ("goods",))
+            return TrackedEvent(None, ("goods",))
         part: AnyEvent = msgspec.structs.replace(event, **changes) if changes else event
-        observed: tuple[Observed, ...] = ("goods",) if missing_count or not named_count else ()
+        observed: tuple[ObservationReason, ...] = ("goods",) if missing_count or not named_count else ()
         if isinstance(part, AggregationEvent) and part.action != "OBSERVE" and not _is_sscc(part.parent_id):
-            return LedgerPart(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
+            return TrackedEvent(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
         if self._goes_to_others(part):
-            return LedgerPart(msgspec.structs.replace(part, biz_step=_OTHER_STEP), (*observed, "receiver"))
-        return LedgerPart(part, tuple(dict.fromkeys((*observed, *self._unproven_quantities(part)))))
+            return TrackedEvent(msgspec.structs.replace(part, biz_step=_OTHER_STEP), (*observed, "receiver"))
+        return TrackedEvent(part, tuple(dict.fromkeys((*observed, *self._unproven_quantities(part)))))
 
-    def _unproven_quantities(self, event: AnyEvent) -> Iterator[Observed]:
+    def _unproven_quantities(self, event: AnyEvent) -> Iterator[ObservationReason]:
         """Yield why the ledger cannot move or give out amounts that an event names."""
-        step, is_packing = step_of(event), isinstance(event, AggregationEvent) and event.action != "OBSERVE"
+        step, is_packing = business_step_of(event), isinstance(event, AggregationEvent) and event.action != "OBSERVE"
         is_moved = step in SHIPPING | RECEIVING
-        if makes_packs(event) or not (is_moved or is_packing or step in GIVING | ENDING):
+        if commissions_packs(event) or not (is_moved or is_packing or step in DISPENSING | DECOMMISSIONING):
             return
         for each in getattr(event, "quantity_list", ()) or getattr(event, "child_quantity_list", ()):
-            elements = identifiers(each.epc_class) or {}
+            elements = gs1_identifiers(each.epc_class) or {}
             if not self._is_lot(each):
                 yield "goods"
-            elif self._origin.is_counted(elements["01"], elements["10"]):
-                if count_of(each) is None:
+            elif self._origin.is_unserialised(elements["01"], elements["10"]):
+                if pack_count_of(each) is None:
                     yield "packs"
             elif is_moved and hasattr(event, "quantity_list"):
                 yield "packs"
 
-    async def learn(self, event: AnyEvent) -> None:
+    async def fetch_serial_lists(self, event: AnyEvent) -> None:
         """Fetch the lists that tell whether the lots in an event's quantities have serial numbers."""
         for each in lots_in(quantities_of(event)):
             gtin, lot = each["01"], each["10"]
             if LOTS.get(self._ledger.state, lot_id(gtin, lot)) and not self._trade.lot_stock.series(gtin, lot):
                 with trio.move_on_after(LEARN_TIMEOUT_S):
-                    await self._trade.lists.learn(gtin)
+                    await self._trade.lists.fetch_missing(gtin)
 
-    async def without_missing(self, part: LedgerPart) -> LedgerPart:
+    async def without_missing(self, part: TrackedEvent) -> TrackedEvent:
         """If an event recalls goods or puts them into quarantine, leave out packs and lots that nobody commissioned.
 
         Otherwise one misprint in a recall would keep the other packs in use. If no pack is known, the event stays as it
         is.
         """
         event = part.event
-        if not isinstance(event, ObjectEvent) or event.action == "ADD" or step_of(event) in SHIPPING | RECEIVING:
+        if (
+            not isinstance(event, ObjectEvent)
+            or event.action == "ADD"
+            or business_step_of(event) in SHIPPING | RECEIVING
+        ):
             return part
-        said = condition_of(event)
+        said = dispositions_of(event)
         if not said.is_recalled and said.reason is None:
             return part
         missing: dict[str, str] = {}
         for uri in event.epc_list or ():
-            for pack in named([uri]).packs:
+            for pack in goods_in_uris([uri]).packs:
                 shown = await self._trade.verification.judge(pack, with_proof=False)
                 if shown.verdict in ("unknown", "wrong-lot"):
                     missing[uri] = pack.serial
         for quantity in event.quantity_list:
-            if (lot := (identifiers(quantity.epc_class) or {}).get("10")) and not self._is_lot(quantity):
+            if (lot := (gs1_identifiers(quantity.epc_class) or {}).get("10")) and not self._is_lot(quantity):
                 missing[quantity.epc_class] = f"lot {lot}"
         known = tuple(uri for uri in event.epc_list or () if uri not in missing)
         known_lots = tuple(each for each in event.quantity_list if each.epc_class not in missing)
@@ -222,24 +228,24 @@ class LedgerParts:
             return part
         observed = dict.fromkeys((*part.observed, "goods"))
         event = msgspec.structs.replace(event, epc_list=known, quantity_list=known_lots)
-        return LedgerPart(event, tuple(observed), tuple(missing.values()))
+        return TrackedEvent(event, tuple(observed), tuple(missing.values()))
 
     def _followed_in(
-        self, event: AnyEvent, field: str, things: Sequence[Any], contents: Contents
+        self, event: AnyEvent, field: str, things: Sequence[Any], contents: ContainerContents
     ) -> list[list[str]] | list[list[Quantity]]:
         """Return, for each thing in a field of an event, the goods that the ledger tracks."""
         if field in QUANTITY_FIELDS:
-            is_new = field == "output_quantity_list" or makes_packs(event)
+            is_new = field == "output_quantity_list" or commissions_packs(event)
             return [[each] if self._is_followed_kind(each, is_new=is_new) else [] for each in things]
-        if field == "output_epc_list" or (field == "epc_list" and makes_packs(event)):
-            products = [(identifiers(uri) or {}).get("01") for uri in things]
+        if field == "output_epc_list" or (field == "epc_list" and commissions_packs(event)):
+            products = [(gs1_identifiers(uri) or {}).get("01") for uri in things]
             made = {gtin for gtin in set(products) if gtin and self._is_made(gtin)}
             return [[uri] if gtin in made else [] for uri, gtin in zip(things, products, strict=True)]
         return [self._followed(uri, contents, set()) for uri in things]
 
-    def _followed(self, uri: str, contents: Contents, seen: set[str]) -> list[str]:
+    def _followed(self, uri: str, contents: ContainerContents, seen: set[str]) -> list[str]:
         """Return a pack or container if the ledger tracks it. For a case with an SGTIN, return its contents."""
-        elements, inside = identifiers(uri) or {}, list[str]()
+        elements, inside = gs1_identifiers(uri) or {}, list[str]()
         name = canonical_uri(uri) if contents else ""
         if name in contents and name not in seen:
             seen.add(name)
@@ -256,8 +262,8 @@ class LedgerParts:
         return self._is_product(gtin) or self._origin.is_maker(gtin)
 
     def _is_followed_kind(self, quantity: Quantity, *, is_new: bool) -> bool:
-        elements = identifiers(quantity.epc_class) or {}
-        is_packs = is_new and "10" in elements and count_of(quantity) is not None
+        elements = gs1_identifiers(quantity.epc_class) or {}
+        is_packs = is_new and "10" in elements and pack_count_of(quantity) is not None
         return "01" in elements and (self._is_made if is_packs else self._is_product)(elements["01"])
 
     def _is_product(self, gtin: str) -> bool:
@@ -270,20 +276,20 @@ class LedgerParts:
         return True
 
     def _is_lot(self, quantity: Quantity) -> bool:
-        elements = identifiers(quantity.epc_class) or {}
+        elements = gs1_identifiers(quantity.epc_class) or {}
         return "10" in elements and LOTS.get(self._ledger.state, lot_id(elements["01"], elements["10"])) is not None
 
     def _goes_to_others(self, event: AnyEvent) -> bool:
         """Tell whether this member ships goods to a receiver that is not a member."""
-        if step_of(event) not in SHIPPING or getattr(event, "action", None) in (None, "DELETE"):
+        if business_step_of(event) not in SHIPPING or getattr(event, "action", None) in (None, "DELETE"):
             return False
         if any(self._origin.member_of(end.destination) for end in event.destination_list):
             return False
-        things = named(uri for role, uri in things_of(event) if role in ("epc", "parent"))
+        things = goods_in_uris(uri for role, uri in uris_with_roles(event) if role in ("epc", "parent"))
         return not (self._origin.is_shipped(None, *things) or self._origin.is_partners_shipping(event, *things))
 
 
-def makes_packs(event: AnyEvent) -> bool:
+def commissions_packs(event: AnyEvent) -> bool:
     """Tell whether the packs in an event's ``epcList`` are new."""
     return isinstance(event, ObjectEvent) and event.action == "ADD"
 
@@ -295,17 +301,17 @@ def _joined(found: Iterable[Iterable[Any]]) -> tuple[Any, ...]:
 
 
 def _is_sscc(uri: str | None) -> bool:
-    return uri is not None and "00" in (identifiers(uri) or {})
+    return uri is not None and "00" in (gs1_identifiers(uri) or {})
 
 
 # --- Which member performed an event ----------------------------------------------------------------------------------
 
 
-TOLD_TRIES = 50
-TOLD_PAUSE_S = 0.1
+ANNOUNCEMENT_TRIES = 50
+ANNOUNCEMENT_PAUSE_S = 0.1
 
 
-class Origin:
+class EventAttribution:
     """Finds out which member did what an event reports, and whether it is already on the ledger.
 
     A file may contain the whole history of goods. The node only puts this member's own operations on the ledger.
@@ -318,7 +324,7 @@ class Origin:
 
     def member_of(self, uri: str) -> str | None:
         """Return the member whose company prefix is at the beginning of a GLN or SSCC."""
-        elements = identifiers(uri) or {}
+        elements = gs1_identifiers(uri) or {}
         number = next((elements[ai] for ai in ("417", "414", "00") if ai in elements), None)
         rights = COMPANY_PREFIXES.get(self._ledger.state)
         return next((each.member for each in rights if number and gs1.is_of_company(number, each.prefix)), None)
@@ -328,7 +334,7 @@ class Origin:
         rights = COMPANY_PREFIXES.get(self._ledger.state)
         return any(each.member == self._trade.member and gs1.is_of_company(gtin, each.prefix) for each in rights)
 
-    def is_counted(self, gtin: str, lot: str) -> bool:
+    def is_unserialised(self, gtin: str, lot: str) -> bool:
         """Tell whether the ledger has a lot whose packs have no serial numbers.
 
         Raises:
@@ -397,12 +403,12 @@ class Origin:
         ``is_shipment_enough``, use the time of the shipment instead, although senders may report shipments late.
         """
         arrived_ms = self._arrived_ms(packs, containers, is_shipment_enough=is_shipment_enough)
-        return arrived_ms is not None and milliseconds(event.event_time) < arrived_ms
+        return arrived_ms is not None and parse_timestamp_ms(event.event_time) < arrived_ms
 
     def is_after_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether an event happened after the goods last arrived here."""
         arrived_ms = self._arrived_ms(packs, containers, is_shipment_enough=True)
-        return arrived_ms is not None and milliseconds(event.event_time) > arrived_ms
+        return arrived_ms is not None and parse_timestamp_ms(event.event_time) > arrived_ms
 
     def _arrived_ms(self, packs: list[Pack], containers: list[str], *, is_shipment_enough: bool) -> int | None:
         """Return when goods last arrived here; None if they never did, or the time is unknown."""
@@ -413,10 +419,10 @@ class Origin:
         arrived_ms = self._trade.book.arrived_ms(shipment)
         return (shipped_s + 1) * 1000 if arrived_ms is None and is_shipment_enough else arrived_ms
 
-    def note_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> None:
+    def record_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> None:
         """Store when goods arrived, from this member's own receiving event."""
         if arrivals := self._arrivals(packs, containers):
-            self._trade.book.note_arrival(max(arrivals)[1], milliseconds(event.event_time))
+            self._trade.book.record_arrival(max(arrivals)[1], parse_timestamp_ms(event.event_time))
 
     def _arrivals(self, packs: list[Pack], containers: list[str]) -> list[tuple[int, bytes]]:
         """Return the shipments that brought goods to this member, each with the time (seconds) at which it was sent."""
@@ -430,7 +436,7 @@ class Origin:
     def had_sender(self, sscc: str) -> bool:
         """Tell whether another member has shipped a container to this one."""
         book = self._trade.book
-        outermost = (book.terms_of(self.around(holding)) for holding in book.labelled(sscc))
+        outermost = (book.terms_of(self.outermost_holding(holding)) for holding in book.labelled(sscc))
         return any(terms and self.parties(terms)[0] != self._trade.member for terms in outermost)
 
     def had_others(self, packs: list[Pack], containers: list[str]) -> bool:
@@ -477,7 +483,7 @@ class Origin:
                 continue
             sender, receiver = self.parties(terms)
             if receiver in receivers and sender != self._trade.member:
-                is_earlier = milliseconds(event.event_time) <= terms.parties.time_s * 1000
+                is_earlier = parse_timestamp_ms(event.event_time) <= terms.parties.time_s * 1000
                 if is_earlier or documents & set(terms.parties.documents):
                     return True
         return False
@@ -492,7 +498,7 @@ class Origin:
 
     def shipments_of(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
         """Return the outermost holdings that contain the first pack and the containers."""
-        return {self.around(place) for place in self._places(packs, containers)}
+        return {self.outermost_holding(place) for place in self._places(packs, containers)}
 
     def is_known(self, packs: list[Pack]) -> bool:
         """Tell whether this node knows these packs as commissioned. It may still lack their maker's list."""
@@ -504,11 +510,11 @@ class Origin:
     async def wait_until_announced(self, packs: list[Pack], containers: list[str]) -> None:
         """Give the sender's node some time to announce its shipments."""
         stock, book = self._trade.stock, self._trade.book
-        for _ in range(TOLD_TRIES):
+        for _ in range(ANNOUNCEMENT_TRIES):
             places = (stock.find(stock.unit(pack), arriving=True) for pack in packs[:1])
             if all(places) and all(map(book.labelled, containers)):
                 break
-            await trio.sleep(TOLD_PAUSE_S)
+            await trio.sleep(ANNOUNCEMENT_PAUSE_S)
 
     def _way(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
         """Return the shipments that brought goods here; none if this member made them."""
@@ -537,12 +543,12 @@ class Origin:
                 return False
         return bool(outermost)
 
-    def parties(self, terms: Terms) -> tuple[str, str]:
+    def parties(self, terms: ShipmentTerms) -> tuple[str, str]:
         """Return the present names of a shipment's sender and receiver, which may have merged into other members."""
         state = self._ledger.state
-        return present_name(terms.parties.sender, state), present_name(terms.parties.receiver, state)
+        return current_member_name(terms.parties.sender, state), current_member_name(terms.parties.receiver, state)
 
-    def around(self, holding: bytes) -> bytes:
+    def outermost_holding(self, holding: bytes) -> bytes:
         """Return the outermost holding that contains a holding."""
         while (entry := HOLDINGS.get(self._ledger.state, holding)) is not None and entry.inside is not None:
             holding = entry.inside
@@ -560,7 +566,7 @@ class Origin:
 # --- The condition of goods -------------------------------------------------------------------------------------------
 
 
-class Conditions:
+class DispositionChecker:
     """Compares the condition that an event reports with the ledger."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
@@ -594,7 +600,7 @@ class Conditions:
         units = self._units(packs, containers)
         return all(contain(self._recalled(series), runs) for series, runs in units.items())
 
-    def hold(self, said: Condition, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
+    def are_confirmed(self, said: Dispositions, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
         """Tell whether the ledger confirms an event that says goods are recalled or in quarantine."""
         if not said.is_recalled and said.reason is None:
             return True
@@ -617,7 +623,7 @@ class Conditions:
         entry = LOTS.get(self._ledger.state, lot_id(gtin, lot))
         return entry is not None and entry.level is not None and entry.level <= level
 
-    def not_aside(self, packs: Sequence[Pack]) -> list[Pack]:
+    def not_quarantined(self, packs: Sequence[Pack]) -> list[Pack]:
         """Return the packs that are not in quarantine yet."""
         units = ((pack, self._trade.stock.unit(pack)) for pack in packs)
         return [pack for pack, unit in units if not meet(self._quarantined(unit.series), (Run(unit.number, 1),))]
@@ -640,27 +646,27 @@ class Conditions:
         _, lot = self._trade.stock.series_and_lot(self._trade.stock.unit(pack).series)
         return lot
 
-    def check_out_of_use(self, said: Condition, packs: Sequence[Pack]) -> None:
+    def check_out_of_use(self, said: Dispositions, packs: Sequence[Pack]) -> None:
         """If an event reports packs as expired or out of use, check this on the ledger.
 
         Raises:
             TradeError: one of the packs may still be dispensed.
         """
-        if not said.words & (ENDED_WORDS | {"expired"}):
+        if not said.words & (DECOMMISSIONED_DISPOSITIONS | {"expired"}):
             return
         for pack in packs:
             ends_s = self.lot_of(pack).expiry_s
             if self.is_dispensed(pack) or self.is_ended(pack):
                 continue
-            if said.words & ENDED_WORDS:
+            if said.words & DECOMMISSIONED_DISPOSITIONS:
                 detail = "to decommission a pack, send an event with the action DELETE or the step destroying"
                 raise TradeError("epcis.incomplete", detail, "disposition")
             if ends_s >= self._ledger.head.header.time_ms // 1000:
-                detail = f"pack {pack.serial} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
+                detail = f"pack {pack.serial} of {pack.gtin} expires on {format_time_s(ends_s)[:10]}"
                 hint = "if it shows an earlier day, report it with the disposition no_pedigree_match"
                 raise TradeError("product.wrong_expiry", f"{detail}; {hint}", "disposition")
 
-    def check_ended(self, said: Condition, packs: Sequence[Pack], containers: Sequence[str]) -> None:
+    def check_ended(self, said: Dispositions, packs: Sequence[Pack], containers: Sequence[str]) -> None:
         """If an event says that a condition of goods has ended, check this on the ledger.
 
         Raises:
@@ -674,7 +680,7 @@ class Conditions:
         ):
             detail = "only their maker or a regulator ends a quarantine: caretrace product resolve"
             raise TradeError("product.quarantined", detail, "persistentDisposition")
-        if said.ended & GIVEN_WORDS and any(map(self.is_dispensed, packs)):
+        if said.ended & DISPENSED_DISPOSITIONS and any(map(self.is_dispensed, packs)):
             detail = (
                 "to return a pack from a patient, send an event with the step receiving and the disposition returned"
             )
@@ -684,16 +690,16 @@ class Conditions:
 # --- Partners' operations ---------------------------------------------------------------------------------------------
 
 
-class PartnersActs:
+class PartnerEventChecker:
     """Recognises partners' operations, and checks whether they are on the ledger. It submits nothing."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
         """Read only."""
         self._trade = trade
-        self._origin = Origin(trade, ledger)
-        self._conditions = Conditions(trade, ledger)
+        self._origin = EventAttribution(trade, ledger)
+        self._conditions = DispositionChecker(trade, ledger)
 
-    def is_earlier(self, event: AnyEvent, later_shipments: Sequence[Shipment]) -> bool:
+    def is_earlier(self, event: AnyEvent, later_shipments: Sequence[ShippingEvent]) -> bool:
         """Tell whether an event happened before its goods came here, so that it is a partner's operation.
 
         ``later_shipments`` are the later shipping events of the same goods in its document.
@@ -702,15 +708,15 @@ class PartnersActs:
             return False  # Only the maker commissions packs.
         if self.came_later(later_shipments):
             return True
-        step = step_of(event)
+        step = business_step_of(event)
         if step in RECEIVING:
             return False  # Goods can be received before their sender has reported the shipment.
         # Be strict with other events: it is worse to miss damaged or dispensed goods than to act on an old report.
         is_packing = isinstance(event, AggregationEvent) and event.action != "OBSERVE"
         is_move = is_packing or step in SHIPPING or step == "void_shipping"
-        return self._origin.is_before_arrival(event, *goods_of(event), is_shipment_enough=is_move)
+        return self._origin.is_before_arrival(event, *goods_in_event(event), is_shipment_enough=is_move)
 
-    def came_later(self, shipments: Sequence[Shipment]) -> bool:
+    def came_later(self, shipments: Sequence[ShippingEvent]) -> bool:
         """Tell whether a partner sent one of these shipments."""
         for shipment in shipments:
             with suppress(Gs1Error):  # A malformed shipment is refused by itself, and says nothing about other events.
@@ -728,53 +734,53 @@ class PartnersActs:
             TradeError: the event names packs that nobody has commissioned.
             UnconfirmedEventError: the ledger does not confirm the event.
         """
-        found, said, step = goods_of(event), condition_of(event), step_of(event)
-        await self.observe(found)
+        found, said, step = goods_in_event(event), dispositions_of(event), business_step_of(event)
+        await self.require_commissioned(found)
         if isinstance(event, AggregationEvent) and event.action != "OBSERVE":
             if not self._origin.have_arrived(*found) and not self._is_still_inside(event):
-                raise UnprovenError("partner")
+                raise UnconfirmedEventError("partner")
             return True
         if step in SHIPPING | RECEIVING | {"void_shipping"}:
             if not all(map(self._trade.book.labelled, found.containers)):
-                raise UnprovenError("partner")
+                raise UnconfirmedEventError("partner")
             return True
-        is_ended = is_ending(event, said) or isinstance(event, TransformationEvent)
-        if step not in GIVING and not is_ended and said.reason is None and not said.is_recalled:
+        is_ended = decommissions_goods(event, said) or isinstance(event, TransformationEvent)
+        if step not in DISPENSING and not is_ended and said.reason is None and not said.is_recalled:
             return False
         is_complete = all(map(self._trade.containers.is_closed, found.containers))
         if not is_complete or not self._is_so(found, said, step, is_ended=is_ended):
-            raise UnprovenError("partner")
+            raise UnconfirmedEventError("partner")
         return True
 
     def _is_still_inside(self, event: AggregationEvent) -> bool:
-        outer = named([event.parent_id] if event.parent_id else []).containers
-        inside = named(event.child_epcs)
+        outer = goods_in_uris([event.parent_id] if event.parent_id else []).containers
+        inside = goods_in_uris(event.child_epcs)
         return event.action == "ADD" and bool(outer) and self._origin.has_inside(outer[0], *inside)
 
-    def _is_so(self, found: NamedGoods, said: Condition, step: str | None, *, is_ended: bool) -> bool:
+    def _is_so(self, found: NamedGoods, said: Dispositions, step: str | None, *, is_ended: bool) -> bool:
         """Tell whether goods are in the condition that an event reports."""
-        if step in GIVING or is_ended:
-            is_so = self._conditions.is_dispensed if step in GIVING else self._conditions.is_ended
+        if step in DISPENSING or is_ended:
+            is_so = self._conditions.is_dispensed if step in DISPENSING else self._conditions.is_ended
             return not found.containers and all(map(is_so, found.packs))
-        return self._conditions.hold(said, *found)
+        return self._conditions.are_confirmed(said, *found)
 
-    async def is_known(self, found: NamedGoods, said: Condition, step: str | None, *, is_ended: bool) -> bool:
+    async def is_known(self, found: NamedGoods, said: Dispositions, step: str | None, *, is_ended: bool) -> bool:
         """Tell whether the ledger confirms what happened to goods at another member's place.
 
         Raises:
             UnconfirmedEventError: it does not, and the other member has to report it.
         """
-        if step not in GIVING and not is_ended and said.reason is None:
+        if step not in DISPENSING and not is_ended and said.reason is None:
             return False
-        await self.observe(found)
+        await self.require_commissioned(found)
         is_so = self._is_so(found, said, step, is_ended=is_ended)
         # A maker or regulator acts on problems that others report, unless it has received the goods since.
-        is_problem = step not in GIVING and not is_ended and not self._origin.is_here(*found)
+        is_problem = step not in DISPENSING and not is_ended and not self._origin.is_here(*found)
         if not is_so and not (is_problem and all(self._origin.is_overseer(pack.gtin) for pack in found.packs)):
-            raise UnprovenError("partner")
+            raise UnconfirmedEventError("partner")
         return is_so
 
-    async def observe(self, found: NamedGoods) -> None:
+    async def require_commissioned(self, found: NamedGoods) -> None:
         """Check that the packs that an event names exist.
 
         Raises:

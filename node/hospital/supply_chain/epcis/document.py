@@ -15,20 +15,20 @@ from msgspec import Meta
 from caretrace.protocol.barcodes import digital_link, read_carrier
 from caretrace.protocol.gs1 import Gs1Error
 from node.hospital.supply_chain.epcis.model import (
+    FIELD_VOCABULARIES,
     LIST_LENGTH_MAX,
     PREFIXES,
-    WORDS,
     AnyEvent,
+    EpcisStruct,
     Json,
     LocalTime,
-    Part,
+    SchemaVersion,
     Uri,
-    Version,
-    bare_word,
     check_event,
-    instant,
-    read_text,
+    decode_pattern_string,
+    parse_timestamp,
     standard_prefix,
+    strip_vocabulary_prefix,
 )
 
 # --- Reading and checking ---------------------------------------------------------------------------------------------
@@ -47,21 +47,21 @@ class EpcisError(ValueError):
     """A document or an event does not follow the standard. The text tells its sender where and why."""
 
 
-class _Events(Part, frozen=True, forbid_unknown_fields=False):
+class _Events(EpcisStruct, frozen=True, forbid_unknown_fields=False):
     event_list: Annotated[tuple[Json, ...], Meta(max_length=LIST_LENGTH_MAX)]
 
 
-class _Results(Part, frozen=True, forbid_unknown_fields=False):
+class _Results(EpcisStruct, frozen=True, forbid_unknown_fields=False):
     results_body: _Events
 
 
-class _Answer(Part, frozen=True, forbid_unknown_fields=False):
+class _Answer(EpcisStruct, frozen=True, forbid_unknown_fields=False):
     query_results: _Results
 
 
-class _Head(Part, frozen=True, kw_only=True):
+class _Head(EpcisStruct, frozen=True, kw_only=True):
     context: Any = msgspec.field(name="@context")
-    schema_version: Version
+    schema_version: SchemaVersion
     epcis_header: Json | None = None
     id: Uri | None = None
     instance_identifier: str | None = None
@@ -80,7 +80,7 @@ class _QueryDocument(_Head, frozen=True, kw_only=True, tag_field="type", tag="EP
 
 
 @dataclass(frozen=True, slots=True)
-class Document:
+class EpcisDocument:
     """The events of a document as they were received, and the namespaces that its context declares."""
 
     events: tuple[Json, ...]
@@ -98,7 +98,7 @@ class Document:
         )
 
 
-def read_document(data: bytes) -> Document:
+def read_document(data: bytes) -> EpcisDocument:
     """Read an EPCIS document in JSON or XML. ``read_event`` checks its events later, each by itself.
 
     Raises:
@@ -106,30 +106,32 @@ def read_document(data: bytes) -> Document:
     """
     try:
         content = _content(data)
-        document = msgspec.convert(_without_extensions(content), _EventDocument | _QueryDocument, dec_hook=read_text)
+        document = msgspec.convert(
+            _without_extensions(content), _EventDocument | _QueryDocument, dec_hook=decode_pattern_string
+        )
         if document.creation_date:
-            instant(document.creation_date)
+            parse_timestamp(document.creation_date)
     except (ValueError, RecursionError) as error:
         raise EpcisError(_reason(error)) from None
     if document.schema_version != SCHEMA_VERSION and not document.schema_version.startswith(SCHEMA_VERSION + "."):
         raise EpcisError(f"schemaVersion: must be {SCHEMA_VERSION}; XML may also have 1.0 to 1.2")
     body = document.epcis_body
     events = (body if isinstance(body, _Events) else body.query_results.results_body).event_list
-    return Document(tuple(map(renewed, events)), _standard_prefixes(document.context), document.context)
+    return EpcisDocument(tuple(map(normalise_event, events)), _standard_prefixes(document.context), document.context)
 
 
-def read_single_event(data: bytes) -> Document:
+def read_single_event(data: bytes) -> EpcisDocument:
     """Read a single event with its own context, as sent to ``POST /epcis/events``.
 
     Raises:
         EpcisError: it is not JSON, or has no GS1 JSON-LD context.
     """
     try:
-        event = renewed(msgspec.json.decode(_text_of(data), type=Json))
+        event = normalise_event(msgspec.json.decode(_text_of(data), type=Json))
     except (ValueError, RecursionError) as error:
         raise EpcisError(_reason(error)) from None
     context = event.get("@context")
-    return Document((event,), _standard_prefixes(context), context)
+    return EpcisDocument((event,), _standard_prefixes(context), context)
 
 
 def read_event(event: Json, prefixes: Mapping[str, str]) -> AnyEvent:
@@ -140,7 +142,7 @@ def read_event(event: Json, prefixes: Mapping[str, str]) -> AnyEvent:
     """
     try:
         _check_barcodes(event)
-        typed: AnyEvent = msgspec.convert(_without_extensions(event), AnyEvent, dec_hook=read_text)
+        typed: AnyEvent = msgspec.convert(_without_extensions(event), AnyEvent, dec_hook=decode_pattern_string)
         _check_namespaces(event, {**prefixes, **PREFIXES})
         check_event(typed)
     except RecursionError:
@@ -150,7 +152,7 @@ def read_event(event: Json, prefixes: Mapping[str, str]) -> AnyEvent:
     return typed
 
 
-def stored_prefixes(event: Json, context: Any) -> Mapping[str, str]:
+def stored_event_namespaces(event: Json, context: Any) -> Mapping[str, str]:
     """Return the namespaces of an event that was checked before. ``context`` is that of its document."""
     contexts = (context, event.get("@context"))
     return _declared([part for each in contexts for part in (each if isinstance(each, list) else [each])])
@@ -165,7 +167,7 @@ def _content(data: bytes) -> Json:
     content = msgspec.json.decode(text, type=Json | list[Json])
     if isinstance(content, list) or str(content.get("type")).endswith("Event"):
         return _document_of(content if isinstance(content, list) else [content])
-    return content if "type" in content else renewed(content)
+    return content if "type" in content else normalise_event(content)
 
 
 def _document_of(events: list[Json]) -> Json:
@@ -300,29 +302,32 @@ def _text_of(data: bytes) -> str:
 
 GOODS_FIELDS = frozenset(("epcList", "childEPCs", "inputEPCList", "outputEPCList", "parentID", "epcClass"))
 _RENAMED: dict[str, str] = {"isA": "type", "@type": "type", "sensorMetaData": "sensorMetadata"}
-_STANDARD_PARTS = frozenset(place for place, _ in WORDS) | {"sensorElementList", "sensorMetadata"}
+_STANDARD_PARTS = frozenset(place for place, _ in FIELD_VOCABULARIES) | {"sensorElementList", "sensorMetadata"}
 _QUANTITY_LISTS = frozenset(("quantityList", "childQuantityList", "inputQuantityList", "outputQuantityList"))
 _LOCAL_TIME = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+")
 _OFFSET = re.compile(r"([+\-][0-9]{2})([0-9]{2})")
 _TIME = re.compile(r"([0-9]{4}-[0-9]{2}-[0-9]{2})[T ]([0-9:.]+[+\-][0-9]{2}):?([0-9]{2})")
 
 
-def renewed(event: Any, inside: str = "") -> Any:
+def normalise_event(event: Any, inside: str = "") -> Any:
     """Return an event, or its field ``inside``, as EPCIS 2.0 writes it. Unknown fields stay as they are."""
     if isinstance(event, list):
-        return [renewed(item, inside) for item in event]
+        return [normalise_event(item, inside) for item in event]
     if not isinstance(event, dict):
         return event
     names: dict[str, Any] = event
     fields = {_RENAMED.get(name, name): value for name, value in names.items() if inside or value is not None}
     for name, value in fields.items():
         if name in _STANDARD_PARTS or name in _QUANTITY_LISTS:
-            fields[name] = renewed(value, name)
+            fields[name] = normalise_event(value, name)
         elif name in GOODS_FIELDS:
             fields[name] = list(map(_as_uri, value)) if isinstance(value, list) else _as_uri(value)
-        elif vocabulary := WORDS.get((inside, name)):
+        elif vocabulary := FIELD_VOCABULARIES.get((inside, name)):
             texts = value if isinstance(value, list) else [value]
-            words = [vocabulary.known(bare_word(text, vocabulary)) if isinstance(text, str) else text for text in texts]
+            words = [
+                vocabulary.known(strip_vocabulary_prefix(text, vocabulary)) if isinstance(text, str) else text
+                for text in texts
+            ]
             fields[name] = words if isinstance(value, list) else words[0]
         elif name == "eventTimeZoneOffset" and isinstance(value, str):
             fields[name] = "+00:00" if value in ("Z", "z") else _OFFSET.sub(r"\1:\2", value)

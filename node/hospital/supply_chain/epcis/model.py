@@ -26,7 +26,7 @@ TEXT_LENGTH_MAX = 2048
 LIST_LENGTH_MAX = 100_000
 
 
-class Text(str):
+class PatternString(str):
     """A text that must match a pattern.
 
     msgspec does not check the patterns: with so many of them, its version 0.22 sometimes crashes the interpreter at
@@ -38,7 +38,7 @@ class Text(str):
     takes: ClassVar[str] = "has an invalid format"
 
 
-class Uri(Text):
+class Uri(PatternString):
     """An absolute URI (RFC 3986), or one in short form such as ``example:thing``."""
 
     __slots__ = ()
@@ -46,7 +46,7 @@ class Uri(Text):
     takes = "must be a URI, such as urn:epc:id:sgln:0614141.00001.0"
 
 
-class Reference(Text):
+class UriReference(PatternString):
     """An absolute or relative URI (``xsd:anyURI``), such as a bare UUID, an order number or the name of a line."""
 
     __slots__ = ()
@@ -54,14 +54,14 @@ class Reference(Text):
     takes = "must be a URI or a name in ASCII"
 
 
-class Word(Text):
+class VocabularyTerm(PatternString):
     """A term of a vocabulary, bare or as its URI."""
 
     __slots__ = ()
     form = re.compile(r"[!-~]+")
 
 
-class Time(Text):
+class ZonedTime(PatternString):
     """A moment with its offset from UTC (RFC 3339); the offset may lack its colon."""
 
     __slots__ = ()
@@ -72,15 +72,15 @@ class Time(Text):
     takes = "must be a time with its zone, such as 2026-12-17T10:00:00+01:00"
 
 
-class LocalTime(Text):
+class LocalTime(PatternString):
     """A time that may lack its zone (``xsd:dateTime``). Nothing is ordered by such a time."""
 
     __slots__ = ()
-    form = re.compile(Time.form.pattern + "?")
+    form = re.compile(ZonedTime.form.pattern + "?")
     takes = "must be a date and a time, such as 2026-12-17T10:00:00+01:00"
 
 
-class Offset(Text):
+class UtcOffset(PatternString):
     """The offset from UTC at the place of an event."""
 
     __slots__ = ()
@@ -88,28 +88,28 @@ class Offset(Text):
     takes = "must be an offset such as +01:00"
 
 
-class Unit(Text):
+class UnitOfMeasure(PatternString):
     """A unit of measure (UN/CEFACT Recommendation 20)."""
 
     __slots__ = ()
     form = re.compile(r"[A-Z0-9]{2,3}")
 
 
-class Hex(Text):
+class HexString(PatternString):
     """Bytes in hexadecimal."""
 
     __slots__ = ()
     form = re.compile(r"[A-Fa-f0-9]+")
 
 
-class Version(Text):
+class SchemaVersion(PatternString):
     """A version such as ``2.0``."""
 
     __slots__ = ()
     form = re.compile(r"[0-9]+(\.[0-9]+)*")
 
 
-def read_text(text_type: type[Text], value: object) -> Text:
+def decode_pattern_string(text_type: type[PatternString], value: object) -> PatternString:
     """Check a text against its pattern. msgspec calls this for each field (``dec_hook``) and adds its place to errors.
 
     Raises:
@@ -121,7 +121,7 @@ def read_text(text_type: type[Text], value: object) -> Text:
 
 
 Uris = Annotated[tuple[Uri, ...], Meta(max_length=LIST_LENGTH_MAX)]
-Words = Annotated[tuple[Word, ...], Meta(min_length=1, max_length=64)]
+Words = Annotated[tuple[VocabularyTerm, ...], Meta(min_length=1, max_length=64)]
 Action = Literal["ADD", "OBSERVE", "DELETE"]
 
 _CAPITALS = {"id": "ID", "ids": "IDs", "epc": "EPC", "epcs": "EPCs"}
@@ -132,62 +132,64 @@ def _camel(field: str) -> str:
     return first + "".join(_CAPITALS.get(word, word.capitalize()) for word in rest)
 
 
-class Part(msgspec.Struct, frozen=True, rename=_camel, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
+class EpcisStruct(
+    msgspec.Struct, frozen=True, rename=_camel, forbid_unknown_fields=True, omit_defaults=True, kw_only=True
+):
     """The base of events and their elements. Fields have the names of the JSON fields, written in snake case."""
 
 
-class Quantity(Part, frozen=True, kw_only=True):
+class Quantity(EpcisStruct, frozen=True, kw_only=True):
     """An amount of one class of objects. Without a unit of measure, it is a number of objects."""
 
     epc_class: Uri
     quantity: float | None = None
-    uom: Unit | None = None
+    uom: UnitOfMeasure | None = None
 
 
-class Place(Part, frozen=True, kw_only=True, forbid_unknown_fields=False):
+class EventLocation(EpcisStruct, frozen=True, kw_only=True, forbid_unknown_fields=False):
     """A read point or business location."""
 
-    id: Reference
+    id: UriReference
 
 
-class Transaction(Part, frozen=True, kw_only=True):
+class BusinessTransaction(EpcisStruct, frozen=True, kw_only=True):
     """An order, invoice or despatch advice that the event belongs to."""
 
-    biz_transaction: Reference
-    type: Word | None = None
+    biz_transaction: UriReference
+    type: VocabularyTerm | None = None
 
 
-class Source(Part, frozen=True, kw_only=True):
+class Source(EpcisStruct, frozen=True, kw_only=True):
     """The previous owner or place of the objects."""
 
-    type: Word
-    source: Reference
+    type: VocabularyTerm
+    source: UriReference
 
 
-class Destination(Part, frozen=True, kw_only=True):
+class Destination(EpcisStruct, frozen=True, kw_only=True):
     """The next owner or place of the objects."""
 
-    type: Word
-    destination: Reference
+    type: VocabularyTerm
+    destination: UriReference
 
 
-class PersistentDisposition(Part, frozen=True, kw_only=True):
+class PersistentDisposition(EpcisStruct, frozen=True, kw_only=True):
     """Conditions of the objects that begin with this event, or end with it."""
 
     set: Words | None = None
     unset: Words | None = None
 
 
-class ErrorDeclaration(Part, frozen=True, kw_only=True):
+class ErrorDeclaration(EpcisStruct, frozen=True, kw_only=True):
     """Declares that an earlier event was wrong, and names the events that correct it."""
 
     declaration_time: LocalTime
-    reason: Word | None = None
-    corrective_event_ids: Annotated[tuple[Reference, ...], Meta(max_length=LIST_LENGTH_MAX)] = ()
+    reason: VocabularyTerm | None = None
+    corrective_event_ids: Annotated[tuple[UriReference, ...], Meta(max_length=LIST_LENGTH_MAX)] = ()
 
 
-class _Measurement(Part, frozen=True, kw_only=True):
-    time: Time | None = None
+class _Measurement(EpcisStruct, frozen=True, kw_only=True):
+    time: ZonedTime | None = None
     device_id: Uri | None = None
     device_metadata: Uri | None = None
     raw_data: Uri | None = None
@@ -198,23 +200,23 @@ class _Measurement(Part, frozen=True, kw_only=True):
 class SensorMetadata(_Measurement, frozen=True, kw_only=True):
     """The time and the device of all reports in an element."""
 
-    start_time: Time | None = None
-    end_time: Time | None = None
+    start_time: ZonedTime | None = None
+    end_time: ZonedTime | None = None
 
 
 class SensorReport(_Measurement, frozen=True, kw_only=True):
     """One measurement."""
 
-    type: Word
-    exception: Word | None = None
+    type: VocabularyTerm
+    exception: VocabularyTerm | None = None
     microorganism: Uri | None = None
     chemical_substance: Uri | None = None
     coordinate_reference_system: Uri | None = None
     value: float | None = None
-    component: Word | None = None
+    component: VocabularyTerm | None = None
     string_value: str | None = None
     boolean_value: bool | None = None
-    hex_binary_value: Hex | None = None
+    hex_binary_value: HexString | None = None
     uri_value: Uri | None = None
     min_value: float | None = None
     max_value: float | None = None
@@ -225,28 +227,28 @@ class SensorReport(_Measurement, frozen=True, kw_only=True):
     uom: str | None = None
 
 
-class SensorElement(Part, frozen=True, kw_only=True):
+class SensorElement(EpcisStruct, frozen=True, kw_only=True):
     """Reports that belong together."""
 
     sensor_report: Annotated[tuple[SensorReport, ...], Meta(min_length=1, max_length=10_000)]
     sensor_metadata: SensorMetadata | None = None
 
 
-class Event(Part, frozen=True, kw_only=True, tag_field="type"):
+class Event(EpcisStruct, frozen=True, kw_only=True, tag_field="type"):
     """The fields that all five kinds of events have: when, where, why and how, and the parties."""
 
-    event_time: Time
-    event_time_zone_offset: Offset
+    event_time: ZonedTime
+    event_time_zone_offset: UtcOffset
     record_time: LocalTime | None = None
-    event_id: Reference | None = None
+    event_id: UriReference | None = None
     certification_info: Uris = ()
     error_declaration: ErrorDeclaration | None = None
     context: Any = msgspec.field(default=None, name="@context")
-    biz_step: Word | None = None
-    disposition: Word | None = None
-    read_point: Place | None = None
-    biz_location: Place | None = None
-    biz_transaction_list: tuple[Transaction, ...] = ()
+    biz_step: VocabularyTerm | None = None
+    disposition: VocabularyTerm | None = None
+    read_point: EventLocation | None = None
+    biz_location: EventLocation | None = None
+    biz_transaction_list: tuple[BusinessTransaction, ...] = ()
     source_list: tuple[Source, ...] = ()
     destination_list: tuple[Destination, ...] = ()
     sensor_element_list: tuple[SensorElement, ...] = ()
@@ -284,7 +286,7 @@ class TransactionEvent(Event, frozen=True, kw_only=True, tag="TransactionEvent")
     """Objects were added to an order, invoice or other business transaction, or removed from it."""
 
     action: Action
-    biz_transaction_list: Annotated[tuple[Transaction, ...], Meta(min_length=1)]
+    biz_transaction_list: Annotated[tuple[BusinessTransaction, ...], Meta(min_length=1)]
     parent_id: Uri | None = None
     epc_list: Uris | None = None
     quantity_list: tuple[Quantity, ...] = ()
@@ -297,14 +299,14 @@ class TransformationEvent(Event, frozen=True, kw_only=True, tag="TransformationE
     input_quantity_list: tuple[Quantity, ...] = ()
     output_epc_list: Uris = msgspec.field(default=(), name="outputEPCList")
     output_quantity_list: tuple[Quantity, ...] = ()
-    transformation_id: Reference | None = None
+    transformation_id: UriReference | None = None
     ilmd: dict[Uri, Any] | None = None
 
 
 AnyEvent = ObjectEvent | AggregationEvent | AssociationEvent | TransactionEvent | TransformationEvent
 
 
-def things_of(event: AnyEvent) -> Iterator[tuple[str, str]]:
+def uris_with_roles(event: AnyEvent) -> Iterator[tuple[str, str]]:
     """Yield (role, URI) for each object that an event names."""
     lists: Iterable[tuple[str, Iterable[str]]]
     match event:
@@ -443,7 +445,7 @@ MEASUREMENT = _vocabulary(
 )
 
 
-WORDS: Mapping[tuple[str, str], Vocabulary] = {
+FIELD_VOCABULARIES: Mapping[tuple[str, str], Vocabulary] = {
     ("", "bizStep"): BUSINESS_STEP,
     ("", "disposition"): DISPOSITION,
     ("persistentDisposition", "set"): DISPOSITION,
@@ -459,7 +461,7 @@ WORDS: Mapping[tuple[str, str], Vocabulary] = {
 """The vocabulary of each field, by the name of the field around it and its own name."""
 
 
-def expanded(value: str, prefixes: Mapping[str, str]) -> str:
+def expand_compact_uri(value: str, prefixes: Mapping[str, str]) -> str:
     """Expand the short form of a URI, such as ``cbv:Disp-active``. Return other values unchanged."""
     prefix, colon, rest = value.partition(":")
     return prefixes[prefix] + rest if colon and prefix in prefixes else value
@@ -470,7 +472,7 @@ def standard_prefix(namespace: str) -> str | None:
     return _PREFIX_OF.get(namespace.rstrip(":/#"))
 
 
-def bare_word(text: str, vocabulary: Vocabulary) -> str:
+def strip_vocabulary_prefix(text: str, vocabulary: Vocabulary) -> str:
     """Return a GS1 term without its URI, in any of its spellings. Return other texts unchanged.
 
     The short form ``cbv:`` stays, since the event hash of GS1's reference implementation keeps it.
@@ -481,14 +483,14 @@ def bare_word(text: str, vocabulary: Vocabulary) -> str:
     return text
 
 
-def address_of(word: str, vocabulary: Vocabulary) -> str:
+def vocabulary_uri(word: str, vocabulary: Vocabulary) -> str:
     """Return a term's URI. URIs of other organisations stay as they are.
 
     Raises:
         ValueError: a bare term, or a term with a GS1 URI, is not in GS1's list.
     """
-    address = expanded(word, PREFIXES)
-    bare = bare_word(address, vocabulary)
+    address = expand_compact_uri(word, PREFIXES)
+    bare = strip_vocabulary_prefix(address, vocabulary)
     if bare in vocabulary.words:
         return vocabulary.address + bare
     if address.startswith(_ALL_GS1) or not _ADDRESS.match(address):
@@ -530,7 +532,7 @@ def check_event(event: AnyEvent) -> None:
             _check_transformation(event)
 
 
-def identifiers(uri: str) -> Elements | None:
+def gs1_identifiers(uri: str) -> Elements | None:
     """Return the GS1 identifiers in a URI; None if it has another scheme, which is also allowed.
 
     The result is cached and shared, so callers must not change it.
@@ -560,7 +562,7 @@ def _identifiers(uri: str) -> Elements | None:
     return None
 
 
-def instant(text: str) -> datetime:
+def parse_timestamp(text: str) -> datetime:
     """Parse a timestamp.
 
     Raises:
@@ -601,14 +603,14 @@ def _check_words(event: AnyEvent) -> None:
 def _check_word(field: str, word: object, vocabulary: Vocabulary) -> None:
     if isinstance(word, str):
         try:
-            address_of(word, vocabulary)
+            vocabulary_uri(word, vocabulary)
         except ValueError as error:
             raise ValueError(f"{field}: {word[:100]}: {error}") from None
 
 
 def _moment(field: str, text: str) -> datetime:
     try:
-        return instant(text)
+        return parse_timestamp(text)
     except ValueError as error:
         raise ValueError(f"{field}: {error}") from None
 
@@ -682,7 +684,7 @@ def _check_quantities(field: str, quantities: tuple[Quantity, ...]) -> None:
 
 def _identified(field: str, uri: str) -> Elements | None:
     try:
-        return identifiers(uri)
+        return gs1_identifiers(uri)
     except Gs1Error as error:
         raise ValueError(f"{field}: {uri[:100]}: {error}") from None
 
@@ -702,7 +704,7 @@ def canonical_uri(uri: str) -> str:
 @lru_cache(maxsize=1 << 15)
 def _canonical_uri(uri: str) -> str:
     try:
-        elements = identifiers(uri)
+        elements = gs1_identifiers(uri)
     except Gs1Error:
         return uri  # It may come from a field that allows any text.
     return digital_link(_finest(elements)) if elements else uri
@@ -715,9 +717,9 @@ def _finest(elements: Elements) -> Elements:
     return {ai: elements[ai] for ai in (key, qualifier) if ai}
 
 
-def milliseconds(time: str) -> int:
+def parse_timestamp_ms(time: str) -> int:
     """Return a moment in milliseconds since 1970."""
-    return round(instant(time).timestamp() * 1000)
+    return round(parse_timestamp(time).timestamp() * 1000)
 
 
 # --- The hash that identifies an event (Core Business Vocabulary 2.0, section 8.9) ------------------------------------
@@ -780,7 +782,7 @@ def event_id(event: Json, prefixes: Mapping[str, str]) -> str:
     return f"ni:///sha-256;{sha256(text.encode()).hexdigest()}?ver=CBV2.0"
 
 
-def plain_id(event: Json, prefixes: Mapping[str, str], its_id: str) -> str:
+def normalised_event_id(event: Json, prefixes: Mapping[str, str], its_id: str) -> str:
     """Return the hash of an event without short forms, as XML writes it. Often that is ``its_id``, its own hash."""
     own = {prefix: namespace for prefix, namespace in prefixes.items() if prefix not in PREFIXES}
     content = {name: value for name, value in event.items() if name == "type" or name not in _LEFT_OUT}
@@ -790,7 +792,7 @@ def plain_id(event: Json, prefixes: Mapping[str, str], its_id: str) -> str:
 
 def _plain(name: str, value: Any, prefixes: Mapping[str, str]) -> Any:
     if isinstance(value, str):
-        return expanded(value, PREFIXES)
+        return expand_compact_uri(value, PREFIXES)
     if isinstance(value, list):
         return [_plain(name, item, prefixes) for item in value]
     if isinstance(value, dict):
@@ -890,14 +892,14 @@ def _canonical(inside: str, name: str, value: str, prefixes: Mapping[str, str]) 
     text = value.strip()
     if name in _TIMES and inside in ("", "sensorMetadata", "sensorReport"):
         try:
-            moment = instant(text).astimezone(UTC) + timedelta(microseconds=500)
+            moment = parse_timestamp(text).astimezone(UTC) + timedelta(microseconds=500)
         except (ValueError, OverflowError):
             raise ValueError(f"{name}: invalid date or time") from None
         return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03}Z"
-    vocabulary = WORDS.get((inside, name))
+    vocabulary = FIELD_VOCABULARIES.get((inside, name))
     if vocabulary and text in vocabulary.words:
         return vocabulary.address + text
-    text = _number(expanded(text, prefixes))
+    text = _number(expand_compact_uri(text, prefixes))
     return canonical_uri(text)
 
 

@@ -22,12 +22,12 @@ from caretrace.protocol.gs1 import Gs1Error
 from caretrace.protocol.product import Ending, Level, Reason, lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.supply_chain.epcis.comparison import (
-    TOLD_PAUSE_S,
-    TOLD_TRIES,
-    Conditions,
-    Origin,
-    PartnersActs,
-    UnprovenError,
+    ANNOUNCEMENT_PAUSE_S,
+    ANNOUNCEMENT_TRIES,
+    DispositionChecker,
+    EventAttribution,
+    PartnerEventChecker,
+    UnconfirmedEventError,
 )
 from node.hospital.supply_chain.epcis.model import (
     PREFIXES,
@@ -41,31 +41,31 @@ from node.hospital.supply_chain.epcis.model import (
     TransactionEvent,
     TransformationEvent,
     Uri,
-    expanded,
+    expand_compact_uri,
 )
 from node.hospital.supply_chain.epcis.parsing import (
-    GIVING,
+    DISPENSING,
     RECEIVING,
     SHIPPING,
-    Condition,
+    Dispositions,
     LotFields,
     NamedGoods,
-    Shipment,
-    condition_of,
-    count_of,
-    is_ending,
-    last_second,
-    lot_fields,
+    ShippingEvent,
+    business_step_of,
+    decommissions_goods,
+    dispositions_of,
+    goods_in_uris,
     lots_in,
-    named,
-    step_of,
+    pack_count_of,
+    parse_expiry_s,
+    read_lot_fields,
 )
-from node.hospital.supply_chain.epcis.quantities import Counts, Quantities, counts_in
-from node.hospital.supply_chain.operations import Agreement
+from node.hospital.supply_chain.epcis.quantities import PackCounts, QuantityEventExecutor, pack_counts_by_lot
+from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import Pack, TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.ledger.views.rendering import show_time_s
+from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.epcis")
@@ -82,37 +82,38 @@ RECALLING_STEPS = (None, "holding")
 """The business steps of events that start a recall. During others, goods are only reported as recalled."""
 
 
-class OtherEvents(NamedTuple):
+class RelatedEvents(NamedTuple):
     """What other events say about the goods of an event.
 
-    ``check_sources`` is called before a transformation makes packs. It refuses if packs that were used for them cannot
-    have been used, or expire before the given time. ``made_until_s`` returns the latest expiry of packs that earlier
-    events made without naming their sources. ``later_shipments`` are the later shipping events in the same document.
+    ``check_log_source_states`` is called before a transformation makes packs. It refuses if packs that were used for
+    them cannot have been used, or expire before the given time. ``made_until_s`` returns the latest expiry of packs
+    that earlier events made without naming their sources. ``later_shipments`` are the later shipping events in the same
+    document.
     """
 
     check_sources: Callable[[int], None]
     made_until_s: Callable[[], int]
-    later_shipments: Sequence[Shipment]
+    later_shipments: Sequence[ShippingEvent]
 
 
-class Acts:
+class EventExecutor:
     """Turns one EPCIS event into ledger transactions."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
         """Submit transactions through ``trade``."""
         self._trade = trade
         self._ledger = ledger
-        self._origin = Origin(trade, ledger)
-        self._conditions = Conditions(trade, ledger)
-        self._partners = PartnersActs(trade, ledger)
-        self._quantities = Quantities(trade, ledger)
+        self._origin = EventAttribution(trade, ledger)
+        self._conditions = DispositionChecker(trade, ledger)
+        self._partners = PartnerEventChecker(trade, ledger)
+        self._quantities = QuantityEventExecutor(trade, ledger)
 
-    def is_partners(self, later_shipments: Sequence[Shipment]) -> bool:
+    def is_partners(self, later_shipments: Sequence[ShippingEvent]) -> bool:
         """Tell whether one of the later shipments was a partner's. Then the earlier event is that partner's too."""
         return self._partners.came_later(later_shipments)
 
-    async def carry_out(
-        self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: OtherEvents
+    async def execute(
+        self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: RelatedEvents
     ) -> list[Submission] | None:
         """Submit the transactions for an event. The list is empty if the event moves nothing.
 
@@ -125,8 +126,8 @@ class Acts:
         if self._partners.is_earlier(event, others.later_shipments):
             return None if await self._partners.compare(event) else []
         known = {**prefixes, **PREFIXES}
-        fields = {expanded(name, known): value for name, value in content.items()}
-        ilmd = lot_fields(fields, known)
+        fields = {expand_compact_uri(name, known): value for name, value in content.items()}
+        ilmd = read_lot_fields(fields, known)
         match event:
             case ObjectEvent():
                 return await self._object(event, fields, ilmd)
@@ -137,19 +138,19 @@ class Acts:
                 about = await self._about_goods(event, event.epc_list or (), event.quantity_list)
                 return await self._object(about, fields, ilmd)
             case AggregationEvent():
-                self._check_reported(event, named(event.child_epcs))
-                counts = self._quantities.of(event.child_quantity_list, named(event.child_epcs).containers)
+                self._check_reported(event, goods_in_uris(event.child_epcs))
+                counts = self._quantities.of(event.child_quantity_list, goods_in_uris(event.child_epcs).containers)
                 done = await self._aggregation(event)
                 return await self._then(done, partial(self._pack_counted, event, counts)) if counts else done
             case TransformationEvent():
-                self._check_reported(event, named(event.input_epc_list))
+                self._check_reported(event, goods_in_uris(event.input_epc_list))
                 return await self._transform_all(event, ilmd, others)
             case TransactionEvent():
-                self._check_reported(event, named(event.epc_list or ()))
-                await self._partners.observe(named(event.epc_list or ()))
+                self._check_reported(event, goods_in_uris(event.epc_list or ()))
+                await self._partners.require_commissioned(goods_in_uris(event.epc_list or ()))
             case AssociationEvent():
-                self._check_reported(event, named(event.child_epcs))
-                await self._partners.observe(named(event.child_epcs))
+                self._check_reported(event, goods_in_uris(event.child_epcs))
+                await self._partners.require_commissioned(goods_in_uris(event.child_epcs))
         return []
 
     async def _about_goods(
@@ -159,8 +160,8 @@ class Acts:
 
         If the goods are in a closed container, the result names the container instead.
         """
-        inside, outer = named(things), named([event.parent_id] if event.parent_id else []).containers
-        await self._partners.observe(inside)
+        inside, outer = goods_in_uris(things), goods_in_uris([event.parent_id] if event.parent_id else []).containers
+        await self._partners.require_commissioned(inside)
         if event.parent_id and outer and (not things or self._origin.has_inside(outer[0], *inside)):
             things = (event.parent_id,)
         shared = {field: getattr(event, field) for field in Event.__struct_fields__}
@@ -168,16 +169,16 @@ class Acts:
 
     def _check_reported(self, event: AnyEvent, found: NamedGoods) -> None:
         """Refuse an event that also reports a condition of its goods, unless the ledger already has this condition."""
-        said = condition_of(event)
-        if said.is_destroyed or not self._conditions.hold(said, *found):
+        said = dispositions_of(event)
+        if said.is_destroyed or not self._conditions.are_confirmed(said, *found):
             words = ", ".join(sorted(said.words))
             detail = f"first report these goods as {words} in an ObjectEvent"
             raise TradeError("epcis.incomplete", detail, "disposition")
 
     async def _object(self, event: ObjectEvent, fields: Json, ilmd: LotFields) -> list[Submission] | None:
-        found, said, step = named(event.epc_list or ()), condition_of(event), step_of(event)
+        found, said, step = goods_in_uris(event.epc_list or ()), dispositions_of(event), business_step_of(event)
         if said.ended or said.is_recalled:
-            await self._partners.observe(found)
+            await self._partners.require_commissioned(found)
             if step == "receiving":
                 await self._origin.wait_until_announced(*found)
         self._conditions.check_ended(said, *found)
@@ -187,7 +188,7 @@ class Acts:
             made = await self._then_aside(made, NamedGoods(found.packs, []), said.reason) if made else made
             counts = self._new_counts(event.quantity_list, found.packs)
             return await self._then(made, partial(self._make_counted, event, counts, ilmd)) if counts else made
-        is_changed = step != "void_shipping" and (is_ending(event, said) or step in GIVING or said.reason)
+        is_changed = step != "void_shipping" and (decommissions_goods(event, said) or step in DISPENSING or said.reason)
         if is_changed:
             self._refuse_lots(event.quantity_list, "epcList")
         if event.quantity_list and step in RECEIVING:
@@ -208,41 +209,42 @@ class Acts:
             await self._trade.settlement.wait_for(each.transaction)
         try:
             more = await counted()
-        except UnprovenError as error:
-            raise UnprovenError(error.observed, [each.transaction for each in done or ()]) from None
+        except UnconfirmedEventError as error:
+            raise UnconfirmedEventError(error.observed, [each.transaction for each in done or ()]) from None
         return [*(done or ()), *(more or ())] or (None if None in (done, more) else [])
 
-    def _new_counts(self, quantities: Iterable[Quantity], packs: Iterable[Pack]) -> Counts:
+    def _new_counts(self, quantities: Iterable[Quantity], packs: Iterable[Pack]) -> PackCounts:
         """Return the new packs without serial numbers. Other quantities only count packs that have such numbers."""
         numbered, state = {pack.gtin for pack in packs}, self._ledger.state
-        return Counts(
+        return PackCounts(
             {
                 lot: count
-                for lot, count in counts_in(quantities).items()
-                if lot[0] not in numbered and (LOTS.get(state, lot_id(*lot)) is None or self._origin.is_counted(*lot))
+                for lot, count in pack_counts_by_lot(quantities).items()
+                if lot[0] not in numbered
+                and (LOTS.get(state, lot_id(*lot)) is None or self._origin.is_unserialised(*lot))
             }
         )
 
-    async def _make_counted(self, event: AnyEvent, counts: Counts, ilmd: LotFields) -> list[Submission] | None:
+    async def _make_counted(self, event: AnyEvent, counts: PackCounts, ilmd: LotFields) -> list[Submission] | None:
         if other := next((lot for _, lot in counts if ilmd.lot not in (None, lot)), None):
             raise TradeError(
                 "epcis.incomplete", f"the quantity is of lot {other}, but the ilmd has another lot", "ilmd"
             )
-        made, reason = await self._quantities.commission(event, counts, ilmd.expiry), condition_of(event).reason
+        made, reason = await self._quantities.commission(event, counts, ilmd.expiry), dispositions_of(event).reason
         return await self._counted_aside(made, counts, reason) if made and reason else made
 
-    async def _counted_aside(self, before: list[Submission], counts: Counts, reason: Reason) -> list[Submission]:
+    async def _counted_aside(self, before: list[Submission], counts: PackCounts, reason: Reason) -> list[Submission]:
         for done in before:
             await self._trade.settlement.wait_for(done.transaction)
-        return before + await self._trade.counter.put_aside(self._quantities.choose(counts, "usable only"), reason)
+        return before + await self._trade.counter.quarantine(self._quantities.choose(counts, "usable only"), reason)
 
-    async def _act_on_counted(self, event: ObjectEvent, counts: Counts, fields: Json) -> list[Submission] | None:
+    async def _act_on_counted(self, event: ObjectEvent, counts: PackCounts, fields: Json) -> list[Submission] | None:
         """Execute an event about packs without serial numbers."""
-        said, step, quantities = condition_of(event), step_of(event), self._quantities
-        is_ended = step != "void_shipping" and is_ending(event, said)
+        said, step, quantities = dispositions_of(event), business_step_of(event), self._quantities
+        is_ended = step != "void_shipping" and decommissions_goods(event, said)
         if quantities.is_partners(event, counts):
-            raise UnprovenError("partner")
-        if step in GIVING:
+            raise UnconfirmedEventError("partner")
+        if step in DISPENSING:
             return await self._dispense(NamedGoods(quantities.to_give(counts), []), said, fields)
         if is_ended:
             packs = quantities.choose(counts, "quarantined first")
@@ -251,19 +253,19 @@ class Acts:
             packs = quantities.choose(counts, "quarantined first" if said.reason else "usable first")
             return await self._send(event, NamedGoods(packs, []), said)
         if step == "void_shipping":
-            return await quantities.answer(event, counts)
+            return await quantities.receive_or_cancel(event, counts)
         done: list[Submission] = []
         if step in RECEIVING:
             if "returned" in said.words and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
                 given_to = self._trade.lot_stock.given_to
                 packs = [pack for lot, count in counts.items() for pack in given_to(*lot, parse_did(patient), count)]
                 return [await self._trade.counter.take_back(pack) for pack in packs]
-            done = await quantities.answer(event, counts)
+            done = await quantities.receive_or_cancel(event, counts)
         return await self._counted_aside(done, counts, said.reason) if said.reason else done
 
-    async def _pack_counted(self, event: AggregationEvent, counts: Counts) -> list[Submission] | None:
+    async def _pack_counted(self, event: AggregationEvent, counts: PackCounts) -> list[Submission] | None:
         """Put packs without serial numbers into a container, or take them out."""
-        outer = named([event.parent_id] if event.parent_id else []).containers
+        outer = goods_in_uris([event.parent_id] if event.parent_id else []).containers
         if not outer:
             raise TradeError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
         sscc, contents = outer[0], self._trade.contents
@@ -273,48 +275,48 @@ class Acts:
         elif self._origin.had_sender(sscc) and not self._quantities.of(event.child_quantity_list, outer):
             return None  # It came with these packs in it.
         if self._quantities.is_partners(event, counts) or self._origin.is_partners_packing(event, [], outer):
-            raise UnprovenError("partner")
+            raise UnconfirmedEventError("partner")
         if event.action == "ADD":
             return await contents.put_in(self._quantities.choose(counts, "usable first"), [], sscc)
         packs = self._quantities.choose(counts, "usable first", self._trade.stock.container(sscc).holding)
         return await contents.take_out(packs, [], sscc)
 
     async def _act(
-        self, event: ObjectEvent, found: NamedGoods, said: Condition, step: str | None, fields: Json
+        self, event: ObjectEvent, found: NamedGoods, said: Dispositions, step: str | None, fields: Json
     ) -> list[Submission] | None:
         """Execute an event about packs and containers."""
         if step == "void_shipping":  # Its action DELETE ends the shipment, not the goods.
             return await self._void(found)
-        is_ended = is_ending(event, said)
+        is_ended = decommissions_goods(event, said)
         if step in SHIPPING and not is_ended:
             return await self._ship(event, found, said)
         if step in RECEIVING and not is_ended:
             return await self._take_in(event, found, said)
         if self._origin.is_elsewhere(event) and await self._partners.is_known(found, said, step, is_ended=is_ended):
             return None
-        if step in GIVING:
+        if step in DISPENSING:
             return await self._dispense(found, said, fields)
         if is_ended:
             return await self._end(found, is_destroyed=step == "destroying" or said.is_destroyed)
         return await (self._put_aside(found, said.reason) if said.reason else self._look(found, said))
 
-    async def _look(self, found: NamedGoods, said: Condition) -> list[Submission]:
+    async def _look(self, found: NamedGoods, said: Dispositions) -> list[Submission]:
         """Check what an event says about goods without changing them."""
-        await self._partners.observe(found)
+        await self._partners.require_commissioned(found)
         if said.is_sound and self._conditions.are_barred(*found):
-            raise UnprovenError("condition")
+            raise UnconfirmedEventError("condition")
         if said.is_given and not all(map(self._conditions.is_dispensed, found.packs)):
             detail = "to dispense a pack, send an event with the step dispensing"
             raise TradeError("epcis.incomplete", detail, "bizStep")
         self._conditions.check_out_of_use(said, found.packs)
         return []
 
-    async def _take_in(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission] | None:
+    async def _take_in(self, event: ObjectEvent, found: NamedGoods, said: Dispositions) -> list[Submission] | None:
         """Receive goods, or take back packs from a patient. Put damaged goods into quarantine at once."""
         if self._origin.is_partners_receiving(event):
-            await self._partners.observe(found)
+            await self._partners.require_commissioned(found)
             return None
-        if step_of(event) == "accepting" and self._origin.is_shipped(None, *found):
+        if business_step_of(event) == "accepting" and self._origin.is_shipped(None, *found):
             return None  # A carrier has accepted the goods from this member.
         is_here, is_return = self._origin.is_here(*found), "returned" in said.words
         may_be_partners = is_return or (is_here and self._origin.had_others(*found))
@@ -326,7 +328,7 @@ class Acts:
                 self._trade.counter.dispensed_by(pack)
             return [await self._trade.counter.take_back(pack) for pack in found.packs]
         received = [] if is_here else await self._receive(found)
-        self._origin.note_arrival(event, *found)
+        self._origin.record_arrival(event, *found)
         if said.reason is None:
             return None if is_here else received
         return await self._then_aside(received, found, said.reason)
@@ -344,16 +346,16 @@ class Acts:
         for each in quantities:
             for elements in lots_in([each]):
                 gtin, lot = elements["01"], elements["10"]
-                if self._origin.is_counted(gtin, lot):
-                    if count_of(each) is None:
+                if self._origin.is_unserialised(gtin, lot):
+                    if pack_count_of(each) is None:
                         raise TradeError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
                 elif LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None:
                     raise TradeError("epcis.incomplete", f"this lot is serialised: list its packs in {field}", field)
 
     async def _put_aside(self, found: NamedGoods, reason: Reason) -> list[Submission]:
-        done = [each for sscc in found.containers for each in await self._trade.containers.put_aside(sscc, reason)]
-        packs = self._conditions.not_aside(found.packs)
-        return done + (await self._trade.counter.put_aside(packs, reason) if packs else [])
+        done = [each for sscc in found.containers for each in await self._trade.containers.quarantine(sscc, reason)]
+        packs = self._conditions.not_quarantined(found.packs)
+        return done + (await self._trade.counter.quarantine(packs, reason) if packs else [])
 
     async def _end(self, found: NamedGoods, *, is_destroyed: bool) -> list[Submission] | None:
         """Take packs out of use. For a container that was emptied before, nothing needs to be done.
@@ -378,23 +380,23 @@ class Acts:
         return done + (await self._trade.counter.decommission(packs, ending) if packs else [])
 
     async def _transform_all(
-        self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents
+        self, event: TransformationEvent, ilmd: LotFields, others: RelatedEvents
     ) -> list[Submission] | None:
         """Execute a transformation, also for the packs without serial numbers that it uses and makes."""
         used = self._quantities.of(event.input_quantity_list)
-        new = self._new_counts(event.output_quantity_list, named(event.output_epc_list).packs)
+        new = self._new_counts(event.output_quantity_list, goods_in_uris(event.output_epc_list).packs)
         is_own = not self._quantities.is_partners(event, used)
         inputs = self._quantities.to_give(used) if is_own else []
         for pack in inputs:  # Check them first, so that a refused event makes nothing.
             self._trade.counter.check_usable(pack)
         if new and is_own and isinstance(ilmd.expiry, str):
-            until_s = last_second(ilmd.expiry) if step_of(event) == "repackaging" else 0
+            until_s = parse_expiry_s(ilmd.expiry) if business_step_of(event) == "repackaging" else 0
             others.check_sources(until_s)
-            self._check_expiries([*named(event.input_epc_list).packs, *inputs], until_s)
+            self._check_expiries([*goods_in_uris(event.input_epc_list).packs, *inputs], until_s)
 
         async def counted() -> list[Submission] | None:
             if not is_own:
-                raise UnprovenError("partner")
+                raise UnconfirmedEventError("partner")
             made = (await self._make_counted(event, new, ilmd) if new else None) or []
             return made + await self._use_up(inputs, made)
 
@@ -404,15 +406,15 @@ class Acts:
     def _check_expiries(self, packs: Iterable[Pack], expiry_s: int) -> None:
         for pack in packs if expiry_s else ():
             if (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
-                detail = f"{pack} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
+                detail = f"{pack} of {pack.gtin} expires on {format_time_s(ends_s)[:10]}"
                 raise TradeError("product.wrong_expiry", f"{detail}: repackaging cannot extend the expiry", "ilmd")
 
     async def _transform(
-        self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents, counted: Sequence[Pack]
+        self, event: TransformationEvent, ilmd: LotFields, others: RelatedEvents, counted: Sequence[Pack]
     ) -> list[Submission] | None:
         """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
-        found, new = named(event.input_epc_list), named(event.output_epc_list).packs
-        is_repackaged = step_of(event) == "repackaging"
+        found, new = goods_in_uris(event.input_epc_list), goods_in_uris(event.output_epc_list).packs
+        is_repackaged = business_step_of(event) == "repackaging"
 
         def check_used(expiry_s: int) -> None:
             if new:
@@ -427,17 +429,19 @@ class Acts:
 
         if not new:
             if found.packs and not found.containers:
-                await self._partners.observe(found)
+                await self._partners.require_commissioned(found)
                 if all(map(self._conditions.is_ended, found.packs)):
                     return None
             check_used(others.made_until_s())
         here = [pack for pack in found.packs if self._origin.is_here([pack], [])]
         try:
             made = await self._commission(new, ilmd, check_used)
-        except UnprovenError as error:
+        except UnconfirmedEventError as error:
             if here:
                 check_used(0)
-            raise UnprovenError(error.observed, [each.transaction for each in await self._use_up(here)]) from None
+            raise UnconfirmedEventError(
+                error.observed, [each.transaction for each in await self._use_up(here)]
+            ) from None
         return await self._use_up(here) or None if made is None else made + await self._use_up(found.packs, made)
 
     async def _use_up(self, packs: list[Pack], made: Sequence[Submission] = ()) -> list[Submission]:
@@ -448,7 +452,7 @@ class Acts:
 
     def first_expiry_s(self, uris: Iterable[str]) -> int | None:
         """Return the earliest expiry of these packs; None if this node knows none of them."""
-        packs = (pack for pack in named(uris).packs if self._origin.is_known([pack]))
+        packs = (pack for pack in goods_in_uris(uris).packs if self._origin.is_known([pack]))
         return min((self._conditions.lot_of(pack).expiry_s for pack in packs), default=None)
 
     async def _commission(
@@ -466,14 +470,14 @@ class Acts:
             await self._trade.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
             if self._origin.is_known(packs):
                 return None
-            raise UnprovenError("lot")
+            raise UnconfirmedEventError("lot")
         if not isinstance(lot, str) or not isinstance(expiry, str):
             detail = "cbvmda:lotNumber and cbvmda:itemExpirationDate must be strings"
             raise TradeError("epcis.incomplete", detail, "ilmd")
         products: dict[str, list[Pack]] = defaultdict(list)
         for pack in packs:
             products[pack.gtin].append(pack)
-        desk, lot, expiry_s = self._trade.desk, gs1.lot(lot), last_second(expiry)
+        desk, lot, expiry_s = self._trade.desk, gs1.lot(lot), parse_expiry_s(expiry)
         new = {
             gtin: [pack.serial for pack in its_packs]
             for gtin, its_packs in products.items()
@@ -494,7 +498,7 @@ class Acts:
                 await desk.check_commission(gtin, lot, expiry_s, serials)
         return [await desk.commission(gtin, lot, expiry_s, serials) for gtin, serials in new.items()]
 
-    async def _dispense(self, found: NamedGoods, said: Condition, fields: Json) -> list[Submission]:
+    async def _dispense(self, found: NamedGoods, said: Dispositions, fields: Json) -> list[Submission]:
         """Dispense packs to a patient or a ward. ``partially_dispensed`` packs are recorded, and stay in stock."""
         _refuse_containers(found, "dispensed")
         patient, ward = (fields.get(OWN_NAMESPACE + name) for name in ("patient", "ward"))
@@ -509,7 +513,7 @@ class Acts:
             )
         if is_part:
             for pack in found.packs:
-                self._trade.counter.give_part(pack, parse_did(patient))
+                self._trade.counter.dispense_partially(pack, parse_did(patient))
             return []
         for pack in found.packs:  # Check all of them first, so that a refused event dispenses none.
             self._trade.counter.check_usable(pack)
@@ -548,11 +552,11 @@ class Acts:
             done += await recall(gtin, lot, packs, level)
         return done
 
-    async def _ship(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission] | None:
+    async def _ship(self, event: ObjectEvent, found: NamedGoods, said: Dispositions) -> list[Submission] | None:
         if self._origin.is_partners_shipping(event, *found):
-            await self._partners.observe(found)
+            await self._partners.require_commissioned(found)
             if not all(map(self._trade.book.labelled, found.containers)):
-                raise UnprovenError("partner")
+                raise UnconfirmedEventError("partner")
             return None
         wanted: Sequence[str | None] = self._receivers(event) or (None,)
         if any(self._origin.is_shipped(receiver, *found) for receiver in wanted):
@@ -566,12 +570,12 @@ class Acts:
         members = (self._origin.member_of(end.destination) for end in event.destination_list)
         return list(dict.fromkeys(filter(None, members)))
 
-    async def _send(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission]:
+    async def _send(self, event: ObjectEvent, found: NamedGoods, said: Dispositions) -> list[Submission]:
         if not (receivers := self._receivers(event)):
             detail = "no destination is a member: one GLN must begin with a member's company prefix"
             raise TradeError("epcis.incomplete", detail, "destinationList")
         documents = tuple(each.biz_transaction[:128] for each in event.biz_transaction_list)[:DOCUMENTS_MAX]
-        agreed = Agreement(documents, "", self._ledger.head.header.time_ms // 1000 + ACCEPTANCE_S)
+        agreed = ShippingAgreement(documents, "", self._ledger.head.header.time_ms // 1000 + ACCEPTANCE_S)
         aside = await self._put_aside(found, said.reason) if said.reason else []
         for done in aside:
             await self._trade.settlement.wait_for(done.transaction)
@@ -584,7 +588,7 @@ class Acts:
             detail = f"the goods are in quarantine now, but were not shipped: {error}"
             raise TradeError(error.code, detail, error.field) from None
 
-    async def _ship_to(self, found: NamedGoods, receivers: Sequence[str], agreed: Agreement) -> Submission:
+    async def _ship_to(self, found: NamedGoods, receivers: Sequence[str], agreed: ShippingAgreement) -> Submission:
         """Ship goods to the first of these members that may have them. A return may name a wholesaler and the maker."""
         for receiver in receivers[:-1]:
             try:
@@ -599,7 +603,7 @@ class Acts:
 
         First wait, because the sender's node may still be announcing their shipments.
         """
-        await self._partners.observe(found)
+        await self._partners.require_commissioned(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         await self._origin.wait_until_announced(*found)
         shipments, done = self._trade.answers.shipments(*found), list[Submission]()
@@ -616,7 +620,7 @@ class Acts:
 
     async def _void(self, found: NamedGoods) -> list[Submission] | None:
         """Take back goods that were reported as shipped, but never left."""
-        await self._partners.observe(found)
+        await self._partners.require_commissioned(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         if not found.packs and not found.containers:
             return None
@@ -626,8 +630,8 @@ class Acts:
         return done
 
     async def _aggregation(self, event: AggregationEvent) -> list[Submission] | None:
-        inside = named(event.child_epcs)
-        outer = named([event.parent_id] if event.parent_id else []).containers
+        inside = goods_in_uris(event.child_epcs)
+        outer = goods_in_uris([event.parent_id] if event.parent_id else []).containers
         if event.action == "ADD" and not inside.packs and not inside.containers:
             return []
         if not outer:
@@ -635,11 +639,11 @@ class Acts:
         if event.action == "DELETE":
             return await self._take_out(event, outer[0], inside)
         if self._origin.is_packed(event, outer[0], *inside):
-            await self._partners.observe(inside)
+            await self._partners.require_commissioned(inside)
             return None
         if self._origin.is_partners_packing(event, *inside):
-            await self._partners.observe(inside)
-            raise UnprovenError("partner")
+            await self._partners.require_commissioned(inside)
+            raise UnconfirmedEventError("partner")
         return await self._trade.contents.put_in(inside.packs, inside.containers, outer[0])
 
     async def _take_out(self, event: AggregationEvent, sscc: str, inside: NamedGoods) -> list[Submission] | None:
@@ -648,7 +652,7 @@ class Acts:
         if self._origin.is_unpacked(event, sscc) or self._origin.is_taken_out(sscc, *inside):
             return None
         if self._origin.is_partners_packing(event, inside.packs, [sscc, *inside.containers]):
-            raise UnprovenError("partner")
+            raise UnconfirmedEventError("partner")
         if not inside.packs and not inside.containers:
             if event.child_epcs or event.child_quantity_list:
                 return []  # The ledger does not track the things that were taken out.
@@ -668,7 +672,7 @@ def _refuse_containers(found: NamedGoods, what: str) -> None:
 TOGETHER_MAX = 32
 
 
-class SharedAnswers:
+class ShipmentEventBatcher:
     """Receives or cancels a shipment with one transaction, even if several events of a document each name a part of it.
 
     Many systems write an event for each pack that arrives. Under protocol version 0, the rest of a shipment goes back
@@ -678,9 +682,9 @@ class SharedAnswers:
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
         """Submit transactions through ``trade``."""
         self._trade = trade
-        self._origin = Origin(trade, ledger)
+        self._origin = EventAttribution(trade, ledger)
 
-    async def give(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Submission]]:
+    async def submit_batches(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Submission]]:
         """Receive or cancel each shipment that at least two of these events name.
 
         Returns the submitted transactions by the place of each event. The caller handles all other events one by one.
@@ -693,9 +697,9 @@ class SharedAnswers:
             with suppress(Gs1Error):  # The same error comes again when the event itself is handled.
                 if self._is_own(event):
                     goods[place] = _answered_goods(event)
-        await self._learn([found for place, found in goods.items() if step_of(events[place]) in RECEIVING])
+        await self._learn([found for place, found in goods.items() if business_step_of(events[place]) in RECEIVING])
         for place, found in goods.items():
-            is_arriving = step_of(events[place]) in RECEIVING
+            is_arriving = business_step_of(events[place]) in RECEIVING
             if not self._origin.is_here(*found) and self._origin.is_shipped(None, *found) != is_arriving:
                 for shipment in self._origin.shipments_of(*found):
                     parts[shipment, is_arriving][place] = found
@@ -716,7 +720,7 @@ class SharedAnswers:
 
     def _is_own(self, event: AnyEvent) -> bool:
         """Tell whether an event reports this member's own operation. An event that deletes goods receives nothing."""
-        if step_of(event) not in RECEIVING:
+        if business_step_of(event) not in RECEIVING:
             return True
         return getattr(event, "action", None) != "DELETE" and not self._origin.is_partners_receiving(event)
 
@@ -725,7 +729,7 @@ class SharedAnswers:
         for pack in {pack.gtin: pack for found in goods for pack in found.packs}.values():
             with suppress(TradeError, Gs1Error):  # The same error comes again when the event itself is handled.
                 await self._trade.verification.judge(pack, with_proof=False)
-        with trio.move_on_after(TOLD_TRIES * TOLD_PAUSE_S):
+        with trio.move_on_after(ANNOUNCEMENT_TRIES * ANNOUNCEMENT_PAUSE_S):
             for found in goods:
                 members = [sscc for sscc in found.containers if self._origin.member_of(digital_link({"00": sscc}))]
                 if self._origin.is_known(found.packs):
@@ -762,5 +766,7 @@ def _joined(goods: Sequence[NamedGoods]) -> NamedGoods:
 def _answered_goods(event: AnyEvent) -> NamedGoods:
     """Return the goods that an event names; for a packing event, return only the container."""
     if isinstance(event, AggregationEvent):
-        return named([event.parent_id] if event.parent_id else event.child_epcs)
-    return named(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else NamedGoods([], [])
+        return goods_in_uris([event.parent_id] if event.parent_id else event.child_epcs)
+    return (
+        goods_in_uris(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else NamedGoods([], [])
+    )

@@ -19,12 +19,12 @@ from node.hospital.supply_chain.epcis.model import (
     Json,
     Quantity,
     Vocabulary,
-    address_of,
     canonical_uri,
-    expanded,
-    identifiers,
-    milliseconds,
-    things_of,
+    expand_compact_uri,
+    gs1_identifiers,
+    parse_timestamp_ms,
+    uris_with_roles,
+    vocabulary_uri,
 )
 from node.hospital.supply_chain.stock import Pack, TradeError
 
@@ -47,11 +47,11 @@ QUARANTINE_REASONS: dict[str, Reason] = {
 _LINE_STEPS = frozenset(("commissioning", "packing", "unpacking"))
 """Packaging lines such as Optel's write the disposition ``unknown`` in these steps when they have nothing to report."""
 _SOUND_WORDS = frozenset(("available", "conformant", "sellable_accessible", "sellable_not_accessible"))
-GIVEN_WORDS = frozenset(("dispensed", "retail_sold"))
-ENDED_WORDS = frozenset(("inactive", "disposed"))
+DISPENSED_DISPOSITIONS = frozenset(("dispensed", "retail_sold"))
+DECOMMISSIONED_DISPOSITIONS = frozenset(("inactive", "disposed"))
 
 
-class Condition(NamedTuple):
+class Dispositions(NamedTuple):
     """The dispositions that hold after an event, and those that it ends."""
 
     words: frozenset[str]
@@ -70,7 +70,7 @@ class Condition(NamedTuple):
     @property
     def is_given(self) -> bool:
         """Whether the event says that a patient has the whole pack."""
-        return bool(self.words & GIVEN_WORDS)
+        return bool(self.words & DISPENSED_DISPOSITIONS)
 
     @property
     def is_sound(self) -> bool:
@@ -83,13 +83,13 @@ class Condition(NamedTuple):
         return next((reason for word, reason in QUARANTINE_REASONS.items() if word in self.words), None)
 
 
-def condition_of(event: AnyEvent) -> Condition:
+def dispositions_of(event: AnyEvent) -> Dispositions:
     """Return what an event says about the condition of its goods."""
     lasting = event.persistent_disposition
     words = _bare(filter(None, [event.disposition]))
     if "unknown" in words and event.biz_step and _short_word(event.biz_step, BUSINESS_STEP) in _LINE_STEPS:
         words = frozenset()
-    return Condition(words | _bare((lasting and lasting.set) or ()), _bare((lasting and lasting.unset) or ()))
+    return Dispositions(words | _bare((lasting and lasting.set) or ()), _bare((lasting and lasting.unset) or ()))
 
 
 def _bare(words: Iterable[str]) -> frozenset[str]:
@@ -98,7 +98,7 @@ def _bare(words: Iterable[str]) -> frozenset[str]:
 
 def _short_word(word: str, vocabulary: Vocabulary) -> str:
     """Return a CBV term without its URI prefix. Other terms keep their full URI."""
-    return address_of(word, vocabulary).removeprefix(vocabulary.address)
+    return vocabulary_uri(word, vocabulary).removeprefix(vocabulary.address)
 
 
 # --- Business steps ---------------------------------------------------------------------------------------------------
@@ -108,18 +108,18 @@ def _short_word(word: str, vocabulary: Vocabulary) -> str:
 
 SHIPPING = frozenset(("shipping", "consigning", "departing"))
 RECEIVING = frozenset(("receiving", "accepting"))
-GIVING = frozenset(("dispensing", "retail_selling"))
+DISPENSING = frozenset(("dispensing", "retail_selling"))
 """A patient or a ward gets the goods."""
-ENDING = frozenset(("decommissioning", "destroying", "sampling"))
+DECOMMISSIONING = frozenset(("decommissioning", "destroying", "sampling"))
 """The goods cannot be used afterwards. By GS1's definition, ``sampling`` destroys them."""
 
 
-def is_ending(event: AnyEvent, said: Condition) -> bool:
+def decommissions_goods(event: AnyEvent, said: Dispositions) -> bool:
     """Tell whether goods cannot be used any more after an event. ``said`` is the condition that it reports."""
-    return getattr(event, "action", None) == "DELETE" or step_of(event) in ENDING or said.is_destroyed
+    return getattr(event, "action", None) == "DELETE" or business_step_of(event) in DECOMMISSIONING or said.is_destroyed
 
 
-def step_of(event: AnyEvent) -> str | None:
+def business_step_of(event: AnyEvent) -> str | None:
     """Return the business step of an event: a CBV term, or the full URI of any other step."""
     return _short_word(event.biz_step, BUSINESS_STEP) if event.biz_step else None
 
@@ -138,10 +138,10 @@ class NamedGoods(NamedTuple):
     containers: list[str]
 
 
-def named(uris: Iterable[str]) -> NamedGoods:
+def goods_in_uris(uris: Iterable[str]) -> NamedGoods:
     """Find packs and containers in a list of URIs."""
     found = NamedGoods([], [])
-    for elements in filter(None, map(identifiers, uris)):
+    for elements in filter(None, map(gs1_identifiers, uris)):
         if "01" in elements and "21" in elements:
             found.packs.append(Pack(elements["01"], elements["21"], elements.get("10"), elements.get("17")))
         elif "00" in elements:
@@ -149,18 +149,18 @@ def named(uris: Iterable[str]) -> NamedGoods:
     return found
 
 
-def goods_of(event: AnyEvent) -> NamedGoods:
+def goods_in_event(event: AnyEvent) -> NamedGoods:
     """Return the packs and containers that an event names. For a transformation, return only those that were used."""
-    return named(uri for role, uri in things_of(event) if role in ("epc", "parent", "input"))
+    return goods_in_uris(uri for role, uri in uris_with_roles(event) if role in ("epc", "parent", "input"))
 
 
 def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
     """Return the lots in a list of quantities."""
-    classes = (identifiers(each.epc_class) or {} for each in quantities)
+    classes = (gs1_identifiers(each.epc_class) or {} for each in quantities)
     return [elements for elements in classes if "01" in elements and "10" in elements]
 
 
-def count_of(quantity: Quantity) -> int | None:
+def pack_count_of(quantity: Quantity) -> int | None:
     """Return a quantity as a number of packs; None if it is missing, or a measure such as a weight."""
     is_counted, number = quantity.uom in (None, "C62", "EA", "H87"), quantity.quantity  # One, each, and piece.
     return int(min(number, 1 << 40)) if is_counted and number and number % 1 == 0 else None
@@ -198,9 +198,9 @@ class LotFields(NamedTuple):
     expiry: object
 
 
-def lot_fields(fields: Json, prefixes: Mapping[str, str]) -> LotFields:
+def read_lot_fields(fields: Json, prefixes: Mapping[str, str]) -> LotFields:
     """Return the lot and the expiry among an event's fields, whose names are expanded. The ``ilmd`` takes priority."""
-    ilmd = {expanded(name, prefixes): value for name, value in fields.get("ilmd", {}).items()}
+    ilmd = {expand_compact_uri(name, prefixes): value for name, value in fields.get("ilmd", {}).items()}
     lots, expiries = zip(*_candidates(ilmd), *_candidates(fields), strict=True)
     return LotFields(*(next((each for each in found if each not in (None, "")), None) for found in (lots, expiries)))
 
@@ -220,7 +220,7 @@ def _objects(value: object) -> list[Json]:
     return [each for each in (value if isinstance(value, list) else [value]) if isinstance(each, dict)]
 
 
-def last_second(expiry: str) -> int:
+def parse_expiry_s(expiry: str) -> int:
     """Return the last second of an expiry date: a day such as ``2029-06-30``, perhaps with a time or zone, or a month.
 
     Raises:
@@ -239,14 +239,14 @@ def last_second(expiry: str) -> int:
 # --- Later shipments of the same goods --------------------------------------------------------------------------------
 
 
-class Shipment(NamedTuple):
+class ShippingEvent(NamedTuple):
     """A shipping event with its goods. They are read once, because thousands of events may come before it."""
 
     event: AnyEvent
     goods: NamedGoods
 
 
-class LaterShipments:
+class ShippingEventIndex:
     """Indexes the shipping events of one document by the goods that they name.
 
     If a partner shipped goods to this member, then all earlier events about these goods are partners' operations too.
@@ -255,17 +255,17 @@ class LaterShipments:
     def __init__(self, events: Mapping[int, AnyEvent]) -> None:
         """Index these events, given by their places in the document."""
         self._events = events
-        self._shipped: dict[int, Shipment] = {}
+        self._shipped: dict[int, ShippingEvent] = {}
         for place, event in events.items():
-            if step_of(event) in SHIPPING:
+            if business_step_of(event) in SHIPPING:
                 with suppress(Gs1Error):  # A malformed shipment is refused by itself.
-                    self._shipped[place] = Shipment(event, goods_of(event))
+                    self._shipped[place] = ShippingEvent(event, goods_in_event(event))
         self._moments: dict[int, tuple[int, int]] = {}
         self._naming: dict[str, list[int]] = defaultdict(list)
         self._around: dict[str, set[str]] = defaultdict(set)
         if not self._shipped:
             return
-        times = {place: milliseconds(event.event_time) for place, event in events.items()}
+        times = {place: parse_timestamp_ms(event.event_time) for place, event in events.items()}
         # Events with the same time are ordered as in the document, which may list the newest first.
         direction = -1 if times[min(times)] > times[max(times)] else 1
         self._moments = {place: (time_ms, direction * place) for place, time_ms in times.items()}
@@ -277,7 +277,7 @@ class LaterShipments:
                 for child in event.child_epcs:
                     self._around[canonical_uri(child)].add(canonical_uri(event.parent_id))
 
-    def after(self, place: int) -> list[Shipment]:
+    def after(self, place: int) -> list[ShippingEvent]:
         """Return the later shipping events of an event's goods, or of containers around them."""
         if not self._shipped:
             return []
@@ -293,4 +293,4 @@ class LaterShipments:
 
 
 def _names(event: AnyEvent) -> set[str]:
-    return {canonical_uri(uri) for role, uri in things_of(event) if role in ("epc", "parent", "input")}
+    return {canonical_uri(uri) for role, uri in uris_with_roles(event) if role in ("epc", "parent", "input")}

@@ -10,68 +10,83 @@ import trio
 
 from caretrace.protocol.product import SERIES_UNITS_MAX, lot_id
 from caretrace.protocol.product_state import HOLDINGS, LOTS, HoldingEntry, unit_count
-from node.hospital.supply_chain.epcis.comparison import TOLD_PAUSE_S, TOLD_TRIES, Origin, UnprovenError
-from node.hospital.supply_chain.epcis.model import AnyEvent, Quantity, identifiers, milliseconds
-from node.hospital.supply_chain.epcis.parsing import RECEIVING, SHIPPING, count_of, last_second, step_of
+from node.hospital.supply_chain.epcis.comparison import (
+    ANNOUNCEMENT_PAUSE_S,
+    ANNOUNCEMENT_TRIES,
+    EventAttribution,
+    UnconfirmedEventError,
+)
+from node.hospital.supply_chain.epcis.model import AnyEvent, Quantity, gs1_identifiers, parse_timestamp_ms
+from node.hospital.supply_chain.epcis.parsing import (
+    RECEIVING,
+    SHIPPING,
+    business_step_of,
+    pack_count_of,
+    parse_expiry_s,
+)
 from node.hospital.supply_chain.lot_stock import Preference
 from node.hospital.supply_chain.operations import Lot
 from node.hospital.supply_chain.sending import Submission
-from node.hospital.supply_chain.serials import placeholders
+from node.hospital.supply_chain.serials import placeholder_serials
 from node.hospital.supply_chain.stock import Pack, TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
 from node.ledger.contracts.entries import acts_for
 from storage.ledger import Ledger
 
-Counts = Counter[Lot]
+PackCounts = Counter[Lot]
 """Numbers of packs, by lot."""
 
 
-def counts_in(quantities: Iterable[Quantity]) -> Counts:
+def pack_counts_by_lot(quantities: Iterable[Quantity]) -> PackCounts:
     """Return the numbers of packs in a list of quantities. Weights, volumes and classes without a lot are left out."""
-    counts = Counts()
+    counts = PackCounts()
     for each in quantities:
-        elements = identifiers(each.epc_class) or {}
-        if "01" in elements and "10" in elements and (count := count_of(each)):
+        elements = gs1_identifiers(each.epc_class) or {}
+        if "01" in elements and "10" in elements and (count := pack_count_of(each)):
             counts[elements["01"], elements["10"]] += count
     return counts
 
 
-class Quantities:
+class QuantityEventExecutor:
     """Tells which member performed an event about quantities, and chooses the packs for it."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
         """Submit transactions through ``trade``."""
         self._trade = trade
         self._ledger = ledger
-        self._origin = Origin(trade, ledger)
+        self._origin = EventAttribution(trade, ledger)
 
-    def of(self, quantities: Iterable[Quantity], containers: Sequence[str] = ()) -> Counts:
+    def of(self, quantities: Iterable[Quantity], containers: Sequence[str] = ()) -> PackCounts:
         """Return the packs of lots that have no serial numbers, without those that are in these closed containers."""
-        counts = Counts({lot: count for lot, count in counts_in(quantities).items() if self._origin.is_counted(*lot)})
+        counts = PackCounts(
+            {lot: count for lot, count in pack_counts_by_lot(quantities).items() if self._origin.is_unserialised(*lot)}
+        )
         for sscc in filter(self._trade.containers.is_closed, containers if counts else ()):
             for _, entry in self._trade.containers.closed(sscc):
                 counts -= self._directly_in(entry)
         return counts
 
-    def _directly_in(self, entry: HoldingEntry) -> Counts:
-        counts = Counts()
+    def _directly_in(self, entry: HoldingEntry) -> PackCounts:
+        counts = PackCounts()
         for stock in entry.stock:
             _, lot = self._trade.stock.series_and_lot(stock.series)
             counts[lot.gtin, lot.lot] += unit_count(stock.runs)
         return counts
 
-    def choose(self, counts: Counts, preference: Preference, inside: bytes | None = None) -> list[Pack]:
+    def choose(self, counts: PackCounts, preference: Preference, inside: bytes | None = None) -> list[Pack]:
         """Return packs of these lots; see ``LotStock.choose``."""
         choose = self._trade.lot_stock.choose
         return [pack for lot, count in counts.items() for pack in choose(*lot, count, preference, inside)]
 
-    def to_give(self, counts: Counts) -> list[Pack]:
-        """Return packs of these lots; see ``LotStock.to_give``."""
-        return [pack for lot, count in counts.items() for pack in self._trade.lot_stock.to_give(*lot, count)]
+    def to_give(self, counts: PackCounts) -> list[Pack]:
+        """Return packs of these lots; see ``LotStock.choose_for_dispensing``."""
+        return [
+            pack for lot, count in counts.items() for pack in self._trade.lot_stock.choose_for_dispensing(*lot, count)
+        ]
 
-    def is_partners(self, event: AnyEvent, counts: Counts) -> bool:
+    def is_partners(self, event: AnyEvent, counts: PackCounts) -> bool:
         """Tell whether an event is another member's: by its parties, its place, or a time before the lots came here."""
-        step = step_of(event)
+        step = business_step_of(event)
         if step in RECEIVING:
             return self._origin.is_partners_receiving(event)
         is_move = step in SHIPPING or step == "void_shipping"
@@ -82,7 +97,7 @@ class Quantities:
         if self._origin.is_elsewhere(event):
             return True
         arrivals = [self._first_arrival_ms(lot, is_shipment_enough=is_move) for lot in counts]
-        return any(each is not None and milliseconds(event.event_time) < each for each in arrivals)
+        return any(each is not None and parse_timestamp_ms(event.event_time) < each for each in arrivals)
 
     def _first_arrival_ms(self, lot: Lot, *, is_shipment_enough: bool) -> int | None:
         """Return when packs of a lot first came here; None if this member made them, or the time is unknown."""
@@ -99,7 +114,7 @@ class Quantities:
                 times.append(terms.parties.time_s * 1000 if arrived_ms is None else arrived_ms)
         return min(times, default=None)
 
-    async def commission(self, event: AnyEvent, counts: Counts, expiry: object) -> list[Submission] | None:
+    async def commission(self, event: AnyEvent, counts: PackCounts, expiry: object) -> list[Submission] | None:
         """Commission packs of these lots. Return None if they are another member's, and on the ledger.
 
         Raises:
@@ -111,30 +126,30 @@ class Quantities:
             entry = LOTS.get(self._ledger.state, lot_id(gtin, lot))
             if not self._origin.is_maker(gtin) or self._origin.is_elsewhere(event):
                 if entry is None:
-                    raise UnprovenError("partner")
+                    raise UnconfirmedEventError("partner")
                 continue
             if count > SERIES_UNITS_MAX:
                 detail = f"one event can commission at most {SERIES_UNITS_MAX} packs of a lot"
                 raise TradeError("product.too_large", detail, "quantityList")
-            expiry_s = last_second(expiry) if isinstance(expiry, str) else entry and entry.expiry_s
+            expiry_s = parse_expiry_s(expiry) if isinstance(expiry, str) else entry and entry.expiry_s
             if not expiry_s:
-                raise UnprovenError("lot")
-            new.append((gtin, lot, expiry_s, placeholders(count)))
+                raise UnconfirmedEventError("lot")
+            new.append((gtin, lot, expiry_s, placeholder_serials(count)))
         for each in new if len(new) > 1 else ():
             await self._trade.desk.check_commission(*each)
         return [await self._trade.desk.commission(*each) for each in new] or None
 
-    async def answer(self, event: AnyEvent, counts: Counts) -> list[Submission]:
+    async def receive_or_cancel(self, event: AnyEvent, counts: PackCounts) -> list[Submission]:
         """Receive packs, or cancel their shipment.
 
         Raises:
             TradeError: too few loose packs are in transit. Then nothing changes.
         """
-        is_arriving = step_of(event) in RECEIVING
+        is_arriving = business_step_of(event) in RECEIVING
         shares, missing = self._shares(event, counts, is_arriving=is_arriving)
-        with trio.move_on_after(TOLD_TRIES * TOLD_PAUSE_S):
+        with trio.move_on_after(ANNOUNCEMENT_TRIES * ANNOUNCEMENT_PAUSE_S):
             while missing and is_arriving:  # The sender's node may still be announcing its shipment.
-                await trio.sleep(TOLD_PAUSE_S)
+                await trio.sleep(ANNOUNCEMENT_PAUSE_S)
                 shares, missing = self._shares(event, counts, is_arriving=is_arriving)
         for (_, lot), count in missing.items():
             detail = f"{count} of these packs of lot {lot} are not on their way"
@@ -145,10 +160,12 @@ class Quantities:
             things = answers.inside(shipment, self.choose(share, "usable first", shipment), [])
             done += await (answers.receive if is_arriving else answers.cancel)(shipment, things)
             if is_arriving:
-                self._trade.book.note_arrival(shipment, milliseconds(event.event_time))
+                self._trade.book.record_arrival(shipment, parse_timestamp_ms(event.event_time))
         return done
 
-    def _shares(self, event: AnyEvent, counts: Counts, *, is_arriving: bool) -> tuple[dict[bytes, Counts], Counts]:
+    def _shares(
+        self, event: AnyEvent, counts: PackCounts, *, is_arriving: bool
+    ) -> tuple[dict[bytes, PackCounts], PackCounts]:
         """Divide packs among the shipments that an event can mean, the oldest first. Also return what is left over.
 
         If the event's documents are those of some shipments, it means only these.
@@ -170,8 +187,8 @@ class Quantities:
             if own == self._trade.member and (not partners or other in partners) and HOLDINGS.get(state, shipment):
                 fitting[shipment] = not documents.isdisjoint(terms.parties.documents)
         is_named = any(fitting.values())
-        shares, missing = dict[bytes, Counts](), counts.copy()
-        for shipment, entry in self._trade.arrivals.on_their_way(leaving=not is_arriving):
+        shares, missing = dict[bytes, PackCounts](), counts.copy()
+        for shipment, entry in self._trade.arrivals.shipments_in_transit(leaving=not is_arriving):
             if fitting.get(shipment) == is_named and (share := missing & self._directly_in(entry)):
                 shares[shipment], missing = share, missing - share
         return shares, missing

@@ -17,20 +17,20 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from node.hospital.supply_chain.epcis.document import stored_prefixes
+from node.hospital.supply_chain.epcis.document import stored_event_namespaces
 from node.hospital.supply_chain.epcis.model import (
     BUSINESS_STEP,
     DISPOSITION,
     AnyEvent,
     Json,
     Vocabulary,
-    address_of,
     canonical_uri,
-    identifiers,
-    instant,
-    milliseconds,
-    plain_id,
-    things_of,
+    gs1_identifiers,
+    normalised_event_id,
+    parse_timestamp,
+    parse_timestamp_ms,
+    uris_with_roles,
+    vocabulary_uri,
 )
 from storage.sqlite import DAMAGED, FileDamagedError, FileSchema
 
@@ -169,7 +169,7 @@ class EventStore:
         with closing(self._file.execute(query, (done,))) as rows:
             for number, its_id, context, content in rows:
                 event, last = msgspec.json.decode(content, type=Json), number
-                plain = plain_id(event, stored_prefixes(event, _decode_context(context)), its_id)
+                plain = normalised_event_id(event, stored_event_namespaces(event, _decode_context(context)), its_id)
                 if plain != its_id:
                     self._file.execute("INSERT OR IGNORE INTO main.plain_ids VALUES (?, ?)", (plain, its_id))
         if last > done:
@@ -182,11 +182,11 @@ class EventStore:
             event.event_id,
             str(event.__struct_config__.tag),
             getattr(event, "action", None),
-            address_of(event.biz_step, BUSINESS_STEP) if event.biz_step else None,
-            address_of(event.disposition, DISPOSITION) if event.disposition else None,
+            vocabulary_uri(event.biz_step, BUSINESS_STEP) if event.biz_step else None,
+            vocabulary_uri(event.disposition, DISPOSITION) if event.disposition else None,
             canonical_uri(event.read_point.id) if event.read_point else None,
             canonical_uri(event.biz_location.id) if event.biz_location else None,
-            milliseconds(event.event_time),
+            parse_timestamp_ms(event.event_time),
             record_ms,
             transactions,
             msgspec.json.encode(new.context),
@@ -196,7 +196,7 @@ class EventStore:
         added = self._file.execute(f"INSERT OR IGNORE INTO events VALUES (NULL, {marks})", row)  # noqa: S608
         if added.rowcount:
             number = added.lastrowid
-            things = {(canonical_uri(uri), role, number) for role, uri in things_of(event)}
+            things = {(canonical_uri(uri), role, number) for role, uri in uris_with_roles(event)}
             self._file.executemany("INSERT INTO things VALUES (?, ?, ?)", things)
         else:
             ((number,),) = self._file.execute("SELECT number FROM events WHERE id = ? AND is_wrong = ?", new.key)
@@ -291,7 +291,7 @@ class EventStore:
             AND NOT EXISTS (SELECT 1 FROM events wrong WHERE wrong.id = events.id AND wrong.is_wrong = 1)"""
         return self.select(condition, [canonical_uri(transformation)], "number", REPORTS_MAX)
 
-    def note_unusable(self, transformation: str, event_id: str, code: str | None) -> None:
+    def record_unusable(self, transformation: str, event_id: str, code: str | None) -> None:
         """Store why an event with the inputs of a transformation was refused. ``code`` is None once it was accepted."""
         name = canonical_uri(transformation)
         with self._lock, self._file:
@@ -425,7 +425,7 @@ class QueryError(ValueError):
     """A query with an invalid parameter. The text begins with the parameter's name."""
 
 
-class Query(NamedTuple):
+class EventQuery(NamedTuple):
     """A condition for ``EventStore.select``, its values, and the page that is wanted."""
 
     condition: str
@@ -443,7 +443,7 @@ class Query(NamedTuple):
         return f"{time_ms}-{last.number}-{newest}"
 
 
-def read_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambda *_: 0) -> Query:
+def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambda *_: 0) -> EventQuery:
     """Read a query's parameters. If a parameter has several values (repeated, or separated by ``|``), one must match.
 
     ``mentions`` is the method of the store. Without it, the query finds the same events, but more slowly.
@@ -477,7 +477,7 @@ def read_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambd
         conditions.append(f"({column}, number) {'>' if direction == 'ASC' else '<'} (?, ?) AND number <= ?")
         values += [time_ms, number, newest]
     order = f"{column} {direction}, number {direction}"
-    return Query(" AND ".join(conditions), values, order, _page_size(paging["perPage"]), newest)
+    return EventQuery(" AND ".join(conditions), values, order, _page_size(paging["perPage"]), newest)
 
 
 def _condition(name: str, wanted: Sequence[str], mentions: Mentions) -> tuple[str, list[Any]]:
@@ -506,7 +506,7 @@ def _matching(roles: str, wanted: Sequence[str], mentions: Mentions) -> tuple[st
         address = canonical_uri(uri)
         ranges.append((address, address + "\x01"))
         if uri.startswith("urn:epc:idpat:"):  # A pattern: also match all URIs that continue after its address.
-            identifiers(uri)
+            gs1_identifiers(uri)
             ranges.append((address + "/", address + "0"))
     counts = {each: mentions(*each, VERY_MANY) for each in ranges}
     common = [each for each, count in counts.items() if count >= VERY_MANY]
@@ -534,7 +534,7 @@ def _known(known: frozenset[str]) -> Callable[[str], str]:
 
 
 def _word(vocabulary: Vocabulary) -> Callable[[str], str]:
-    return lambda value: address_of(value, vocabulary)
+    return lambda value: vocabulary_uri(value, vocabulary)
 
 
 _COLUMNS: Mapping[str, tuple[str, Callable[[str], str]]] = {
@@ -564,9 +564,9 @@ def _time(text: str) -> int:
     """Read a time. Some programs do not escape the ``+`` of its zone, so that it arrives as a space."""
     if unquoted := _UNQUOTED_PLUS.fullmatch(text):
         text = "+".join(unquoted.groups())
-    if instant(text).tzinfo is None:
+    if parse_timestamp(text).tzinfo is None:
         raise ValueError("must be a time with its zone, such as 2026-12-17T10:00:00Z")
-    return milliseconds(text)
+    return parse_timestamp_ms(text)
 
 
 def _is_true(text: str) -> bool:

@@ -10,15 +10,15 @@ import trio
 from caretrace.protocol.barcodes import digital_link
 from caretrace.protocol.product import Level, LotRecalled, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.supply_chain.epcis.comparison import Conditions, Origin
+from node.hospital.supply_chain.epcis.comparison import DispositionChecker, EventAttribution
 from node.hospital.supply_chain.epcis.model import (
     Json,
     TransformationEvent,
     canonical_uri,
-    identifiers,
+    gs1_identifiers,
 )
-from node.hospital.supply_chain.epcis.parsing import lots_in, named
-from node.hospital.supply_chain.epcis.quantities import counts_in
+from node.hospital.supply_chain.epcis.parsing import goods_in_uris, lots_in
+from node.hospital.supply_chain.epcis.quantities import pack_counts_by_lot
 from node.hospital.supply_chain.epcis.store import EventStore, StoreFullError
 from node.hospital.supply_chain.operations import Lot
 from node.hospital.supply_chain.sending import Submission
@@ -58,7 +58,7 @@ class _Earlier(NamedTuple):
     made_until_s: int
 
 
-class Transformations:
+class TransformationTracker:
     """Remembers whether the inputs of transformations could be used, in this document and in earlier ones."""
 
     def __init__(self, first_expiry_s: Callable[[Iterable[str]], int | None], store: EventStore) -> None:
@@ -69,7 +69,7 @@ class Transformations:
         self._unused: dict[str, dict[int, str]] = defaultdict(dict)
         self._earlier: dict[str, _Earlier] = {}
 
-    def note(self, place: int, event: Json, result: Json) -> None:
+    def record_result(self, place: int, event: Json, result: Json) -> None:
         """Record the result of an event. Without a ``status``, the event will be tried again."""
         part = _part(event)
         if part.name is None or not part.uses:
@@ -101,7 +101,7 @@ class Transformations:
 
     def _keep(self, transformation: str, event_id: str, code: str | None) -> None:
         try:
-            self._store.note_unusable(transformation, event_id, code)
+            self._store.record_unusable(transformation, event_id, code)
         except StoreFullError as error:
             log.error("cannot store that an input event of transformation %s was refused: %s", transformation, error)
 
@@ -148,7 +148,7 @@ class Transformations:
             raise TradeError("product.wrong_expiry", detail, "ilmd")
 
 
-def used_first(events: Sequence[Json]) -> list[int]:
+def order_inputs_first(events: Sequence[Json]) -> list[int]:
     """Return the places of events in order, but with the inputs of a transformation before its outputs."""
     made: dict[str, int] = {}
     order: list[tuple[int, bool, int]] = []
@@ -176,7 +176,7 @@ REFUSALS_MAX = 5
 """How often propagating one recall may be refused because of the goods. Other failures are retried without limit."""
 
 
-class RemadePacks:
+class RecallPropagator:
     """Makes a recall reach the packs that this member made from recalled ones, directly or in several steps.
 
     From protocol version 3 on, the ledger knows which lots were made from which. Only the maker's own events know it of
@@ -188,8 +188,8 @@ class RemadePacks:
         self._trade = trade
         self._ledger = ledger
         self._store = store
-        self._conditions = Conditions(trade, ledger)
-        self._origin = Origin(trade, ledger)
+        self._conditions = DispositionChecker(trade, ledger)
+        self._origin = EventAttribution(trade, ledger)
 
     async def on_recall(self, event: LotRecalled) -> None:
         """Put packs into quarantine that were made from recalled ones. This member then decides about them.
@@ -213,7 +213,7 @@ class RemadePacks:
             await trio.sleep(AGAIN_S)
 
     async def _put_aside_after(self, event: LotRecalled, uris: Iterable[str]) -> None:
-        if put_aside := await self.put_aside(uris):
+        if put_aside := await self.quarantine(uris):
             log.warning(
                 "%d packs made from the recalled lot %s of %s are in quarantine: recall them too, or clear them",
                 put_aside,
@@ -221,7 +221,7 @@ class RemadePacks:
                 event.gtin,
             )
 
-    async def put_aside(self, uris: Iterable[str]) -> int:
+    async def quarantine(self, uris: Iterable[str]) -> int:
         """Put packs, and all packs of lots, into quarantine if this member made them and they are in use.
 
         Raises:
@@ -231,7 +231,7 @@ class RemadePacks:
         for first in range(0, len(made), PACKS_TOGETHER_MAX):
             packs = [pack for pack in made[first : first + PACKS_TOGETHER_MAX] if await self._is_in_use(pack)]
             if packs:
-                calls += await self._trade.counter.put_aside(packs, "suspect")
+                calls += await self._trade.counter.quarantine(packs, "suspect")
                 put_aside += len(packs)
         for done in calls:
             await self._trade.settlement.wait_for(done.transaction)
@@ -268,7 +268,9 @@ class RemadePacks:
         used = await trio.to_thread.run_sync(self._lots_of, event.input_epc_list)
         used += [(each["01"], each["10"]) for each in lots_in(event.input_quantity_list)]
         made = await trio.to_thread.run_sync(self._lots_of, event.output_epc_list)
-        made += [lot for lot in counts_in(event.output_quantity_list) if LOTS.get(self._ledger.state, lot_id(*lot))]
+        made += [
+            lot for lot in pack_counts_by_lot(event.output_quantity_list) if LOTS.get(self._ledger.state, lot_id(*lot))
+        ]
         for lot in dict.fromkeys(made):
             if self._origin.is_maker(lot[0]):
                 try:
@@ -278,7 +280,7 @@ class RemadePacks:
                     log.error("cannot record the source lots of lot %s of %s on the ledger: %s", lot[1], lot[0], error)
 
     def _lots_of(self, uris: Iterable[str]) -> list[Lot]:
-        packs = (pack for pack in named(uris).packs if self._origin.is_known([pack]))
+        packs = (pack for pack in goods_in_uris(uris).packs if self._origin.is_known([pack]))
         return sorted({(pack.gtin, self._conditions.lot_of(pack).lot) for pack in packs})
 
     async def _made_from(self, event: LotRecalled) -> Sequence[str]:
@@ -286,14 +288,14 @@ class RemadePacks:
         recalled = _lot_uri(event.gtin, event.lot) if event.series is None else None
         made: dict[str, None] = {}
         for used, new in await self._transformations(event.gtin):
-            if recalled in used or any(self._is_recalled(pack, event.lot) for pack in named(used).packs):
+            if recalled in used or any(self._is_recalled(pack, event.lot) for pack in goods_in_uris(used).packs):
                 made |= dict.fromkeys(new)
         latest = list(made)
         while latest:
             sources = set(latest)
             if recalled:  # Later events may name only the lot of the packs that were made, not their serial numbers.
                 sources |= {uri for uri in map(self._lot_around, latest) if uri}
-            products = {(identifiers(uri) or {}).get("01") for uri in latest} - {None}
+            products = {(gs1_identifiers(uri) or {}).get("01") for uri in latest} - {None}
             latest = []
             for gtin in products:
                 for used, new in await self._transformations(str(gtin)):
@@ -307,7 +309,7 @@ class RemadePacks:
 
     def _lot_around(self, uri: str) -> str | None:
         """Return the URI of a pack's lot; None if the URI is not that of a pack on the ledger."""
-        for pack in named([uri]).packs:
+        for pack in goods_in_uris([uri]).packs:
             try:
                 return _lot_uri(pack.gtin, self._conditions.lot_of(pack).lot)
             except TradeError:
@@ -317,14 +319,14 @@ class RemadePacks:
     def _packs_of(self, uris: Iterable[str]) -> Iterator[Pack]:
         """Yield the named packs, and all packs of the named lots."""
         for uri in uris:
-            elements = identifiers(uri) or {}
+            elements = gs1_identifiers(uri) or {}
             if "01" in elements and "10" in elements and "21" not in elements:
                 lot = lot_id(elements["01"], elements["10"])
                 for series in self._trade.serials.series():
                     entry = SERIES.get(self._ledger.state, series)
                     if entry is not None and entry.lot == lot:
                         yield from (Pack(elements["01"], serial) for serial in self._trade.serials.serials_of(series))
-            yield from named([uri]).packs
+            yield from goods_in_uris([uri]).packs
 
     def _is_recalled(self, pack: Pack, lot: str) -> bool:
         """Tell whether a pack of this lot is recalled now. An earlier recall may have been cleared since."""

@@ -10,7 +10,7 @@ import { table, when } from './table.js';
 const COLUMNS = ['name', 'birth_date', 'address', 'numbers', 'did', 'first', 'last', 'accesses', 'kinds', 'acts', 'explained'];
 const ROWS_MAX = 5000;
 
-/** A table that spreadsheets open in every country, in the form of `as_spreadsheet` in cli/trail_forms.py. */
+/** A table that spreadsheets open in every country, in the form of `as_spreadsheet` in cli/trail_formats.py. */
 export function spreadsheet(rows) {
   const cell = (value) => {
     const text = [value ?? ''].flat().join('; ').replace(/[\p{Cc}\u2028\u2029]/gu, ' ').trim();

@@ -15,10 +15,10 @@ import trio
 from caretrace.protocol.access import ReceiveAccess, RequestAccess, ServeAccess
 from caretrace.protocol.transaction import derived_id
 from node.hospital.access_log.entries import Access, Line
-from tests.node.hospital.access_log.test_own_log import DAY_MS, DID, NUMBER, Logged
+from tests.node.hospital.access_log.test_checkpoints_and_proofs import DAY_MS, DID, NUMBER, Logged
+from tests.support.api_server import operating, services_of
 from tests.support.hospitals import PIA
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor, service
 
 LINES, MONTHS, OUTCOMES, TOGETHER, PATIENTS = 10_000, 12, 10_000, 25, 8000
@@ -47,8 +47,8 @@ async def fill(logged: Logged) -> None:
     await logged.north.patient_numbers.link(PIA.key, [NUMBER])
     for _ in range(MONTHS):
         chain.time_ms += 31 * DAY_MS
-        own_log.take([look(logged, number) for number in range(LINES // MONTHS + 1)], chain.time_ms)
-    own_log.take([look(logged, 0, f"urn:other|{number}") for number in range(PATIENTS)], chain.time_ms)
+        own_log.ingest([look(logged, number) for number in range(LINES // MONTHS + 1)], chain.time_ms)
+    own_log.ingest([look(logged, 0, f"urn:other|{number}") for number in range(PATIENTS)], chain.time_ms)
     await logged.seal(0)
     reader = Actor("reader")
     chain.enrol(reader)

@@ -12,22 +12,25 @@ import pytest
 
 from node.home import Home
 from node.hospital.access_log import databases, patients
-from node.hospital.access_log.anomaly_rules import Scope
-from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.anomaly_rules import ReviewScope
+from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.cipher import DAMAGED
-from node.hospital.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
+from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import KeyBoxStore
-from node.runtime.at_rest import Encryption, decrypt_home
+from node.runtime.at_rest import EncryptionMigration, decrypt_home
 from tests.node.hospital.access_log import planted_log
 from tests.node.hospital.access_log.planted_log import CUSTODIAN, NOW, answers, fill
 from tests.support.past_release import VERSION_3, past_release
-from tests.support.stored import store_in
+from tests.support.store_damage import store_in
 
 
 @contextmanager
-def started(home: Path) -> Iterator[tuple[OwnLog, Encryption]]:
-    with closing(store_in(home)) as store, closing(OwnLog(home / "own_log", CUSTODIAN, store)) as log:
-        yield log, Encryption(SimpleNamespace(custodian=CUSTODIAN, wall_ms=lambda: NOW), Home(home), log, store)
+def started(home: Path) -> Iterator[tuple[AccessLog, EncryptionMigration]]:
+    with closing(store_in(home)) as store, closing(AccessLog(home / "own_log", CUSTODIAN, store)) as log:
+        yield (
+            log,
+            EncryptionMigration(SimpleNamespace(custodian=CUSTODIAN, wall_ms=lambda: NOW), Home(home), log, store),
+        )
 
 
 def readable(home: Path) -> list[str]:
@@ -108,7 +111,7 @@ def test_a_patient_who_is_forgotten_before_the_encryption_does_not_return_with_i
         while log.encrypt_some("people.db"):
             pass
 
-        with log.reading(Scope()) as reader:
+        with log.reading(ReviewScope()) as reader:
             assert {patient for _, patient, _ in reader.patients(bool)} == {"", *planted_log.PATIENTS[1:]}
         assert log.complaint("planted 7") is None
 
@@ -120,14 +123,14 @@ def test_a_damaged_text_is_shown_as_such_and_fails_the_check_of_its_seal(tmp_pat
         file.execute("UPDATE lines SET what = randomblob(48) WHERE time_ms = ?", (NOW,))
 
     with started(tmp_path) as (log, _):
-        assert log.lines_of(planted_log.PATIENTS).lines[-1].line.what == DAMAGED
+        assert log.entries_of(planted_log.PATIENTS).lines[-1].line.what == DAMAGED
         assert [*log.inspect(2, lambda _: None, lambda *_: None).changed] == [0]
 
 
 async def test_addresses_and_key_boxes_of_the_previous_release_move_to_the_store_and_back(tmp_path: Path) -> None:
     home, pia = Home(tmp_path), b"p" * 32
     to = Mailbox(id="m", address="pia@example.org", language="en", names=False, key=pia, code="", asked_ms=NOW)
-    note = Note(pia, to, "key", NOW, pia)
+    note = QueuedNotification(pia, to, "key", NOW, pia)
 
     def stored() -> tuple[object, ...]:
         with closing(store_in(tmp_path)) as store:
@@ -135,7 +138,7 @@ async def test_addresses_and_key_boxes_of_the_previous_release_move_to_the_store
             return mail.subscriber(pia), mail.due(NOW, 1)[0].notes, boxes.find(b"place"), boxes.missed(pia)
 
     with closing(store_in(tmp_path)) as store:
-        MailStore(home.mail_file, CUSTODIAN, store).keep(pia, Subscriber(to), [note], Progress(0), NOW)
+        MailStore(home.mail_file, CUSTODIAN, store).keep(pia, Subscriber(to), [note], BlockScanProgress(0), NOW)
         KeyBoxStore(home.key_boxes_file, store).keep(pia, "", b"planted list", [b"place"], b"planted change")
     go_back(tmp_path)
     with closing(sqlite3.connect(home.mail_file)) as file:

@@ -24,17 +24,17 @@ from pyrage import x25519
 
 from node.home import Home
 from node.hospital.backup.backups import TIME_FORMAT
-from node.hospital.backup.sets import Backups
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.rows import SCHEMA, seal_row, tag_of
-from node.hospital.vault.store import Store
+from node.hospital.backup.sets import BackupFolder
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.rows import SCHEMA, encrypt_row, row_tag
+from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import StoreFiles
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
 from tests.node.hospital.vault.measure_store import facts, stored
-from tests.support.backed_up import Hospital
+from tests.support.backup_home import Hospital
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded
-from tests.support.stored import store_in
+from tests.support.store_damage import store_in
 
 NEW, LARGE_EVERY, REPLACED, TURNS = 100, 100, 3, 7
 IDENTITY = x25519.Identity.generate()
@@ -58,13 +58,13 @@ def fill(folder: Path, size: int) -> None:
     north.store.close()
     with closing(LiveChain(folder / "chain")) as chain:
         north.home.genesis_file.write_bytes(founded(chain))
-    vault = Vault(BlobFolder(Folder(north.home.path / "vault")))
+    vault = Vault(BlobFolder(PrivateFolder(north.home.path / "vault")))
     with closing(StoreFiles(north.store.place, writable=True)) as files:
         database, keys = files.writer, files.keys
         database.executescript("PRAGMA synchronous = OFF; DROP INDEX by_tag")
         for first in range(1000, size + 1000, 1000):
             rows = [
-                (slot := keys.take_slot(), tag_of(keys.index_key, name), seal_row(keys.key(slot), name, content))
+                (slot := keys.take_slot(), row_tag(keys.index_key, name), encrypt_row(keys.key(slot), name, content))
                 for number in range(first, first + 1000)
                 for name, content in rows_of(number, vault).items()
             ]
@@ -74,7 +74,7 @@ def fill(folder: Path, size: int) -> None:
     back_up(folder)
 
 
-def add_earlier_sets(backups: Backups) -> None:
+def add_earlier_sets(backups: BackupFolder) -> None:
     """Let the newest set stand for those of the last four weeks."""
     newest, now = backups.newest(), datetime.now(UTC)
     ages = [timedelta(minutes=5 * each) for each in range(1, 12)] + [timedelta(hours=each) for each in range(1, 24)]
@@ -84,8 +84,8 @@ def add_earlier_sets(backups: Backups) -> None:
                 os.link(copy.with_stem(newest), copy)
 
 
-def add_records(home: Home, store: Store, size: int) -> None:
-    vault, first = Vault(BlobFolder(Folder(home.path / "vault"))), random.getrandbits(100)
+def add_records(home: Home, store: CustodyStore, size: int) -> None:
+    vault, first = Vault(BlobFolder(PrivateFolder(home.path / "vault"))), random.getrandbits(100)
     for number in range(first, first + NEW):
         store.change(rows_of(number, vault))
     for number in random.sample(range(1000, size), REPLACED):
@@ -109,7 +109,7 @@ def main(folder: Path, sizes: list[int]) -> None:
         if not (folder / str(size)).exists():
             (folder / str(size)).mkdir(parents=True)
             fill(folder / str(size), size)
-            add_earlier_sets(Backups(folder / str(size) / "backups"))
+            add_earlier_sets(BackupFolder(folder / str(size) / "backups"))
     stores = {size: store_in(folder / str(size) / "north") for size in sizes}
     for _ in range(1 + TURNS):
         for size, store in stores.items():

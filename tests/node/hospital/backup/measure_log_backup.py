@@ -15,12 +15,12 @@ from time import process_time
 
 from node.home import Home
 from node.hospital.access_log.databases import MONTH_SCHEMA
-from node.hospital.backup.backups import restore
-from node.hospital.backup.sets import Backups
-from node.hospital.backup.snapshots import checked_copy
-from storage.sqlite import number_in
+from node.hospital.backup.backups import restore_home
+from node.hospital.backup.sets import BackupFolder
+from node.hospital.backup.snapshots import open_checked_copy
+from storage.sqlite import query_integer
 from tests.node.hospital.backup.measure_backup import IDENTITY, TURNS, back_up, fill
-from tests.support.backed_up import ignored
+from tests.support.backup_home import ignored
 
 NEW = 1000
 ADD = """
@@ -32,7 +32,7 @@ INSERT INTO lines SELECT abs(random()) % 30000, ms, 0, abs(random()) % 1500, '',
 
 def main(folder: Path, lines: int) -> None:
     fill(folder, 1000)
-    backups, month, turns = Backups(folder / "backups"), f"own_log/{datetime.now(UTC):%Y-%m}.db", []
+    backups, month, turns = BackupFolder(folder / "backups"), f"own_log/{datetime.now(UTC):%Y-%m}.db", []
     with closing(MONTH_SCHEMA.open(folder / "north" / month)) as file:
         file.execute("PRAGMA cache_size = -500000")
         for turn, count in enumerate([lines, *[NEW] * TURNS]):
@@ -44,10 +44,10 @@ def main(folder: Path, lines: int) -> None:
         seconds, size_bytes = map(median, zip(*some, strict=True))
         sys.stdout.write(f"{name}: {seconds:.1f} s, {size_bytes / 1e6:.1f} MB\n")
     began_s = process_time()
-    with checked_copy(folder / "north" / month):
+    with open_checked_copy(folder / "north" / month):
         sys.stdout.write(f"first of an hour: {process_time() - began_s:.1f} s more\n")
-    assert not restore(backups, backups.newest(), [IDENTITY], Home(folder / "new"), ignored).missing_files
-    assert number_in(folder / "new" / month, "SELECT count(*) FROM lines") == lines + NEW * TURNS
+    assert not restore_home(backups, backups.newest(), [IDENTITY], Home(folder / "new"), ignored).missing_files
+    assert query_integer(folder / "new" / month, "SELECT count(*) FROM lines") == lines + NEW * TURNS
 
 
 if __name__ == "__main__":

@@ -18,42 +18,42 @@ from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import sign
-from cli.home import NewHome, create_home
+from cli.home import NewHomeSettings, create_home
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.patient_matching import Demographics
 from node.home import Home, load_config
 from node.hospital.access_log.entries import Access, Line
-from node.hospital.access_log.login_journal import unseal_journals
+from node.hospital.access_log.login_journal import decrypt_journals
 from node.hospital.access_log.store import Complaint
-from node.hospital.backup.backups import AdoptedBackup, adopt, create
-from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, Backups
-from node.hospital.mail.mailer import Mailbox, MailStore, Progress, Subscriber
+from node.hospital.backup.backups import AdoptedBackup, adopt_backup, create_backup
+from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, BackupFolder
+from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, Subscriber
 from node.hospital.member.custodian import payer_for
-from node.hospital.people import demographics_store, patient_index, unclaimed
-from node.hospital.people.demographics_store import PatientNames
-from node.hospital.people.key_backups import BoxList, KeyBox
+from node.hospital.people import demographics_store, mrn_index, unclaimed
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.key_backups import KeyBox, KeyBoxList
 from node.hospital.people.unclaimed import IdentityCheck, Objection
-from node.hospital.records.held_records import load_links
-from node.hospital.records.patient_transfers import Newcomers
-from node.hospital.records.store_maintenance import StaleKeys
-from node.hospital.records.uploads import About
+from node.hospital.records.held_records import load_part_links
+from node.hospital.records.patient_transfers import PatientTransferWorker
+from node.hospital.records.store_maintenance import StaleKeyCleaner
+from node.hospital.records.uploads import RecordMetadata
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
-from node.runtime.adoptions import Adoptions
+from node.runtime.adoptions import PredecessorBackupImporter
 from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after, settle
-from tests.support.arrivals import drop_old_blocks
-from tests.support.backed_up import NOW, ignored
-from tests.support.council import merge, vote_for
+from tests.support.api_server import until
+from tests.support.backup_home import NOW, ignored
+from tests.support.governance_ledger import merge, vote_for
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, content_of, erasing, read
 from tests.support.json_views import as_json
 from tests.support.live_node import MemberNode, all_is_done
-from tests.support.served import until
+from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.small_ledger import Actor
+from tests.support.snapshot_imports import drop_old_blocks
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT, PREFIX
 
 PAT, NUMBER = Actor("pat"), "urn:oid:2.999.1|4712"
 
@@ -67,7 +67,7 @@ class Merger(Hospitals):
         for home in (self.old, self.home):
             name = home.path.name
             create_home(
-                NewHome(
+                NewHomeSettings(
                     home=home,
                     name=name,
                     listen=(address,),
@@ -83,14 +83,16 @@ class Merger(Hospitals):
         (old_secret,) = self.north.custodian.encryption_secrets
         create_key_file(self.old.key_file, "node", secrets | {"encryption": old_secret}, None)
         self.east = self.east.with_key_of(self.north)
-        self.backups, self.identity = Backups(folder / "backups"), x25519.Identity.generate()
+        self.backups, self.identity = BackupFolder(folder / "backups"), x25519.Identity.generate()
 
-    def names(self, node: MemberNode) -> PatientNames:
-        return PatientNames(node.data_keys, node.patient_numbers)
+    def names(self, node: MemberNode) -> DemographicsStore:
+        return DemographicsStore(node.data_keys, node.patient_numbers)
 
     def back_up(self) -> None:
         now, to = NOW + timedelta(days=len(self.backups.names())), [self.identity.to_public()]
-        create(self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored)
+        create_backup(
+            self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored
+        )
 
     def adopt(self, **other) -> AdoptedBackup:
         given = {
@@ -102,7 +104,7 @@ class Merger(Hospitals):
             "open_keys": lambda files: [each.open_secrets(None)["encryption"] for each in files],
             "progress": ignored,
         }
-        return adopt(self.backups, self.backups.newest(), [self.identity], **given | other)
+        return adopt_backup(self.backups, self.backups.newest(), [self.identity], **given | other)
 
     def vote(self) -> None:
         merge(self.chain, "north", "east")
@@ -122,12 +124,12 @@ class Merger(Hospitals):
             patient_numbers=east.patient_numbers,
             capture=SimpleNamespace(store=None),
             trade_problem="",
-            newcomers=Newcomers(east.context, east.data_keys, east.labels, east.key_boxes),
-            stale_keys=StaleKeys(east.context, east.vault, east.data_keys, lambda: None),
+            newcomers=PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
+            stale_keys=StaleKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
         )
         async with erasing(self.chain, east) as parts.erasures:
             adoptions, parts.followers = (
-                Adoptions(self.home, parts),
+                PredecessorBackupImporter(self.home, parts),
                 [parts.erasures, east.deposits.registrations, *east.trade.followers],
             )
             await adoptions.step()
@@ -156,12 +158,12 @@ async def test_a_backup_that_is_adopted_after_the_vote_is_indexed_for_searches(m
     merger.back_up()
     merger.vote()
     await index.step()
-    assert not await index.keys_due()
+    assert not await index.pending_jobs()
 
     merger.adopt()
     await merger.take_in()
 
-    assert await index.keys_due()
+    assert await index.pending_jobs()
 
 
 @pytest.mark.parametrize("merger", [3, 5], indirect=True, ids=["seals by key agreement", "symmetric seals"])
@@ -199,7 +201,7 @@ async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merg
         merger.adopt()
         assert await merger.take_in() == []
         # A successor keeps the key of its predecessor's registrations, which is about no patient.
-        merger.east.data_keys.forget_known(unclaimed._ADOPTED_SEEDS)
+        merger.east.data_keys.erase_value(unclaimed._ADOPTED_SEEDS)
         assert merger.east.files() == ["datakeys/names.key"]
 
 
@@ -230,7 +232,7 @@ async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_ke
 
 
 async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merger: Merger) -> None:
-    cause, desk = patient_index.Cause(1, "Carla", ""), merger.north.registrar
+    cause, desk = mrn_index.ChangeCause(1, "Carla", ""), merger.north.registrar
     desk.objections.add(Objection("urn:north|4712", cause))
     desk.checks.add(PIA.key, IdentityCheck(bytes(32), "photo-id", cause))
     merger.back_up()
@@ -266,27 +268,28 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
         await node.patient_numbers.link(who.key, [NUMBER])
         merger.names(node).learn(who.key, [NUMBER], person)
     part = (
-        await north.deposits.take(
-            content_of(b"a part"), About(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
+        await north.deposits.upload(
+            content_of(b"a part"),
+            RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03)),
         )
     ).record
     await north.wholes.add(PIA.key, {(merger.record, part)})
     box = KeyBox(
         place=b"p" * 32, key=PIA.key, kind="sheet", made_s=0, site="", credential=b"", sealed=b"her sealed key"
     )
-    boxes = encode(BoxList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
+    boxes = encode(KeyBoxList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
     await north.key_boxes.change(PIA.key, encode((boxes, PIA.key, sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes))))
     mailbox = Mailbox(
         id="m", address="pia@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
     )
     MailStore(merger.old.mail_file, north.custodian, north.store).keep(
-        PIA.key, Subscriber(mailbox), [], Progress(0), now_ms
+        PIA.key, Subscriber(mailbox), [], BlockScanProgress(0), now_ms
     )
     line = Line(
         time_ms=now_ms, who="u1", name="A Clerk", act="read", what="chart", purpose="", outcome="ok", source="ehr"
     )
-    north.own_log.take([Access(NUMBER, line, "clerk"), Access(NUMBER, line, "clerk", 2)], now_ms)
-    await north.sealer.seal_if_due()
+    north.own_log.ingest([Access(NUMBER, line, "clerk"), Access(NUMBER, line, "clerk", 2)], now_ms)
+    await north.sealer.checkpoint_if_due()
     north.own_log.keep_complaint(encode_did(PIA.key), Complaint("17", "a neighbour knew", "kim", now_ms))
     merger.old.logins_folder.mkdir(exist_ok=True)
     for name, content in (("a" * 64, b"a kept key"), ("journal-2027-01.jsonl", b"one\ntwo\n")):
@@ -299,24 +302,24 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
         await trio.to_thread.run_sync(merger.adopt)
         assert await merger.take_in() == []
 
-    pia, pat = merger.names(east).by_did(PIA.key), merger.names(east).by_number(NUMBER)
+    pia, pat = merger.names(east).by_did(PIA.key), merger.names(east).by_mrn(NUMBER)
     assert (pia.person.family, pia.numbers, pat.did) == (
         "Weiss",
         (f"urn:caretrace:patient-number:north:{NUMBER}",),
         PAT.key,
     )
-    assert [(each.line.source, each.role) for each in east.own_log.lines_of(pia.numbers).lines] == [
+    assert [(each.line.source, each.role) for each in east.own_log.entries_of(pia.numbers).lines] == [
         ("north/ehr", "clerk")
     ] * 2
-    assert (east.own_log.lines_of([NUMBER]).lines, east.own_log.sources()) == ([], [])
-    await east.sealer.seal_if_due()
+    assert (east.own_log.entries_of([NUMBER]).lines, east.own_log.sources()) == ([], [])
+    await east.sealer.checkpoint_if_due()
     assert [len(each.lines) for each in east.own_log.page(pia.numbers[0]).sealed] == [2]
     assert [each.number for each in east.own_log.complaints_of([encode_did(PIA.key)])] == ["north/17"]
-    assert set(load_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
+    assert set(load_part_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
     assert await east.key_boxes.find(box.place) == box.sealed
     assert (await east.mailer.subscriptions.show(PIA.key)).confirmed == mailbox
     assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
-    unseal_journals(merger.home.logins_folder, east.custodian.encryption_secrets)
+    decrypt_journals(merger.home.logins_folder, east.custodian.encryption_secrets)
     assert (merger.home.logins_folder / "journal-2027-01.jsonl").read_bytes().split() == [b"one", b"two"]
     assert east.trade.book.seed_of(goods) == north.trade.book.seed_of(goods)
 
@@ -368,8 +371,8 @@ def test_the_successors_node_signs_for_old_staff_under_their_old_payer(merger: M
 
 
 async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their_links(merger: Merger) -> None:
-    about = About(patient=PIA.key, categories=("laboratory",))
-    part = (await merger.north.deposits.take(content_of(b"a part"), about)).record
+    about = RecordMetadata(patient=PIA.key, categories=("laboratory",))
+    part = (await merger.north.deposits.upload(content_of(b"a part"), about)).record
     await merger.north.wholes.add(PIA.key, {(merger.record, part)})
     merger.back_up()
     merger.chain.register(PAT, "east")
@@ -381,13 +384,13 @@ async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their
 
     assert await merger.take_in() == []
     assert list(merger.east.held.after(None)) == sorted((merger.record, part))
-    assert load_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
+    assert load_part_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
 
 
 async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_erasure(merger: Merger) -> None:
     async def stored(resource: dict[str, object]) -> bytes:
-        about = About(patient=PIA.key, categories=("laboratory",))
-        return (await merger.north.deposits.take(content_of(json.dumps(resource).encode()), about)).record
+        about = RecordMetadata(patient=PIA.key, categories=("laboratory",))
+        return (await merger.north.deposits.upload(content_of(json.dumps(resource).encode()), about)).record
 
     result = await stored({"resourceType": "Observation", "status": "final", "code": {"text": "Potassium"}})
     reference = {"reference": RECORD_URN + typed_id("r", result)}
@@ -403,14 +406,14 @@ async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_era
 
     assert sorted(merger.east.data_keys.records()) == sorted((result, report))
     assert merger.east.known.find(merger.record) is not None
-    assert load_links(merger.east.data_keys, PIA.key).all == {(report, result)}
+    assert load_part_links(merger.east.data_keys, PIA.key).all == {(report, result)}
 
 
 async def test_the_successor_gets_small_records_and_registers_those_that_were_only_accepted(merger: Merger) -> None:
-    chain, about = merger.chain, About(patient=PIA.key, categories=("note",))
-    small = (await merger.north.deposits.take(content_of(b"registered"), about)).record
+    chain, about = merger.chain, RecordMetadata(patient=PIA.key, categories=("note",))
+    small = (await merger.north.deposits.upload(content_of(b"registered"), about)).record
     chain.is_holding = True
-    accepted = (await merger.north.deposits.take(content_of(b"only accepted"), about)).record
+    accepted = (await merger.north.deposits.upload(content_of(b"only accepted"), about)).record
     chain.held.clear()
     chain.is_holding = False
     merger.back_up()
@@ -427,7 +430,7 @@ async def test_the_successor_gets_small_records_and_registers_those_that_were_on
 
 
 async def test_an_older_backup_does_not_remove_a_record_that_has_got_another_id_since(merger: Merger) -> None:
-    chain, about = merger.chain, About(patient=PIA.key, categories=("note",), amends=merger.record)
+    chain, about = merger.chain, RecordMetadata(patient=PIA.key, categories=("note",), amends=merger.record)
     old = await accept_without_quorum(chain, merger.north, b"correction", about)
     merger.back_up()
     merger.adopt()

@@ -14,24 +14,24 @@ from pyrage import x25519
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from node.formats.fhir.patient_matching import Demographics
 from node.home import Home
-from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Line
-from node.hospital.backup.archive import unpack
-from node.hospital.backup.backups import restore
-from node.hospital.backup.encryption import seal
+from node.hospital.backup.archive import unpack_set
+from node.hospital.backup.backups import restore_home
+from node.hospital.backup.encryption import encrypt_to_file
 from node.hospital.backup.sets import BackupError, move_restored_log
 from node.hospital.member.custodian import Custodian
-from node.hospital.people.demographics_store import PatientNames
+from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.people.search_log import SearchNote, SearchNotes
-from node.hospital.vault.folder import Folder
-from node.hospital.vault.small_files import transaction
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
+from node.hospital.vault.folder import PrivateFolder
+from node.hospital.vault.small_files import sqlite_transaction
 from node.hospital.vault.vault import STORED_PIECE_BYTES, Vault
 from storage.files import are_votes_lost
-from tests.support.backed_up import Hospital
+from tests.support.backup_home import Hospital
 from tests.support.full_disk import refusing_writes
-from tests.support.stored import file_of, key_of, store_in
+from tests.support.store_damage import file_of, key_of, store_in
 
 
 def files_of(home: Home) -> dict[str, bytes]:
@@ -76,33 +76,33 @@ def test_the_sealed_keys_of_patients_come_back(north: Hospital, tmp_path: Path) 
 
 
 def test_the_file_with_e_mail_addresses_comes_back(north: Hospital, tmp_path: Path) -> None:
-    with transaction(north.home.mail_file, "CREATE TABLE people (sealed)") as file:
+    with sqlite_transaction(north.home.mail_file, "CREATE TABLE people (sealed)") as file:
         file.execute("INSERT INTO people VALUES ('pia')")
     other = Home(tmp_path / "other")
 
     north.restore(north.back_up().name, other)
 
-    with transaction(other.mail_file, "") as file:
+    with sqlite_transaction(other.mail_file, "") as file:
         assert file.execute("SELECT * FROM people").fetchall() == [("pia",)]
 
 
 def test_patients_names_and_the_notes_of_searches_come_back(north: Hospital, tmp_path: Path) -> None:
-    def names(home: Home) -> PatientNames:
-        return PatientNames(north.data_keys(home), PatientNumbers(north.data_keys(home)))
+    def names(home: Home) -> DemographicsStore:
+        return DemographicsStore(north.data_keys(home), MrnIndex(north.data_keys(home)))
 
     keys, other = load_key_file(north.home.key_file), Home(tmp_path / "other")
     custodian = Custodian("north", b"", b"", keys.public["encryption"], b"", (keys.open_secrets(None)["encryption"],))
     otto, note = (
         Demographics("Otto", "Weiss", "1951-02-09"),
-        SearchNote(time_ms=0, who="kim", member="north", number="4712"),
+        SearchLogEntry(time_ms=0, who="kim", member="north", number="4712"),
     )
-    names(north.home).state("kis|4712", otto)
-    SearchNotes(north.home.logins_folder, custodian).add(note)
+    names(north.home).store_typed("kis|4712", otto)
+    PatientSearchLog(north.home.logins_folder, custodian).add(note)
 
     north.restore(north.back_up().name, other)
 
     assert [each.person for each in names(other).by_birth_date("1951-02-09")] == [otto]
-    assert list(SearchNotes(other.logins_folder, custodian).read(date.min, date.max)) == [note]
+    assert list(PatientSearchLog(other.logins_folder, custodian).read(date.min, date.max)) == [note]
 
 
 def test_what_is_there_already_is_not_copied_again(north: Hospital) -> None:
@@ -181,7 +181,7 @@ def test_what_was_erased_goes_from_the_backups_with_the_last_one_that_had_it(nor
 def test_every_damage_of_a_backup_is_found_and_named(north: Hospital) -> None:
     made = north.back_up()
     changed, gone = (north.backups.folder / "vault" / name for name in north.records)
-    sealed = north.backups.sealed_file(made.name)
+    sealed = north.backups.archive_file(made.name)
     for path in (changed, sealed):
         content = bytearray(path.read_bytes())
         content[len(content) // 2] ^= 1
@@ -201,11 +201,11 @@ def test_with_the_keys_every_record_is_opened_and_what_does_not_open_is_named(no
     whole = north.not_opening()
     # Its checksum fits, as it would after an intruder: what the data key opens is another ciphertext.
     first, second = (north.backups.folder / "vault" / name for name in north.records)
-    other = Vault(Folder.of_others(second.parent))
+    other = Vault(PrivateFolder.open_read_only(second.parent))
     size_bytes = other.size_bytes(bytes.fromhex(second.name))
-    pieces = list(other.pieces(bytes.fromhex(second.name), size_bytes))
+    pieces = list(other.chunks(bytes.fromhex(second.name), size_bytes))
     first.unlink()
-    with Vault(Folder(first.parent)).begin_again(bytes.fromhex(first.name)) as file:
+    with Vault(PrivateFolder(first.parent)).begin_with_id(bytes.fromhex(first.name)) as file:
         file.write(b"".join(pieces))
         file.keep()
 
@@ -235,7 +235,7 @@ def test_an_interrupted_restoration_is_no_home_yet_and_goes_on(north: Hospital, 
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        restore(north.backups, made.name, [north.identity], other, interrupted)
+        restore_home(north.backups, made.name, [north.identity], other, interrupted)
     is_home = other.config_file.exists()
     north.restore(made.name, other)
 
@@ -250,7 +250,7 @@ def test_another_backup_does_not_go_on_where_one_was_interrupted(north: Hospital
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        restore(north.backups, second.name, [north.identity], other, interrupted)
+        restore_home(north.backups, second.name, [north.identity], other, interrupted)
     with pytest.raises(BackupError, match=second.name) as refused:
         north.restore(first.name, other)
 
@@ -298,7 +298,7 @@ def test_backups_of_another_home_are_left_alone(north: Hospital, tmp_path: Path)
 
 def test_what_an_interrupted_backup_has_left_is_none_and_goes_with_the_next(north: Hospital) -> None:
     made = north.back_up()
-    leftover = north.backups.sealed_file("20261104T020000Z")
+    leftover = north.backups.archive_file("20261104T020000Z")
     leftover.write_bytes(b"cut short")
     another = leftover.with_name("inventory.csv")
     another.write_text("a list that somebody keeps here")
@@ -324,8 +324,8 @@ def test_what_somebody_else_has_sealed_writes_nowhere_but_into_the_home(
                 entry.size = len(content)
                 archive.addfile(entry, io.BytesIO(content))
 
-    with north.backups.sealed_file(made.name).open("wb") as file:
-        seal(file, [north.identity.to_public()], forged)  # type: ignore[arg-type]
+    with north.backups.archive_file(made.name).open("wb") as file:
+        encrypt_to_file(file, [north.identity.to_public()], forged)  # type: ignore[arg-type]
     with pytest.raises(BackupError) as refused:
         north.restore(made.name, other)
 
@@ -352,19 +352,19 @@ def test_the_access_log_comes_back_from_a_backup_that_was_made_while_it_was_open
     keys, other = load_key_file(north.home.key_file), Home(tmp_path / "other")
     custodian = Custodian("north", b"", b"", keys.public["encryption"], b"", (keys.open_secrets(None)["encryption"],))
     line = Line(time_ms=0, who="nurse", name="", act="read", what="chart", purpose="TREAT", outcome="ok", source="ehr")
-    with closing(OwnLog(north.home.own_log_folder, custodian, north.store)) as own_log:
+    with closing(AccessLog(north.home.access_log_folder, custodian, north.store)) as own_log:
         own_log.add([("pia", line)], 0)
         name, before = north.back_up().name, own_log.page("pia")
     if by_older_release:
-        unpack(north.backups, name, [north.identity], lambda _: other.path.joinpath)
+        unpack_set(north.backups, name, [north.identity], lambda _: other.path.joinpath)
         # The first release refuses a backup with any other folder.
         assert {path.name for path in other.path.iterdir() if path.is_dir()} == {"keys", "trade"}
-        move_restored_log(other.key_file.parent, other.own_log_folder)
+        move_restored_log(other.key_file.parent, other.access_log_folder)
     else:
         north.restore(name, other)
 
     rows = north.store if by_older_release else store_in(other.path)
-    with closing(rows), closing(OwnLog(other.own_log_folder, custodian, rows)) as restored:
+    with closing(rows), closing(AccessLog(other.access_log_folder, custodian, rows)) as restored:
         assert (restored.page("pia"), [each.what for each in before.waiting]) == (before, ["chart"])
 
 

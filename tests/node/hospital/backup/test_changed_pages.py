@@ -14,12 +14,12 @@ from pyrage import x25519
 
 from node.home import Home, load_config
 from node.hospital.backup import mirror, shared_files
-from node.hospital.backup.backups import CreatedBackup, create, restore_file
+from node.hospital.backup.backups import CreatedBackup, create_backup, restore_file
 from node.hospital.backup.packing import PAGE_BYTES, apply_changes
 from node.hospital.backup.sets import BackupError
-from node.hospital.backup.snapshots import frozen
-from tests.support.backed_up import CHAIN, NOW, Hospital, ignored
-from tests.support.stored import flip
+from node.hospital.backup.snapshots import open_frozen_database
+from tests.support.backup_home import CHAIN, NOW, Hospital, ignored
+from tests.support.store_damage import flip
 
 MONTH, DAY_MINUTES = "own_log/2026-11.db", 24 * 60
 
@@ -40,10 +40,12 @@ class Logging(Hospital):
 
     def own_backup(self, later_minutes: int = 0) -> CreatedBackup:
         now, to = NOW + timedelta(minutes=next(self._minutes) + later_minutes), [self.identity.to_public()]
-        return create(self.home, load_config(self.home, {}), CHAIN, self.backups, to, now, NOW, ignored, thins=True)
+        return create_backup(
+            self.home, load_config(self.home, {}), CHAIN, self.backups, to, now, NOW, ignored, thins=True
+        )
 
     def parts(self, made: CreatedBackup) -> list[Path]:
-        names = shared_files.parse_parts(self.backups.months_file(made.name).read_bytes(), made.name)
+        names = shared_files.parse_chunk_list(self.backups.months_file(made.name).read_bytes(), made.name)
         return [self.backups.months_folder / name for name in names]
 
     def restored(self, made: CreatedBackup) -> tuple[list[tuple[bytes]], list[str]]:
@@ -109,7 +111,7 @@ def test_a_journal_is_restored_with_its_last_line(north: Logging) -> None:
 
 
 def test_commits_during_a_backup_do_not_change_what_it_reads(north: Logging, tmp_path: Path) -> None:
-    with frozen(north.path) as file:
+    with open_frozen_database(north.path) as file:
         north.note(500)
         north.log.executescript("PRAGMA wal_checkpoint")
         (tmp_path / "read.db").write_bytes(file.read())

@@ -13,11 +13,11 @@ from node.home import Home, load_config
 from node.hospital.backup.backups import restore_file
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.store_copy import _Rows
-from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory
-from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, seal_row
+from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory
+from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, encrypt_row
 from storage.sqlite import FileSchema
-from tests.support.backed_up import Hospital
-from tests.support.stored import PAGE_BYTES, flip, flip_in_index, pages_of, slot_of, store_in
+from tests.support.backup_home import Hospital
+from tests.support.store_damage import PAGE_BYTES, flip, flip_in_index, pages_of, slot_of, store_in
 
 
 @pytest.fixture
@@ -68,7 +68,7 @@ def test_a_missing_book_is_named_by_every_backup_until_it_is_put_back(north: Hos
     first = north.back_up()
     with north.book:
         north.book.execute("INSERT INTO keys VALUES ('a key that no backup has')")
-    Inventory(north.home, config).update("2026-11")
+    FileInventory(north.home, config).update("2026-11")
     north.book.close()
     book.unlink()
 
@@ -132,14 +132,14 @@ def test_damaged_tombstones_do_not_stop_a_backup(north: Hospital) -> None:
 
 
 def test_a_backup_of_a_store_with_a_damaged_index_has_every_row(north: Hospital, tmp_path: Path) -> None:
-    north.data_keys(north.home).keep_known(b"Ekdahl", b"5001")
+    north.data_keys(north.home).put_value(b"Ekdahl", b"5001")
     north.store.close()
     flip_in_index(north.store.place, NAMES_KEY)
 
     made = north.back_up()
 
     assert (made.damaged, north.restore(made.name, other := Home(tmp_path / "other")).missing) == ({}, {})
-    assert north.data_keys(other).find_known(b"Ekdahl") == b"5001"
+    assert north.data_keys(other).get_value(b"Ekdahl") == b"5001"
 
 
 def test_a_backup_with_two_rows_of_one_name_is_restored(north: Hospital, tmp_path: Path) -> None:
@@ -149,7 +149,7 @@ def test_a_backup_with_two_rows_of_one_name_is_restored(north: Hospital, tmp_pat
     with closing(sqlite3.connect(place.database)) as database, database:
         for spare, name, content in (("test-02", NAMES_KEY, b"second"), ("test-03", "test-01", b"newer")):
             slot = slot_of(place, spare)
-            sealed = seal_row(place.key_file.read_bytes()[slot * KEY_BYTES :][:KEY_BYTES], name, content)
+            sealed = encrypt_row(place.key_file.read_bytes()[slot * KEY_BYTES :][:KEY_BYTES], name, content)
             database.execute("UPDATE items SET sealed = ? WHERE slot = ?", (sealed, slot))
 
     restored = north.restore(north.back_up().name, Home(tmp_path / "other"))

@@ -12,14 +12,14 @@ from msgspec.structs import replace
 from node.config import ConfigError
 from node.home import Home, load_config
 from node.hospital.backup import store_copy
-from node.hospital.backup.backups import TIME_FORMAT, thinned_out
-from node.hospital.backup.sets import BackupNote, read_note
-from node.runtime.alerts import backup_duties
-from node.runtime.scheduled_backups import OwnBackups
-from tests.support.backed_up import Hospital
+from node.hospital.backup.backups import TIME_FORMAT, sets_to_thin_out
+from node.hospital.backup.sets import BackupStatus, read_backup_status
+from node.runtime.alerts import backup_alerts
+from node.runtime.scheduled_backups import BackupScheduler
+from tests.support.backup_home import Hospital
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded
-from tests.support.stored import store_in
+from tests.support.store_damage import store_in
 
 
 @pytest.fixture
@@ -30,10 +30,10 @@ def north(tmp_path: Path) -> Iterator[Hospital]:
     hospital.store.close()
 
 
-def own_backups(north: Hospital, *, is_in_service: bool = True) -> OwnBackups:
+def own_backups(north: Hospital, *, is_in_service: bool = True) -> BackupScheduler:
     to = (str(north.identity.to_public()),)
     config = replace(load_config(north.home, {}), backup_folder=str(north.backups.folder), backup_to=to)
-    return OwnBackups(north.home, config, north.store, lambda: is_in_service)
+    return BackupScheduler(north.home, config, north.store, lambda: is_in_service)
 
 
 async def test_a_node_backs_itself_up_and_counts_the_records_that_exist_only_once(
@@ -48,7 +48,7 @@ async def test_a_node_backs_itself_up_and_counts_the_records_that_exist_only_onc
         counts.append(own.unsaved)
 
     await own.back_up()
-    without_folder = read_note(north.home).failure
+    without_folder = read_backup_status(north.home).failure
     count()
     north.backups.folder.mkdir()
     await own.back_up()
@@ -57,7 +57,7 @@ async def test_a_node_backs_itself_up_and_counts_the_records_that_exist_only_onc
         north.add(bytes([number]) * 32, b"a later record")
         count()
 
-    assert (without_folder, read_note(north.home).failure, counts) == ("backup.not_found", "", [2, 0, 1, 2])
+    assert (without_folder, read_backup_status(north.home).failure, counts) == ("backup.not_found", "", [2, 0, 1, 2])
     assert north.restore(north.backups.newest(), Home(tmp_path / "other")).blobs == 2
     assert own.is_on_own_disk
 
@@ -84,7 +84,7 @@ def test_thinning_keeps_the_last_hour_each_hour_of_a_day_and_each_day() -> None:
     for _ in range(3 * 288):
         now += timedelta(minutes=5)
         kept.append(now.strftime(TIME_FORMAT))
-        kept = sorted({*kept} - thinned_out(kept, now))
+        kept = sorted({*kept} - sets_to_thin_out(kept, now))
 
     assert kept[:4] == ["20261101T000500Z", "20261102T000000Z", "20261103T000000Z", "20261103T010000Z"]
     assert (len(kept), kept[-13]) == (2 + 23 + 13, "20261103T230000Z")
@@ -105,7 +105,7 @@ def test_many_small_backups_are_joined(north: Hospital, tmp_path: Path, monkeypa
 
 @pytest.mark.parametrize(("minutes", "due"), [(14, []), (17, ["backup_old"])])
 def test_own_backups_are_late_after_three_periods(minutes: int, due: list[str]) -> None:
-    assert [duty.kind for duty in backup_duties(BackupNote(1), 0, 0, minutes * 60_000, 5)] == due
+    assert [duty.kind for duty in backup_alerts(BackupStatus(1), 0, 0, minutes * 60_000, 5)] == due
 
 
 @pytest.mark.parametrize("lines", ['backup_folder = "/backup"', 'backup_folder = "/backup"\nbackup_to = ["north.key"]'])

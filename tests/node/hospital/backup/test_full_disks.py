@@ -10,11 +10,11 @@ from unittest.mock import patch
 import pytest
 
 from node.home import Home
-from node.hospital.backup.sets import BackupError, Backups, BackupSet
-from node.hospital.records.erasure import destroy
+from node.hospital.backup.sets import BackupError, BackupFolder, BackupSet
+from node.hospital.records.erasure import destroy_record
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault
-from tests.support.backed_up import CONTENT, Hospital
+from tests.support.backup_home import CONTENT, Hospital
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ def test_a_full_disk_of_the_home_removes_no_backup(north: Hospital, monkeypatch:
 def test_an_erasure_that_the_stores_full_disk_stops_is_no_damage_and_hides_none(
     north: Hospital, tmp_path: Path, refused: str, records: int
 ) -> None:
-    erase = partial(destroy, north.vault, north.data_keys(north.home), b"\x01" * 32)
+    erase = partial(destroy_record, north.vault, north.data_keys(north.home), b"\x01" * 32)
     with patch.object(north.store, refused, side_effect=VaultFullError("full")), pytest.raises(VaultFullError):
         erase()
 
@@ -87,14 +87,14 @@ def test_an_erasure_that_the_stores_full_disk_stops_is_no_damage_and_hides_none(
 
 def test_the_last_file_of_a_backup_also_finds_room(north: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = north.back_up(), north.back_up(day=1)
-    real = Backups.save
+    real = BackupFolder.save
 
-    def full(backups: Backups, name: str, content: BackupSet) -> None:
+    def full(backups: BackupFolder, name: str, content: BackupSet) -> None:
         if first.name in backups.names():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         real(backups, name, content)
 
-    monkeypatch.setattr(Backups, "save", full)
+    monkeypatch.setattr(BackupFolder, "save", full)
     with pytest.raises(BackupError) as refused:
         north.back_up(day=2)
     made = north.back_up(day=2, makes_room=True)

@@ -11,14 +11,14 @@ import pytest
 
 from node.config import BucketSettings
 from node.home import Home, load_config
-from node.hospital.backup.mirror import download, upload
-from node.hospital.backup.sets import BackupError, Backups, read_note
-from node.hospital.vault.bucket import Bucket
+from node.hospital.backup.mirror import download_backups, upload_backups
+from node.hospital.backup.sets import BackupError, BackupFolder, read_backup_status
+from node.hospital.vault.bucket import S3Bucket
 from node.hospital.vault.errors import VaultUnreachableError
 from node.hospital.vault.tombstones import TombstoneFile
-from node.runtime.scheduled_backups import OwnBackups
+from node.runtime.scheduled_backups import BackupScheduler
 from node.runtime.vaults import open_bucket
-from tests.support.backed_up import CONTENT, Hospital, ignored
+from tests.support.backup_home import CONTENT, Hospital, ignored
 from tests.support.live_node import LiveChain
 from tests.support.object_store import CREDENTIALS, ObjectStore, free_port, object_store
 from tests.support.operated_nodes import founded
@@ -47,7 +47,7 @@ def settings(server: ObjectStore, tmp_path: Path) -> BucketSettings:
 
 
 @pytest.fixture
-def bucket(settings: BucketSettings, tmp_path: Path) -> Bucket:
+def bucket(settings: BucketSettings, tmp_path: Path) -> S3Bucket:
     return open_bucket(Home(tmp_path), settings, {})
 
 
@@ -65,28 +65,31 @@ async def test_a_node_backs_itself_up_to_a_bucket_and_is_restored_from_there(
     lines = f'backup_folder = "{north.backups.folder}"\nbackup_to = ["{north.identity.to_public()}"]\n'
     table = f'url = "{settings.url}", endpoint = "{settings.endpoint}", credentials = "{settings.credentials}"'
     north.home.config_file.write_text(f"{lines}backup_bucket = {{ {table} }}\n{north.home.config_file.read_text()}")
-    own = OwnBackups(north.home, load_config(north.home, {}), north.store, lambda: True)
+    own = BackupScheduler(north.home, load_config(north.home, {}), north.store, lambda: True)
 
     await own.back_up()
     shutil.rmtree(north.backups.folder)
     options = ("--endpoint", settings.endpoint, "--credentials", "credentials.toml", "--json")
     fetched = answer_of(caretrace("backup", "download", settings.url, "backups", *options, folder=tmp_path))
 
-    assert (read_note(north.home).failure, own.is_on_own_disk, north.not_opening()) == ("", False, {})
+    assert (read_backup_status(north.home).failure, own.is_on_own_disk, north.not_opening()) == ("", False, {})
     assert north.restore(fetched["newest"], Home(tmp_path / "other")).blobs == 2
 
-    saved = read_note(north.home)
+    saved = read_backup_status(north.home)
     north.add(b"\x03" * 32, b"a later record")
     (tmp_path / "credentials.toml").unlink()
     await own.back_up()
     own.count()
 
-    assert (read_note(north.home).failure, read_note(north.home).made_ms) == ("backup.bucket", saved.made_ms)
+    assert (read_backup_status(north.home).failure, read_backup_status(north.home).made_ms) == (
+        "backup.bucket",
+        saved.made_ms,
+    )
     assert own.unsaved == 1
 
 
 def test_the_bucket_gets_what_is_new_and_loses_what_has_expired(
-    north: Hospital, bucket: Bucket, tmp_path: Path
+    north: Hospital, bucket: S3Bucket, tmp_path: Path
 ) -> None:
     (north.home.path / "own_log").mkdir()
     north.book.execute(f"VACUUM INTO '{north.home.path}/own_log/2020-01.db'")
@@ -94,15 +97,15 @@ def test_the_bucket_gets_what_is_new_and_loses_what_has_expired(
     north.add(b"\x03" * 32, CONTENT * 4)  # It needs two parts.
     TombstoneFile(north.home.path).add("north", [b"first"])
     north.back_up()
-    upload(north.backups, bucket, ignored)
-    again = upload(north.backups, bucket, ignored)
+    upload_backups(north.backups, bucket, ignored)
+    again = upload_backups(north.backups, bucket, ignored)
     north.vault.remove(bytes.fromhex(north.records[0]))
     north.data_keys(north.home).destroy(b"\x01" * 32)
     TombstoneFile(north.home.path).add("north", [b"second"])
     north.back_up(99)
 
-    sent = upload(north.backups, bucket, ignored)
-    download(bucket, Backups(tmp_path / "fetched"), ignored)
+    sent = upload_backups(north.backups, bucket, ignored)
+    download_backups(bucket, BackupFolder(tmp_path / "fetched"), ignored)
 
     # The set's three files, a piece of the keys, and the tombstones, whose file has kept its length.
     assert (again, sent) == (0, 5)
@@ -111,50 +114,50 @@ def test_the_bucket_gets_what_is_new_and_loses_what_has_expired(
 
 
 def test_an_interrupted_upload_leaves_no_incomplete_set(
-    north: Hospital, bucket: Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    north: Hospital, bucket: S3Bucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail_at_rows(name: str, file: Path) -> None:
         if name.startswith("vault/rows/"):
             raise VaultUnreachableError("the object store does not answer")
-        Bucket.upload(bucket, name, file)
+        S3Bucket.upload(bucket, name, file)
 
     north.back_up()
     with monkeypatch.context() as patch, pytest.raises(VaultUnreachableError):  # noqa: PT012
         patch.setattr(bucket, "upload", fail_at_rows)
-        upload(north.backups, bucket, ignored)
+        upload_backups(north.backups, bucket, ignored)
 
     with pytest.raises(BackupError, match="no backup"):
-        download(bucket, Backups(tmp_path / "fetched"), ignored)
-    assert upload(north.backups, bucket, ignored) == 2
+        download_backups(bucket, BackupFolder(tmp_path / "fetched"), ignored)
+    assert upload_backups(north.backups, bucket, ignored) == 2
 
 
 def test_a_new_folder_removes_no_backup_from_the_bucket_and_continues_after_a_download(
-    north: Hospital, bucket: Bucket
+    north: Hospital, bucket: S3Bucket
 ) -> None:
     first = north.back_up()
-    upload(north.backups, bucket, ignored)
+    upload_backups(north.backups, bucket, ignored)
     before = bucket.lengths()
     shutil.rmtree(north.backups.folder)
     second = north.back_up(1)
 
     with pytest.raises(BackupError, match="caretrace backup download"):
-        upload(north.backups, bucket, ignored)
+        upload_backups(north.backups, bucket, ignored)
     assert bucket.lengths() == before
-    download(bucket, north.backups, ignored)
-    upload(north.backups, bucket, ignored)
+    download_backups(bucket, north.backups, ignored)
+    upload_backups(north.backups, bucket, ignored)
     assert {f"sets/{first.name}.json", f"sets/{second.name}.json"} <= bucket.lengths().keys()
 
 
 def test_a_lost_object_is_sent_again_and_other_objects_are_left_alone(
-    north: Hospital, bucket: Bucket, server: ObjectStore, tmp_path: Path
+    north: Hospital, bucket: S3Bucket, server: ObjectStore, tmp_path: Path
 ) -> None:
     north.back_up()
-    upload(north.backups, bucket, ignored)
+    upload_backups(north.backups, bucket, ignored)
     obstore.put(server.bucket(tmp_path.name), other := f"vault/{north.records[0]}/0", b"of a vault")
     bucket.delete([f"vault/{north.records[1]}"])
 
-    sent = upload(north.backups, bucket, ignored)
-    download(bucket, Backups(tmp_path / "fetched"), ignored)
+    sent = upload_backups(north.backups, bucket, ignored)
+    download_backups(bucket, BackupFolder(tmp_path / "fetched"), ignored)
 
     assert (sent, other in bucket.lengths()) == (1, True)
     assert files_in(tmp_path / "fetched") == files_in(north.backups.folder)

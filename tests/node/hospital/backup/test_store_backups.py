@@ -13,11 +13,11 @@ import pytest
 from node.home import Home
 from node.hospital.backup import store_copy
 from node.hospital.vault.errors import StoreMismatchError
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.migration import Migration
-from node.hospital.vault.vault import Vault, row_of
-from tests.support.backed_up import Hospital
-from tests.support.stored import damage_row, key_of, store_in
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.migration import FileToRowMigration
+from node.hospital.vault.vault import Vault, blob_row_name
+from tests.support.backup_home import Hospital
+from tests.support.store_damage import damage_row, key_of, store_in
 
 SMALL = b"\x03" * 32
 
@@ -52,7 +52,7 @@ def test_only_changes_are_copied_and_an_erased_key_expires_with_its_last_set(
     north.store.change({f"test-{number:04x}": b"old" * 300 for number in range(500)})
     key, first = key_of(north.store.place, SMALL.hex()), north.back_up()
     before = store_files(north)
-    north.store.erase(SMALL.hex(), row_of(bytes.fromhex(north.records[2])))
+    north.store.erase(SMALL.hex(), blob_row_name(bytes.fromhex(north.records[2])))
     north.store.change({"test-0100": b"replaced", "test-ffff": b"new"})
 
     def has_key() -> bool:
@@ -74,7 +74,7 @@ def test_a_backup_during_writes_and_erasures_restores_to_one_moment(north: Hospi
 
     def write() -> None:
         for number in range(1, 1 << 30):
-            with north.store.together():
+            with north.store.transaction():
                 north.store.change({f"test-{number:08x}": b"newest", "count-00": b"%d" % number})
                 north.store.erase(f"test-{number - 1:08x}")
             if is_done.is_set():
@@ -147,18 +147,18 @@ def test_a_home_without_its_database_makes_no_backup(north: Hospital) -> None:
 def test_a_backup_in_the_middle_of_an_interrupted_migration_has_every_record(north: Hospital, tmp_path: Path) -> None:
     rows, blob = dict(north.store.rows()), bytes.fromhex(north.records[2])
     # The small record is still in files. Another key is a row already, and its file was not removed yet.
-    north.store.erase(SMALL.hex(), row_of(blob))
+    north.store.erase(SMALL.hex(), blob_row_name(blob))
     for name in (SMALL.hex(), "01" * 32):
         (north.home.path / "datakeys" / name).write_bytes(rows[name])
-    (north.home.path / "vault" / blob.hex()).write_bytes(rows[row_of(blob)])
+    (north.home.path / "vault" / blob.hex()).write_bytes(rows[blob_row_name(blob)])
 
     made = north.back_up()
     restored = north.restore(made.name, Home(tmp_path / "other"))
 
     assert (made.damaged, made.blobs, restored.missing, north.not_opening()) == ({}, 3, {}, {})
     with closing(store_in(tmp_path / "other")) as store:
-        vault = Vault(BlobFolder(Folder(tmp_path / "other" / "vault")), store)
-        moving = Migration(store, vault)
+        vault = Vault(BlobFolder(PrivateFolder(tmp_path / "other" / "vault")), store)
+        moving = FileToRowMigration(store, vault)
         while moving.step():
             pass
         assert dict(store.rows()) == rows

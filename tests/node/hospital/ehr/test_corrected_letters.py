@@ -4,7 +4,7 @@ from base64 import b64encode
 
 import pytest
 
-from tests.support.ehr_town import ehr_town, with_gateway
+from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry, outcome
 
@@ -28,7 +28,7 @@ def binary(text):
 
 async def tell(town, kind, more=""):
     text = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||{kind}|1|P|2.5\rPID|1||4711\r{more}"
-    assert b"MSA|AA" in await town.source.admissions.answer(text.encode())
+    assert b"MSA|AA" in await town.source.admissions.handle_message(text.encode())
     await town.settle()
 
 
@@ -48,7 +48,7 @@ async def test_a_corrected_text_arrives(town, cause):
     assert town.ehr.requests.count("Binary/b1") == 1
 
     if cause == "source pull":
-        await town.source.request(PIA.key, {})
+        await town.source.request_sync(PIA.key, {})
     elif cause == "a day":
         town.source.progress.files[PIA.key].parts_read_ms[LETTERS] -= 25 * 3_600_000
     else:

@@ -13,21 +13,21 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember
 from node.hospital.ehr import gaps, refresh
-from node.hospital.ehr.gap_messages import Question
+from node.hospital.ehr.gap_messages import CoverageQuery
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.vault.errors import DataKeyDamagedError
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
 from node.servers.api.app import create_app
 from node.servers.gateway.incomplete import COPY_EXTENSION
-from tests.node.hospital.ehr.test_pulls import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
-from tests.support.ehr_town import FOR_SOUTH, ehr_town, with_gateway
+from tests.node.hospital.ehr.test_ehr_sync import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
+from tests.support.api_server import services_of, until
+from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
-from tests.support.served import services_of, until
 from tests.support.small_ledger import service
 
-OWN, HIV = Question(is_own=True), entry("Condition", "c1", "HIV disease")
+OWN, HIV = CoverageQuery(is_own=True), entry("Condition", "c1", "HIV disease")
 NO_DIAGNOSES = Provision(effect="deny", categories=("condition",))
 RESULTS = ["DiagnosticReport", "Observation"]
 
@@ -60,7 +60,7 @@ def age(town, minutes=61):
     time_ms = town.north.context.wall_ms() - minutes * 60_000
     readings |= {kind: replace(each, time_ms=time_ms) for kind, each in readings.items()}
     town.ehr.requests.clear()
-    return show_time_ms(time_ms)
+    return format_time_ms(time_ms)
 
 
 async def as_of(town, kind):
@@ -70,7 +70,7 @@ async def as_of(town, kind):
     return time["valueInstant"]
 
 
-async def lacks(node, question=Question(), did=PIA.key):  # noqa: B008
+async def lacks(node, question=CoverageQuery(), did=PIA.key):  # noqa: B008
     return [(each.cause, each.types) for each in (await node.gaps.find(did, question)).gaps]
 
 
@@ -122,7 +122,7 @@ async def test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_n
 
     async with working(town):
         found, codes = await town.search(ALLERGY)
-        (gap,) = (await town.south.gaps.find(PIA.key, Question(fresh=(ALLERGY,)))).gaps
+        (gap,) = (await town.south.gaps.find(PIA.key, CoverageQuery(fresh=(ALLERGY,)))).gaps
         assert ([each["code"]["text"] for each in found], codes) == (["Penicillin"], ["source.outdated"])
         assert (gap.as_of, copied in gap.words()) == (copied, True)
 
@@ -190,7 +190,7 @@ async def test_a_consent_copies_only_the_types_that_it_can_open(town, narrowed, 
     assert [*dict.fromkeys(searched(town))] == kinds
     # A letter may be filed under any category.
     assert await lacks(town.south) == ([("not_copied", ["DocumentReference"])] if kinds else [])
-    assert await town.source.refreshes.keys_due() == []
+    assert await town.source.refreshes.pending_jobs() == []
 
 
 async def test_a_wider_consent_copies_the_rest_and_one_for_a_record_keeps_only_its_type_in_step(town):
@@ -217,7 +217,7 @@ async def test_a_hospital_that_its_patient_has_left_says_that_it_no_longer_copie
 
     found, codes = await town.search(ALLERGY)
     assert (len(found), codes, await lacks(town.south, OWN)) == (1, ["source.not_copied"], [("not_copied", [])])
-    of_study = await town.source.coverage.copy_for_study([PIA.key], ["allergy"], 0)
+    of_study = await town.source.coverage.sync_for_study([PIA.key], ["allergy"], 0)
     assert [each.cause for each in of_study[PIA.key]] == ["not_copied"]
 
 
@@ -262,7 +262,7 @@ async def test_another_look_costs_the_ehr_nothing_and_an_export_compares_everyth
     age(town)
 
     assert await lacks(town.north, OWN) == []
-    assert [cause for cause, _ in await lacks(town.north, Question(is_own=True, is_export=True))] == ["copying"]
+    assert [cause for cause, _ in await lacks(town.north, CoverageQuery(is_own=True, is_export=True))] == ["copying"]
     await town.settle()
     assert (len(searched(town)), await lacks(town.north, OWN)) == (12, [])
 
@@ -283,7 +283,7 @@ async def test_a_study_has_its_categories_copied_and_learns_whose_file_is_incomp
     await town.link(MAX, "4712")
 
     async with working(town):
-        found = await town.source.coverage.copy_for_study([PIA.key, MAX.key], ["laboratory"], PATIENCE_S)
+        found = await town.source.coverage.sync_for_study([PIA.key, MAX.key], ["laboratory"], PATIENCE_S)
 
     assert [*(await town.source.progress.copies(PIA.key)).entries] == ["Observation/o1"]
     assert {did: [each.cause for each in gaps] for did, gaps in found.items()} == {MAX.key: ["identity"]}
@@ -291,7 +291,7 @@ async def test_a_study_has_its_categories_copied_and_learns_whose_file_is_incomp
 
 
 async def test_a_study_that_cannot_wait_is_told_what_is_still_being_copied(town):
-    found = await town.source.coverage.copy_for_study([PIA.key], ["laboratory"], 0)
+    found = await town.source.coverage.sync_for_study([PIA.key], ["laboratory"], 0)
 
     assert [(each.member, each.cause, each.types) for each in found[PIA.key]] == [("north", "copying", RESULTS)]
 

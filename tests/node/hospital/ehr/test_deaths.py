@@ -1,7 +1,7 @@
 """The hospital knows of a death as its EHR does, so that the chart's banner can say it."""
 
 from node.formats.fhir.patient_matching import demographics_of
-from tests.support.ehr_town import ehr_town
+from tests.support.ehr_network import ehr_town
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, patient
 

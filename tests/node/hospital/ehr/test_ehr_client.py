@@ -7,10 +7,10 @@ from email.utils import formatdate
 
 import pytest
 
-from node.config import ConfigError, SourceSettings, parse_config
+from node.config import ConfigError, EhrSettings, parse_config
 from node.home import Home
-from node.hospital.ehr.ehr import Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
-from node.hospital.ehr.smart import create_keys, load_keys, public_keys
+from node.hospital.ehr.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, identifier_query
+from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 
 SEARCH = "Condition?patient=p1"
@@ -31,14 +31,14 @@ class Clock:
 def home(tmp_path_factory):
     made = Home(tmp_path_factory.mktemp("home"))
     made.key_file.parent.mkdir()
-    create_keys(made.source_key_file)
+    create_keys(made.ehr_key_file)
     return made
 
 
 @pytest.fixture
 def server(home):
     with mock_ehr() as ehr:
-        ehr.keys = public_keys(load_keys(home.source_key_file))["keys"]
+        ehr.keys = public_jwks(load_keys(home.ehr_key_file))["keys"]
         ehr.put(*(entry("Condition", f"c{each}", "Asthma") for each in range(7)))
         yield ehr
 
@@ -50,7 +50,7 @@ def clock():
 
 @pytest.fixture
 def client(home, server, clock):
-    return Ehr(home, SourceSettings(fhir=f"{server.base}/", client_id=CLIENT), clock.wall_ms, clock.sleep)
+    return EhrClient(home, EhrSettings(fhir=f"{server.base}/", client_id=CLIENT), clock.wall_ms, clock.sleep)
 
 
 def answer_once(server, *responses):
@@ -94,7 +94,7 @@ def test_a_token_is_renewed_before_it_expires(client, server, clock):
 def test_a_login_that_fails_names_its_cause(home, server, clock, tmp_path):
     def failure(home, **settings):
         with pytest.raises(EhrDownError) as raised:
-            Ehr(home, SourceSettings(fhir=server.base, **settings), clock.wall_ms, clock.sleep).search(SEARCH)
+            EhrClient(home, EhrSettings(fhir=server.base, **settings), clock.wall_ms, clock.sleep).search(SEARCH)
         return str(raised.value)
 
     assert "set source.client_id" in failure(home)
@@ -102,7 +102,7 @@ def test_a_login_that_fails_names_its_cause(home, server, clock, tmp_path):
     assert "caretrace source key" in failure(Home(tmp_path), client_id=CLIENT)
     server.intercept = lambda _: outcome(401, "wrong audience")
     assert "refuses a new access token: wrong audience" in failure(home, client_id=CLIENT)
-    assert (len(server.logins), os.stat(home.source_key_file).st_mode & 0o777) == (2, 0o600)
+    assert (len(server.logins), os.stat(home.ehr_key_file).st_mode & 0o777) == (2, 0o600)
 
 
 @pytest.mark.parametrize(("status", "header"), [(429, "7"), (503, "7"), (429, "date")])
@@ -200,7 +200,7 @@ def test_a_search_is_doubted_if_the_token_grants_less(client, server, granted, c
 
 
 def test_a_401_for_one_type_is_no_outage_and_costs_one_more_login(client, server):
-    client.search(by_identifier("Patient", f"{SYSTEM}|4711"))
+    client.search(identifier_query("Patient", f"{SYSTEM}|4711"))
     server.intercept = lambda path: outcome(401, "not this type") if path.startswith("Goal") else None
     for _ in range(3):
         with pytest.raises(EhrRefusedError, match="401: not this type"):
@@ -216,27 +216,27 @@ def test_a_401_for_one_type_is_no_outage_and_costs_one_more_login(client, server
 @pytest.mark.parametrize("algorithm", ["RS384", "ES384"])
 def test_it_logs_in_with_the_one_algorithm_that_the_ehr_accepts(home, server, clock, algorithm, is_announced):
     server.algorithms = [algorithm]
-    settings = SourceSettings(
-        fhir=server.base, client_id=CLIENT, token_url=f"{server.origin}/token" * (not is_announced)
-    )
+    settings = EhrSettings(fhir=server.base, client_id=CLIENT, token_url=f"{server.origin}/token" * (not is_announced))
 
-    assert Ehr(home, settings, clock.wall_ms, clock.sleep).read("Condition/c1")
+    assert EhrClient(home, settings, clock.wall_ms, clock.sleep).read("Condition/c1")
 
 
 def test_a_home_of_an_earlier_release_logs_in_with_its_one_key_and_learns_how_to_get_the_other(home, server, tmp_path):
     earlier = Home(tmp_path)
     earlier.key_file.parent.mkdir()
-    shutil.copy(home.source_key_file, earlier.source_key_file)
+    shutil.copy(home.ehr_key_file, earlier.ehr_key_file)
 
     def read():
-        return Ehr(earlier, SourceSettings(fhir=server.base, client_id=CLIENT), Clock().wall_ms, print).read("Goal/1")
+        return EhrClient(earlier, EhrSettings(fhir=server.base, client_id=CLIENT), Clock().wall_ms, print).read(
+            "Goal/1"
+        )
 
     assert read() is None
     server.algorithms = ["ES384"]
     with pytest.raises(EhrDownError, match="requires ES384, so run caretrace source key"):
         read()
-    assert [each.name for each in create_keys(earlier.source_key_file)] == ["source-es384.pem"]
-    assert public_keys(load_keys(earlier.source_key_file))["keys"][0] == server.keys[0]
+    assert [each.name for each in create_keys(earlier.ehr_key_file)] == ["source-es384.pem"]
+    assert public_jwks(load_keys(earlier.ehr_key_file))["keys"][0] == server.keys[0]
 
 
 def test_the_token_follows_neither_a_link_nor_a_redirect_to_another_server(client, server):
@@ -269,7 +269,7 @@ def test_only_the_ehr_s_own_404_or_410_means_that_a_resource_is_gone(client, ser
 
 def test_a_binary_may_come_as_the_file_itself_and_a_number_may_have_any_character(client, server):
     server.put(patient("p1", "47,11&x=|$"))
-    assert [*client.search(by_identifier("Patient", f"{SYSTEM}|47,11&x=|$")).resources] == ["Patient/p1"]
+    assert [*client.search(identifier_query("Patient", f"{SYSTEM}|47,11&x=|$")).resources] == ["Patient/p1"]
 
     answer_once(server, (200, {"Content-Type": "application/pdf"}, b"%PDF-"))
     assert b'"contentType":"application/pdf","data":"JVBERi0="' in client.read("Binary/b1")

@@ -5,7 +5,7 @@ import pytest
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from tests.node.hospital.ehr.test_merges import ALLERGY, compared
-from tests.support.ehr_town import ehr_town, with_gateway
+from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry
 
@@ -38,7 +38,7 @@ async def test_a_person_says_which_resource_it_was_and_no_correction_brings_it_b
     assert await compared(town) == (["Penicillin"], True)
     assert {each.candidates for _, each in await town.source.problems()} == {(erased,)}
 
-    await town.source.request(PIA.key, {f"{ALLERGY}/a1": erased, f"{ALLERGY}/a2": "new"})
+    await town.source.request_sync(PIA.key, {f"{ALLERGY}/a1": erased, f"{ALLERGY}/a2": "new"})
     assert await compared(town) == (["Penicillin", "Wasps"], False)
 
     town.ehr.put(later)

@@ -6,7 +6,7 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import traits_of
-from tests.support.ehr_town import ehr_town, with_gateway
+from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
 from tests.support.small_ledger import Actor
@@ -43,7 +43,11 @@ def pid(person):
 
 async def send(town, event, *segments):
     header = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^{event}|{next(IDS)}|P|2.5"
-    return (await town.source.admissions.answer("\r".join((header, *segments)).encode())).split(b"MSA|")[1][:2].decode()
+    return (
+        (await town.source.admissions.handle_message("\r".join((header, *segments)).encode()))
+        .split(b"MSA|")[1][:2]
+        .decode()
+    )
 
 
 async def know_her_name(town):
@@ -69,7 +73,7 @@ async def merge_into(town, survivor, *, tells=True):
 
 
 def numbers(town):
-    return [each.partition("|")[2] for each in town.north.patient_numbers.numbers_of(PIA.key)]
+    return [each.partition("|")[2] for each in town.north.patient_numbers.mrns_of(PIA.key)]
 
 
 @pytest.mark.parametrize("knows_name", [True, False])
@@ -139,7 +143,7 @@ async def test_records_that_other_senders_gave_by_the_wrong_number_are_withdrawn
     await town.settle()
     await send(town, "A40", pid(BRUNO), "MRG|4711")
     record = (await town.source.progress.copies(PIA.key)).entries[f"{ALLERGY}/a3"].record
-    await town.north.patient_numbers.note_delivery([IdKind.RECORD.parse(record)], [f"{SYSTEM}|4800"])
+    await town.north.patient_numbers.record_delivery([IdKind.RECORD.parse(record)], [f"{SYSTEM}|4800"])
 
     await send(town, "A37", pid(OWN), pid(BRUNO))
 
@@ -193,11 +197,11 @@ async def test_every_type_is_due_again_once_it_is_certain_who_the_patient_is(tow
     await town.settle()
     town.ehr.put(OWN)
     async with town.source.progress.change(PIA.key) as progress:
-        progress.note(["Condition"])
+        progress.mark_changed(["Condition"])
 
     await town.source.pulls.pull(PIA.key, ["Condition"])
 
-    assert (await town.problems(), await town.source.pulls.due(PIA.key)) == ([], [ALLERGY])
+    assert (await town.problems(), await town.source.pulls.due_types(PIA.key)) == ([], [ALLERGY])
 
 
 def objectors(town):
@@ -205,7 +209,7 @@ def objectors(town):
 
 
 async def note_objection(town, number, *, is_withdrawn=False):
-    await town.north.forgetting.note_objection([f"{SYSTEM}|{number}"], "desk", is_withdrawn=is_withdrawn)
+    await town.north.forgetting.record_objection([f"{SYSTEM}|{number}"], "desk", is_withdrawn=is_withdrawn)
 
 
 @pytest.mark.parametrize("objects_too", ["", "before", "after"])

@@ -9,12 +9,12 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.people.patient_search import Query
-from tests.support.ehr_town import ehr_town, with_gateway
+from node.hospital.people.patient_search import PatientQuery
+from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
-from tests.support.logged_in import LABORATORY
 from tests.support.mock_ehr import SYSTEM, entry, patient
 from tests.support.small_ledger import Actor, service
+from tests.support.sso_hospital import LABORATORY
 
 ALLERGY, BEN, IDS = "AllergyIntolerance", Actor("ben"), count()
 UNA, NUMBER = patient("p7", "5007", "Müller", "Una"), f"{SYSTEM}|5007"
@@ -44,7 +44,7 @@ def labelled(person, code="V"):
 
 async def found(town):
     matches, silent = await town.south.patient_search.find(
-        Query("", "Una Müller", "9.2.1951"), BEN.key, everywhere=True
+        PatientQuery("", "Una Müller", "9.2.1951"), BEN.key, everywhere=True
     )
     assert "north" not in silent
     return [each.did for each in matches]
@@ -52,7 +52,7 @@ async def found(town):
 
 async def send(town, event, *segments):
     header = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^{event}|{next(IDS)}|P|2.5"
-    assert b"MSA|AA" in await town.source.admissions.answer("\r".join((header, *segments)).encode())
+    assert b"MSA|AA" in await town.source.admissions.handle_message("\r".join((header, *segments)).encode())
     return town.north.patient_numbers.owner(NUMBER)
 
 
@@ -77,8 +77,8 @@ async def served(town, did):
 async def test_no_search_admission_or_export_registers_a_patient_with_a_label_until_it_is_removed(town, label):
     town.ehr.put(labelled(UNA, label))
     assert (await send(town, "A01", PID), await found(town)) == (None, [])
-    exported = await town.source.exports.take("Patient/p7", b"", {}, None, registers=True)
-    assert (exported.standing, town.north.patient_search.names.by_number(NUMBER)) == ("patient.protected", None)
+    exported = await town.source.exports.import_patient("Patient/p7", b"", {}, None, registers=True)
+    assert (exported.standing, town.north.patient_search.names.by_mrn(NUMBER)) == ("patient.protected", None)
 
     town.ehr.put(labelled(UNA, "N"))
     assert len(await found(town)) == 1
@@ -161,10 +161,10 @@ async def test_a_protected_patient_with_a_key_decides_for_herself(town):
 
 
 async def test_no_search_or_export_brings_a_forgotten_patient_back_but_her_next_admission_does(town):
-    town.north.patient_search.names.state(NUMBER, demographics_of([UNA]))
+    town.north.patient_search.names.store_typed(NUMBER, demographics_of([UNA]))
     await town.north.forgetting.forget("names", b"", [NUMBER])
 
-    exported = await town.source.exports.take("Patient/p7", b"", {}, None, registers=True)
+    exported = await town.source.exports.import_patient("Patient/p7", b"", {}, None, registers=True)
     assert (await found(town), exported.standing) == ([], "patient.forgotten")
 
     did = await send(town, "A01", PID)

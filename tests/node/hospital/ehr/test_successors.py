@@ -4,7 +4,7 @@ import pytest
 
 from caretrace.protocol.record import RequestErasure
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.former_copies import adopt_source
+from node.hospital.ehr.former_copies import adopt_sync_state
 from node.ledger.contracts.treatment import TREATMENTS
 from tests.node.hospital.ehr.test_merges import (
     ALLERGY,
@@ -17,9 +17,9 @@ from tests.node.hospital.ehr.test_merges import (
     pid,
     send,
 )
-from tests.support.council import merge
-from tests.support.ehr_town import ehr_town, with_gateway
+from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.governance_ledger import merge
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
 
@@ -48,7 +48,7 @@ def succeed(town, *, erased=b"", **settings):
         new.vault.copy_from(old.vault, key.blob, old.vault.size_bytes(key.blob))
         new.data_keys.keep(record, key)
     new.patient_search.names.adopt_patient(old.patient_search.names, "north", PIA.key)
-    adopt_source(old.data_keys, new.data_keys, ())
+    adopt_sync_state(old.data_keys, new.data_keys, ())
     town.start(searches=(ALLERGY,), **settings)
     town.grant()
 
@@ -99,13 +99,13 @@ async def test_an_undone_merge_is_not_repeated(town, is_undone_before):
 
 async def test_a_message_that_the_predecessor_has_carried_out_changes_nothing(town):
     merging = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^A40|M|P|2.5\r{pid(NAMESAKE)}\rMRG|4711".encode()
-    await town.source.admissions.answer(merging)
+    await town.source.admissions.handle_message(merging)
     await send(town, "A37", pid(OWN), pid(NAMESAKE))
     succeed(town)
 
-    await town.source.admissions.answer(merging)
+    await town.source.admissions.handle_message(merging)
 
-    assert await town.source.pulls.numbers_of(PIA.key) == (f"{SYSTEM}|4711",)
+    assert await town.source.pulls.mrns_of(PIA.key) == (f"{SYSTEM}|4711",)
 
 
 async def test_a_discharge_ends_the_predecessor_s_treatment(town):

@@ -4,15 +4,15 @@ import shutil
 
 import pytest
 
-from node.config import SourceSettings
+from node.config import EhrSettings
 from node.home import Home
-from node.hospital.ehr.checks import check_emergency, check_file
-from node.hospital.ehr.demographic_search import find_by_birth
-from node.hospital.ehr.ehr import Ehr
-from node.hospital.ehr.patients import find_by_numbers
-from node.hospital.ehr.smart import create_keys, load_keys, public_keys
-from node.hospital.people.patient_search import Query
-from tests.support.ehr_town import ehr_town, with_gateway
+from node.hospital.ehr.checks import check_chart_searches, check_emergency_search
+from node.hospital.ehr.client import EhrClient
+from node.hospital.ehr.demographic_search import search_by_birth_date
+from node.hospital.ehr.patients import find_person_by_mrns
+from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
+from node.hospital.people.patient_search import PatientQuery
+from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 from tests.support.small_ledger import Actor
@@ -44,14 +44,14 @@ FILE = (
 def home(tmp_path_factory):
     made = Home(tmp_path_factory.mktemp("home"))
     made.key_file.parent.mkdir()
-    create_keys(made.source_key_file)
+    create_keys(made.ehr_key_file)
     return made
 
 
 @pytest.fixture
 def server(home):
     with mock_ehr() as ehr:
-        ehr.keys = public_keys(load_keys(home.source_key_file))["keys"]
+        ehr.keys = public_jwks(load_keys(home.ehr_key_file))["keys"]
         ehr.put(patient("p1", "4711"), *FILE)
         yield ehr
 
@@ -60,8 +60,8 @@ def server(home):
 def connect(home, server):
     def client(mode, **settings):
         server.mode = mode
-        source = SourceSettings(fhir=server.base, client_id=CLIENT, **settings)
-        return Ehr(home, source, lambda: int(server.now_s() * 1000), print)
+        source = EhrSettings(fhir=server.base, client_id=CLIENT, **settings)
+        return EhrClient(home, source, lambda: int(server.now_s() * 1000), print)
 
     return client
 
@@ -70,7 +70,7 @@ def connect(home, server):
 async def town(tmp_path, home):
     async with ehr_town(tmp_path) as made, with_gateway(made):
         shutil.copytree(home.key_file.parent, Home(made.north.folder).key_file.parent, dirs_exist_ok=True)
-        made.ehr.keys = public_keys(load_keys(home.source_key_file))["keys"]
+        made.ehr.keys = public_jwks(load_keys(home.ehr_key_file))["keys"]
         made.ehr.put(*FILE)
         yield made
 
@@ -84,8 +84,8 @@ async def copy(town, mode):
 
 def checks_of(ehr):
     """What ``source test`` shows: the number of results, or the problem."""
-    person = find_by_numbers(ehr, [f"{SYSTEM}|4711"])
-    checks = (*check_file(ehr, person), check_emergency(ehr, person.resources[0]))
+    person = find_person_by_mrns(ehr, [f"{SYSTEM}|4711"])
+    checks = (*check_chart_searches(ehr, person), check_emergency_search(ehr, person.resources[0]))
     return {each.search: each.problem or each.found for each in checks}
 
 
@@ -101,7 +101,7 @@ async def test_an_emergency_finds_a_stranger_and_gets_the_whole_file(town, vendo
     town.ehr.put(patient("p1", "5007", "Müller", "Una"))
 
     (found,), silent = await town.south.patient_search.find(
-        Query("", "Mueller Una", "9.2.1951"), BEN.key, everywhere=True
+        PatientQuery("", "Mueller Una", "9.2.1951"), BEN.key, everywhere=True
     )
     await town.open_emergency(found.did)
     await town.settle()
@@ -201,7 +201,7 @@ def test_the_test_names_what_own_searches_miss_and_a_medicine_that_cannot_be_rea
 def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, given, family, typed):
     server.put(patient("p2", "2", family, given, "1980-01-01"))
 
-    born, doubt = find_by_birth(connect(VENDORS[vendor](), **VENDORS[vendor].settings), "1980-01-01", typed)
+    born, doubt = search_by_birth_date(connect(VENDORS[vendor](), **VENDORS[vendor].settings), "1980-01-01", typed)
 
     assert ([each["id"] for each in born], doubt) == (["p2"], "")
 
@@ -209,5 +209,8 @@ def test_a_name_is_found_in_any_order_and_spelling(connect, server, vendor, give
 def test_epic_has_nobody_only_if_it_was_asked_with_the_whole_name(connect):
     epic = connect(Epic(), **Epic.settings)
 
-    assert find_by_birth(epic, "1951-02-09", "Nina Niemand") == ([], "")
-    assert find_by_birth(epic, "1951-02-09", "Sommer") == ([], "the EHR requires the given name and the family name")
+    assert search_by_birth_date(epic, "1951-02-09", "Nina Niemand") == ([], "")
+    assert search_by_birth_date(epic, "1951-02-09", "Sommer") == (
+        [],
+        "the EHR requires the given name and the family name",
+    )

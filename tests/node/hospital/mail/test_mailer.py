@@ -18,18 +18,18 @@ from node.config import MailSettings
 from node.hospital.mail import mailer
 from node.hospital.mail.mailer import MailStore
 from node.hospital.mail.messages import MailError
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.metrics import Metrics
 from tests.node.ledger.contracts.test_consent_requests import WORDS
-from tests.support.glass import Glass
+from tests.support.api_server import operating, services_of, until
+from tests.support.break_glass_ledger import Glass
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of, until
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 from tests.support.smtp_server import SmtpServer
 from tests.support.story import DAY_S, Story
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 PIA, BEN, DORA, EMIL = Actor("pia"), Actor("ben"), Actor("dora"), Actor("emil")
 HERS, THIEFS = "pia@example.org", "thief@example.org"
@@ -255,8 +255,8 @@ async def test_a_guardian_is_not_told_of_the_read_of_a_record_that_is_closed_to_
     guardian = AppointGuardian(PIA.key, EMIL.key, ("read",), town.time_s + DAY_S)
     town.ok("identity.appoint_guardian", guardian, service("south"), service("north"))
     town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
-    about = About(patient=PIA.key, categories=("note",), sensitivities=("NOPAT",))
-    ordinary, town.record = town.record, (await town.node.deposits.take(content_of(b"a note"), about)).record
+    about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("NOPAT",))
+    ordinary, town.record = town.record, (await town.node.deposits.upload(content_of(b"a note"), about)).record
     await town.subscribe(EMIL, "emil@example.org")
 
     town.read()

@@ -7,11 +7,11 @@ import pytest
 
 from node.config import ConfigError, MailSettings, parse_config
 from node.home import Home
-from node.hospital.mail.messages import MailError, MailServer, Message, parse_address, readable_address
+from node.hospital.mail.messages import MailError, MailServer, OutgoingMail, format_email_address, parse_email_address
 from tests.support.smtp_server import SmtpServer
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
-MESSAGE = Message("1", "vera@example.org", "de", "Bestätigen", "Schlüssel\n.\nEnde\n")
+MESSAGE = OutgoingMail("1", "vera@example.org", "de", "Bestätigen", "Schlüssel\n.\nEnde\n")
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ MESSAGE = Message("1", "vera@example.org", "de", "Bestätigen", "Schlüssel\n.\n
     ],
 )
 def test_an_address_is_read_as_people_type_it(typed: str, expected: str) -> None:
-    assert parse_address(typed) == parse_address(readable_address(expected)) == expected
+    assert parse_email_address(typed) == parse_email_address(format_email_address(expected)) == expected
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_an_address_is_read_as_people_type_it(typed: str, expected: str) -> None
 )
 def test_anything_but_one_address_is_refused(typed: str) -> None:
     with pytest.raises(MailError) as refused:
-        parse_address(typed)
+        parse_email_address(typed)
 
     assert refused.value.code == "mail.address_invalid"
 

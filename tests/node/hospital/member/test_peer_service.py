@@ -2,10 +2,10 @@ import pytest
 
 from caretrace.protocol.codec import DecodeError, Form, encode
 from node.hospital.member.custodian import PeerUnreachableError
-from node.hospital.member.peer_service import RAW, PeerService, handlers_of, or_empty
+from node.hospital.member.peer_service import RAW, PeerService, collect_peer_handlers, optional_codec
 
 DOUBLE = PeerService("double", Form(int, 9), Form(int | str, 64), 1.0, if_malformed=lambda error: error.code)
-LENGTH = PeerService("length", RAW, or_empty(Form(int, 9)), 1.0)
+LENGTH = PeerService("length", RAW, optional_codec(Form(int, 9)), 1.0)
 
 
 class South:
@@ -24,11 +24,11 @@ class South:
     async def request(self, member, service, payload, _timeout_s):
         if member != "south":
             raise PeerUnreachableError("connection refused")
-        return await handlers_of(self)[service]("north", payload) + b"!" * self.garbles
+        return await collect_peer_handlers(self)[service]("north", payload) + b"!" * self.garbles
 
 
 async def test_both_sides_see_decoded_messages():
-    assert await DOUBLE.ask(South(), "south", 21) == 42
+    assert await DOUBLE.try_request(South(), "south", 21) == 42
     assert [await LENGTH.request(South(), "south", data) for data in (b"abc", b"")] == [3, None]
     assert [await South().on_length("north", data) for data in (b"abc", b"")] == [encode(3), b""]
 
@@ -43,6 +43,6 @@ async def test_silence_and_a_malformed_answer_are_none_for_ask_and_an_error_for_
     south = South()
     south.garbles = True
 
-    assert await DOUBLE.ask(south, member, 21) is None
+    assert await DOUBLE.try_request(south, member, 21) is None
     with pytest.raises(error):
         await DOUBLE.request(south, member, 21)

@@ -12,14 +12,14 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import FinishRecovery
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import WithheldError
-from node.hospital.people.patient_index import Cause
+from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.unclaimed import Objection
 from node.hospital.records.read_messages import KeyRequest
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.tombstones import FILE
 from node.ledger.contracts.entries import PEOPLE
-from node.ledger.views.access import Treatment
-from tests.node.servers.api.test_unclaimed_files_api import BEN, FILES, NEW, NUMBER, Town
+from node.ledger.views.access import PractitionerAccess
+from tests.node.servers.api.test_unclaimed_charts_api import BEN, FILES, NEW, NUMBER, Town
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
@@ -28,8 +28,8 @@ from tests.support.small_ledger import Actor
 class Objector(Town):
     async def with_record(self) -> None:
         self.did = await self.register()
-        about = About(patient=self.did, categories=("allergy",))
-        self.record = (await self.north.deposits.take(content_of(b"Nuts"), about)).record
+        about = RecordMetadata(patient=self.did, categories=("allergy",))
+        self.record = (await self.north.deposits.upload(content_of(b"Nuts"), about)).record
         emergency = OpenEmergency(self.did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
         self.case = derived_id(self.chain.do("access.emergency", emergency, [BEN], "south").id)
 
@@ -97,7 +97,7 @@ async def test_a_withdrawal_from_after_the_last_backup_opens_it(town: Objector) 
 
 async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_members(town: Objector) -> None:
     await town.with_record()
-    town.north.registrar.objections.add(Objection(NUMBER, Cause(5, "Carla", "")))
+    town.north.registrar.objections.add(Objection(NUMBER, ChangeCause(5, "Carla", "")))
     await town.north.forgetting.step()
     town.restore()
 
@@ -108,7 +108,7 @@ async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_
 
 @pytest.mark.parametrize("order", [*permutations(range(3))])
 def test_the_order_in_which_tombstones_return_does_not_matter(town: Objector, order: tuple[int, ...]) -> None:
-    first, withdrawal, again = told = [Objection(NUMBER, Cause(time_ms, "Carla", "")) for time_ms in (1, 2, 3)]
+    first, withdrawal, again = told = [Objection(NUMBER, ChangeCause(time_ms, "Carla", "")) for time_ms in (1, 2, 3)]
     for count in (1, 2, 3):
         known = [told[place] for place in order[:count]]
         ends = [withdrawal] if withdrawal in known else []
@@ -127,7 +127,7 @@ async def test_after_the_claim_only_the_objector_reads_and_those_whom_she_lets_i
     reads = [await town.read("PATRQT", NEW, "north"), await town.read("TREAT"), await town.read()]
 
     assert reads == ["served", "served", "registration.objected"]
-    assert await town.north.source.pulls.why_unfollowed(town.did) == "not_copied"
+    assert await town.north.source.pulls.why_unsynced(town.did) == "not_copied"
     assert await town.north.registrar.has_objected(town.did)
 
 
@@ -141,7 +141,7 @@ async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_a
 
     async def ways_out() -> list[str]:
         state, (_, clearance) = chain.kept.state, await town.north.gatekeeper.find(town.record)
-        treatment = Treatment(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
+        treatment = PractitionerAccess(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
         codes = [
             clearance.for_search(state, BEN.key, treatment, chain.time_s),
             clearance.for_copy(state, "south", chain.time_s),

@@ -10,8 +10,8 @@ import trio
 import trio.testing
 
 from caretrace.protocol.codec import encode
-from node.hospital.people.staff import RETRY_S, Staff, StaffError
-from node.hospital.vault.folder import Folder
+from node.hospital.people.staff import RETRY_S, StaffListError, StaffListService
+from node.hospital.vault.folder import PrivateFolder
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor
 
@@ -40,9 +40,9 @@ async def exchanging(*nodes: MemberNode) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
 
 
-def reopened(node: MemberNode) -> Staff:
+def reopened(node: MemberNode) -> StaffListService:
     """The lists as a node has them after a restart."""
-    return Staff(replace(node.context, wall_ms=lambda: 1), Folder(node.folder / "staff"))
+    return StaffListService(replace(node.context, wall_ms=lambda: 1), PrivateFolder(node.folder / "staff"))
 
 
 async def test_a_changed_list_reaches_the_other_members_and_stays_after_a_restart(
@@ -127,7 +127,7 @@ async def test_a_member_names_its_own_practitioners_only(hospitals: tuple[Member
     north, south = hospitals
     refused = []
     for node, who in ((north, BEN), (south, PIA)):
-        with pytest.raises(StaffError) as error:
+        with pytest.raises(StaffListError) as error:
             await node.staff.change(None, None, {who.key: "Somebody"})
         refused.append(error.value.code)
 

@@ -151,7 +151,7 @@ async def test_what_does_not_open_to_what_the_ledger_commits_to_is_not_kept(hosp
     changed = bytearray(vault.read(blob, 0) + vault.read(blob, 1 << 20))
     changed[len(changed) // 2] ^= 1
     vault.remove(blob)
-    with vault.begin_again(blob) as file:
+    with vault.begin_with_id(blob) as file:
         file.write(changed)
         file.keep()
 

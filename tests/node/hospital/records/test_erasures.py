@@ -8,25 +8,25 @@ import trio
 
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
-from node.hospital.records.erasure import Erasures
-from node.hospital.records.store_maintenance import StaleKeys
+from node.hospital.records.erasure import ErasureWorker
+from node.hospital.records.store_maintenance import StaleKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
-from tests.support.arrivals import drop_old_blocks
 from tests.support.full_disk import refusing_writes
 from tests.support.hospitals import PIA, Hospitals, erasures_of
 from tests.support.live_node import MemberNode, all_is_done
 from tests.support.small_ledger import Actor, service
-from tests.support.stored import files_with, key_of
+from tests.support.snapshot_imports import drop_old_blocks
+from tests.support.store_damage import files_with, key_of
 from tests.support.story import DAY_S
 
 
-def erasures(hospitals: Hospitals, node: MemberNode, retain_years: int = 0) -> Erasures:
+def erasures(hospitals: Hospitals, node: MemberNode, retain_years: int = 0) -> ErasureWorker:
     return erasures_of(hospitals.chain, node, retain_years)
 
 
-async def settled(part: Erasures) -> None:
+async def settled(part: ErasureWorker) -> None:
     """Let a node do what the ledger asks of it."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(part.run)
@@ -160,7 +160,7 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
 ) -> None:
     north, chain = hospitals.north, hospitals.chain
     if copy != "of a backup":
-        await StaleKeys(north.context, north.vault, north.data_keys, lambda: None).step()
+        await StaleKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
     shutil.copytree(north.folder, tmp_path / "copy")
     ask(hospitals)
     await settled(erasures(hospitals, north))
@@ -170,7 +170,7 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
     restored = MemberNode("north", tmp_path / "copy", chain)
     before = restored.files()
 
-    await StaleKeys(restored.context, restored.vault, restored.data_keys, lambda: None).step()
+    await StaleKeyCleaner(restored.context, restored.vault, restored.data_keys, lambda: None).step()
 
     assert (len(before), restored.files()) == (2, [])
 
@@ -180,7 +180,7 @@ async def test_a_usual_start_does_not_list_all_keys(hospitals: Hospitals, monkey
     monkeypatch.setattr(north.data_keys, "records", lambda: listings.append(1) or ())
 
     for _ in range(2):
-        await StaleKeys(north.context, north.vault, north.data_keys, lambda: None).step()
+        await StaleKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
         hospitals.chain.register(Actor(f"later {len(listings)} {hospitals.chain.kept.head.height}"))
 
     assert listings == [1]

@@ -7,7 +7,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-import node.hospital.records.access
+import node.hospital.records.key_release
 import node.hospital.records.labels
 from caretrace.keys import encryption
 from caretrace.protocol.access import RequestAccess
@@ -19,17 +19,24 @@ from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.chart_view import PatientFile
-from node.hospital.records.label_rules import key_numbers
-from node.hospital.records.label_tags import TAGS_PER_LABEL, group_tags, hospital_key, is_hospital_key, mark_of, tags_of
-from node.hospital.records.labels import LABEL_ANSWER, LabelKeyError, LabelRequest
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.label_rules import member_key_indexes
+from node.hospital.records.label_tags import (
+    TAGS_PER_LABEL,
+    derive_hospital_key,
+    group_tags,
+    is_hospital_key,
+    key_mark,
+    label_tags,
+)
+from node.hospital.records.labels import LABEL_ANSWER, LabelKeyError, LabelKeyRequest
 from node.hospital.records.read_messages import KeyRequest
-from node.hospital.records.uploads import About
-from node.ledger.contracts.access_decisions import read_request, standing_consents
+from node.hospital.records.uploads import RecordMetadata
+from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.policy import EMERGENCY, decide_as_holder
-from node.ledger.views.access import Treatment
-from tests.support.council import card, vote_for, vote_out
+from node.ledger.views.access import PractitionerAccess
+from tests.support.governance_ledger import card, vote_for, vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, erasing
 from tests.support.json_views import audit
 from tests.support.live_node import MemberNode
@@ -53,8 +60,8 @@ class Labelling(Hospitals):
 
     async def add(self, at: MemberNode, *labels: str, **more: object) -> bytes:
         record = (
-            await at.deposits.take(
-                content_of(b"note"), About(patient=PIA.key, categories=("note",), sensitivities=labels, **more)
+            await at.deposits.upload(
+                content_of(b"note"), RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=labels, **more)
             )
         ).record
         assert RECORDS.get(self.chain.kept.state, record)
@@ -66,7 +73,7 @@ class Labelling(Hospitals):
         if signer:
             question = replace(question, signed=(signer.key, sign(signer.seed, question.preimage(chain_id))))
         labels = (at or self.north).labels
-        sealed = encryption.seal_question(labels.keeper(PIA.key).encryption_key, question, chain_id)
+        sealed = encryption.seal_question(labels.key_owner(PIA.key).encryption_key, question, chain_id)
         return encryption.open_answer(question, await labels.write_rule(PIA.key, sealed)).provision
 
     def exclude(self, rule: Provision) -> bytes:
@@ -108,7 +115,7 @@ def draft(effect: str, *labels: str, **criteria: object) -> Provision:
 
 
 def key_at(member: MemberNode) -> bytes | None:
-    return member.label_keys.look(PIA.key)
+    return member.label_keys.peek(PIA.key)
 
 
 @pytest.fixture
@@ -130,7 +137,7 @@ async def test_an_excluded_hospital_recognises_no_tag_and_reads_no_such_record_o
     later = [await ward.add(at, "OPIOIDUD") for at in everywhere]
     others = [await ward.add(at, "HIV") for at in everywhere[:2]] + [await ward.add(ward.south)]
 
-    assert {*tags_of(key_at(ward.south)).values()}.isdisjoint(rule.tags)
+    assert {*label_tags(key_at(ward.south)).values()}.isdisjoint(rule.tags)
     assert [await ward.reads(BEN, record) for record in (*earlier, *later)] == [False] * 5
     assert [await ward.reads(BEN, record) for record in others] == [True] * 3
     assert [await ward.reads(EVE, record) for record in (*earlier, *later)] == [True] * 5
@@ -150,7 +157,7 @@ async def test_all_exclusions_of_one_topic_look_alike_and_a_later_one_does_not_r
     against_east = await ward.hide("HIV", members=("east",))
 
     assert len(lengths) == 1
-    assert {*tags_of(key_at(ward.south)).values()}.isdisjoint(against_east.tags)
+    assert {*label_tags(key_at(ward.south)).values()}.isdisjoint(against_east.tags)
 
 
 async def test_a_hidden_topic_leaves_the_excluded_hospitals_ordinary_records_open(ward: Labelling) -> None:
@@ -176,13 +183,13 @@ async def test_a_grant_by_label_opens_that_label_at_every_hospital_and_no_other(
 
 async def test_a_rule_covers_the_keys_of_hospitals_that_have_not_joined_and_numbers_stay(ward: Labelling) -> None:
     rule = await ward.hide("HIV")
-    before = key_numbers(ward.chain.kept.state)
+    before = member_key_indexes(ward.chain.kept.state)
     vote_for(ward.chain, card("abbey"), "north", "south", "east")
     vote_out(ward.chain, "east")
 
-    keys = [hospital_key(key_at(ward.north), number) for number in range(len(before), KEYS_MAX)]
-    assert all(covers(rule.tags, mark_of(key)) and tags_of(key)["HIV"] in rule.tags for key in keys)
-    assert key_numbers(ward.chain.kept.state) == before | {"abbey": len(before)}
+    keys = [derive_hospital_key(key_at(ward.north), number) for number in range(len(before), KEYS_MAX)]
+    assert all(covers(rule.tags, key_mark(key)) and label_tags(key)["HIV"] in rule.tags for key in keys)
+    assert member_key_indexes(ward.chain.kept.state) == before | {"abbey": len(before)}
 
 
 @pytest.mark.parametrize("how", ["by an old program", "too many labels", "under a new key"])
@@ -198,7 +205,7 @@ async def test_a_denial_that_lacks_a_hospitals_tags_shuts_all_its_labelled_recor
             provision("deny", members=("south",), tags=((await ward.north.labels.for_rule(PIA.key, "HIV")).tag,))
         )
     elif how == "too many labels":
-        await ward.hide(*(label for label in tags_of(b"") if label not in "ULMN"))
+        await ward.hide(*(label for label in label_tags(b"") if label not in "ULMN"))
     else:
         ward.north.data_keys.destroy_label_key(PIA.key)
         await ward.hide("HIV")
@@ -267,7 +274,7 @@ async def test_a_general_label_stays_shut_in_a_copy_at_a_hospital_that_cannot_re
 async def test_under_a_hospitals_key_a_denial_names_exactly_the_labels_that_may_mean_its_topic(ward: Labelling) -> None:
     await ward.add(ward.east, "HIV")
     key = key_at(ward.east)
-    stated = {label: group_tags((tag, mark_of(key)), key)[0] for label, tag in tags_of(key).items()}
+    stated = {label: group_tags((tag, key_mark(key)), key)[0] for label, tag in label_tags(key).items()}
 
     for topic in (*GENERAL_LABELS, "OPIOIDUD", "PSY", "COGN", "HIV"):
         meant, rule = {*labels_meant(topic, "deny")}, await ward.written(draft("deny", topic))
@@ -287,10 +294,10 @@ async def test_neither_an_emergency_nor_a_list_shows_a_labelled_record_of_the_ex
     ben, in_emergency = PEOPLE.get(state, BEN.key), []
 
     for record, holder in zip(records, (ward.south, ward.east, ward.east), strict=True):
-        asked = read_request(state, BEN.key, ben, record, RECORDS.get(state, record), "ETREAT", ward.chain.time_s)
-        consents = standing_consents(state, PIA.key, asked)
+        asked = build_read_request(state, BEN.key, ben, record, RECORDS.get(state, record), "ETREAT", ward.chain.time_s)
+        consents = applicable_consents(state, PIA.key, asked)
         in_emergency.append(decide_as_holder(consents, asked, holder.held.known(record), EMERGENCY).is_permitted)
-    treatment = Treatment(state, BEN.key, ben, PIA.key, ward.chain.time_ms)
+    treatment = PractitionerAccess(state, BEN.key, ben, PIA.key, ward.chain.time_ms)
 
     assert in_emergency == [treatment.covers(record) for record in records] == [False, False, True]
 
@@ -306,7 +313,7 @@ async def test_a_label_that_a_hospital_cannot_read_is_inherited_as_hidden(ward: 
     ward.let_read()
     await ward.add(ward.east, "PREGNANT")
     report = await ward.add(ward.east, amends=await ward.add(ward.north, "HIV"))
-    topics = PatientFile(ward.east.known, PIA.key).topics(typed_id("r", report)).all
+    topics = ChartView(ward.east.known, PIA.key).topics(typed_id("r", report)).all
     part = await ward.add(ward.east, *topics)
 
     before = await ward.reads(BEN, part)
@@ -350,7 +357,9 @@ async def test_the_keys_stay_while_a_record_has_a_label_under_the_derived_one(wa
     await ward.hide("HIV")
     await ward.south.label_keys.work([PIA.key])
 
-    assert key_at(ward.south) == hospital_key(key_at(ward.north), key_numbers(ward.chain.kept.state)["south"])
+    assert key_at(ward.south) == derive_hospital_key(
+        key_at(ward.north), member_key_indexes(ward.chain.kept.state)["south"]
+    )
 
 
 async def test_rules_go_on_when_the_patients_hospital_has_left(ward: Labelling) -> None:
@@ -366,7 +375,7 @@ async def test_rules_go_on_when_the_patients_hospital_has_left(ward: Labelling) 
 
 async def test_a_key_leaves_only_after_its_line_is_committed(ward: Labelling, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as no_quorum:
-        no_quorum.setattr(node.hospital.records.access, "SERVED_TIMEOUT_S", 0)
+        no_quorum.setattr(node.hospital.records.key_release, "SERVED_TIMEOUT_S", 0)
         no_quorum.setattr(ward.chain, "is_holding", True)
         with pytest.raises(LabelKeyError) as refused:
             await ward.add(ward.south, "HIV")
@@ -394,7 +403,9 @@ async def test_before_version_3_the_ledger_alone_enforces_a_denial_and_only_one_
     asked = [
         ward.chain.do("access.request", RequestAccess(each, "TREAT"), [BEN], "south") for each in (hidden, correction)
     ]
-    to_old_release = LABEL_ANSWER.decode(await ward.north.labels.on_request("south", encode(LabelRequest(PIA.key, 0))))
+    to_old_release = LABEL_ANSWER.decode(
+        await ward.north.labels.on_request("south", encode(LabelKeyRequest(PIA.key, 0)))
+    )
     with pytest.raises(LabelKeyError) as refused:
         await ward.south.labels.for_rule(PIA.key, "BH")
 
@@ -407,8 +418,11 @@ async def test_before_version_3_the_ledger_alone_enforces_a_denial_and_only_one_
 async def test_a_rule_of_version_2_covers_the_keys_that_hospitals_get_later(ward: Labelling) -> None:
     rule = await ward.hide("HIV")
 
-    own = {name: hospital_key(key_at(ward.north), n) for name, n in key_numbers(ward.chain.kept.state).items()}
-    assert [covers(rule.tags, mark_of(own[name])) for name in ("east", "south")] == [True, False]
+    own = {
+        name: derive_hospital_key(key_at(ward.north), n)
+        for name, n in member_key_indexes(ward.chain.kept.state).items()
+    }
+    assert [covers(rule.tags, key_mark(own[name])) for name in ("east", "south")] == [True, False]
 
 
 @in_versions(2)

@@ -8,24 +8,24 @@ import pytest
 import trio
 from pyrage import x25519
 
-from node.hospital.backup.sets import Backups
+from node.hospital.backup.sets import BackupFolder
 from node.hospital.backup.store_copy import copy_store
-from node.hospital.records.held_records import Findings
-from node.hospital.records.uploads import About
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.vault import Vault, row_of
-from tests.support.arrivals import drop_old_blocks
+from node.hospital.records.held_records import IntegrityReport
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.vault import Vault, blob_row_name
 from tests.support.hospitals import CONTENT, PIA, Hospitals, change_record, content_of
-from tests.support.stored import change_blob, damage_row, file_of
+from tests.support.snapshot_imports import drop_old_blocks
+from tests.support.store_damage import change_blob, damage_row, file_of
 
 
 def added(hospitals: Hospitals, content: bytes = b"a second record") -> bytes:
     """One more record of north's, small."""
-    about = About(patient=PIA.key, categories=("note",))
-    return trio.run(hospitals.north.deposits.take, content_of(content), about).record
+    about = RecordMetadata(patient=PIA.key, categories=("note",))
+    return trio.run(hospitals.north.deposits.upload, content_of(content), about).record
 
 
-def found(hospitals: Hospitals) -> Findings:
+def found(hospitals: Hospitals) -> IntegrityReport:
     return hospitals.north.inspection.run(lambda _done, _of: None)
 
 
@@ -52,9 +52,9 @@ def test_where_nothing_is_wrong_every_record_of_the_member_was_opened(hospitals:
 
     findings = hospitals.north.inspection.run(lambda done, of: told.append((done, of)))
 
-    assert findings == Findings(2, ())
+    assert findings == IntegrityReport(2, ())
     assert (told[0], told[-1]) == ((0, 2), (1, 2))
-    assert hospitals.east.inspection.run(lambda _done, _of: None) == Findings(0, ())
+    assert hospitals.east.inspection.run(lambda _done, _of: None) == IntegrityReport(0, ())
 
 
 def test_a_lost_record_is_found_although_its_block_is_not_stored(hospitals: Hospitals) -> None:
@@ -106,15 +106,15 @@ def test_what_is_damaged_comes_back_from_a_backup_that_has_it_whole(
 
     findings = hospitals.north.inspection.run(lambda _done, _of: None, tmp_path / "backup")
 
-    assert findings == Findings(2, (), (record,))
-    assert found(hospitals) == Findings(2, ())
+    assert findings == IntegrityReport(2, (), (record,))
+    assert found(hospitals) == IntegrityReport(2, ())
 
 
 def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: Hospitals, tmp_path: Path) -> None:
     record, vault = added(hospitals, CONTENT), hospitals.north.folder / "vault"
     blob = hospitals.north.data_keys.get(record).blob
     path, backup = file_of(vault, blob), shutil.copytree(vault, tmp_path / "backup")
-    change_blob(Vault(BlobFolder(Folder(backup))), blob, 5)
+    change_blob(Vault(BlobFolder(PrivateFolder(backup))), blob, 5)
     change_record(hospitals.north, record)
     before = path.read_bytes()
 
@@ -127,13 +127,15 @@ def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: H
 
 @pytest.mark.parametrize("loss", ["key", "ciphertext", "database"])
 def test_rows_come_back_from_a_backup_without_its_key(hospitals: Hospitals, tmp_path: Path, loss: str) -> None:
-    record, north, backups = added(hospitals), hospitals.north, Backups(tmp_path / "backups")
+    record, north, backups = added(hospitals), hospitals.north, BackupFolder(tmp_path / "backups")
     copy_store(north.store.place, backups, [x25519.Identity.generate().to_public()])
     if loss == "database":
         north.store.place.remove_database()
     else:
-        damage_row(north.store.place, record.hex() if loss == "key" else row_of(north.data_keys.get(record).blob))
+        damage_row(
+            north.store.place, record.hex() if loss == "key" else blob_row_name(north.data_keys.get(record).blob)
+        )
 
     findings = north.inspection.run(lambda _done, _of: None, backups.folder / "vault")
 
-    assert (record in findings.restored, found(hospitals)) == (True, Findings(2, ()))
+    assert (record in findings.restored, found(hospitals)) == (True, IntegrityReport(2, ()))

@@ -8,13 +8,13 @@ from caretrace.protocol.consent import EndExclusion, Exclude
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
-from node.hospital.records.label_tags import tag_of
+from node.hospital.records.label_tags import label_tag
 from node.hospital.records.labels import LabelKeyError
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support.hospitals import PIA, Hospitals, content_of
+from tests.support.libp2p_members import until
 from tests.support.live_node import MemberNode, all_is_done
-from tests.support.members import until
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
@@ -30,8 +30,8 @@ def let_write(hospitals: Hospitals, member: str) -> None:
 async def labelled(hospitals: Hospitals, node: MemberNode, *labels: str) -> bytes:
     """Add a note that bears labels."""
     return (
-        await node.deposits.take(
-            content_of(b"note"), About(patient=PIA.key, categories=("note",), sensitivities=labels)
+        await node.deposits.upload(
+            content_of(b"note"), RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=labels)
         )
     ).record
 
@@ -126,7 +126,7 @@ async def test_a_key_of_a_custodians_own_making_is_not_taken_and_what_it_labelle
     for member in ("south", "east"):
         let_write(hospitals, member)
     exclude(hospitals, (await hospitals.north.labels.for_rule(PIA.key, "PSY")).tag)
-    own = tag_of(b"k" * 32, "PSY")
+    own = label_tag(b"k" * 32, "PSY")
     call = RegisterRecord(PIA.key, "note", (own,), 0, bytes(32), b"somewhere")
     assert chain.do("record.register", call, [service("south")], "south").code == "ok"
 

@@ -12,12 +12,12 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.record import DestroyedRecord, RequestErasure
 from node.hospital.member.custodian import PeerRefusal
 from node.hospital.records.copies import COPY_ANSWER, COPY_REQUEST, CopyError, CopyRequest
-from node.hospital.records.held_records import Findings
+from node.hospital.records.held_records import IntegrityReport
 from node.hospital.vault.data_keys import DataKey
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, change_record, copied, read, whole
 from tests.support.live_node import MemberNode
 from tests.support.small_ledger import service
-from tests.support.stored import damage_row
+from tests.support.store_damage import damage_row
 
 Damage = Callable[[MemberNode, bytes], None]
 
@@ -47,7 +47,7 @@ def lose_all(node: MemberNode, record: bytes) -> None:
     lose_key(node, record)
 
 
-def inspected(node: MemberNode) -> Findings:
+def inspected(node: MemberNode) -> IntegrityReport:
     return node.inspection.run(lambda _done, _of: None)
 
 
@@ -75,7 +75,7 @@ async def test_what_a_holder_has_lost_comes_back_from_another_and_is_served_agai
     released = await hospitals.south.reader.fetch_key(access)
     blob = await blob_of(hospitals.south, access)
     assert [each.record for each in before.damaged] == [hospitals.record]
-    assert inspected(node) == Findings(1, ())
+    assert inspected(node) == IntegrityReport(1, ())
     assert read(released, blob, hospitals.release(access), BEN) == CONTENT
 
 
@@ -111,7 +111,7 @@ async def test_a_holder_that_gives_something_else_takes_the_place_of_nothing(
 
     assert (alone, after) == ("record.changed", before)
     assert await whole(hospitals, hospitals.north, anew=True)
-    assert inspected(hospitals.north) == Findings(1, ())
+    assert inspected(hospitals.north) == IntegrityReport(1, ())
 
 
 async def test_what_nobody_else_holds_is_lost_and_that_is_said_at_once(hospitals: Hospitals) -> None:

@@ -11,10 +11,10 @@ from caretrace.keys.encryption import seal_at_rest
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.formats.analysis.identity_keys import Facts
-from node.hospital.records.held_records import load_links
-from node.hospital.records.registrations import REFUSED_DAYS, owed_in
-from node.hospital.records.uploads import About, is_withdrawal
+from node.formats.analysis.identity_keys import IdentityKeys
+from node.hospital.records.held_records import load_part_links
+from node.hospital.records.registrations import REFUSED_DAYS, load_pending_registrations
+from node.hospital.records.uploads import RecordMetadata, is_withdrawal
 from node.hospital.vault.data_keys import DataKey
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -25,7 +25,7 @@ from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
 
 PIA = Actor("pia")
-ABOUT = About(patient=PIA.key, categories=("laboratory",))
+ABOUT = RecordMetadata(patient=PIA.key, categories=("laboratory",))
 
 
 @pytest.fixture
@@ -41,9 +41,11 @@ def north(chain: LiveChain, tmp_path: Path) -> MemberNode:
     return MemberNode("north", tmp_path / "north", chain)
 
 
-async def accept_without_quorum(chain: LiveChain, node: MemberNode, content: bytes, about: About = ABOUT) -> bytes:
+async def accept_without_quorum(
+    chain: LiveChain, node: MemberNode, content: bytes, about: RecordMetadata = ABOUT
+) -> bytes:
     chain.is_holding = True
-    deposited = await node.deposits.take(content_of(content), about)
+    deposited = await node.deposits.upload(content_of(content), about)
     chain.held.clear()
     chain.is_holding = False
     return deposited.record
@@ -86,7 +88,7 @@ async def test_after_two_days_without_quorum_records_are_registered_once_in_orde
 
     assert records_of_pia(chain, node) == contents
     assert all(RECORDS.get(chain.kept.state, record) for record in records)
-    assert (node.deposits.undecided(), owed_in(node.data_keys)) == ((), {})
+    assert (node.deposits.undecided(), load_pending_registrations(node.data_keys)) == ((), {})
 
 
 async def test_a_call_is_not_signed_again_because_of_this_machines_clock(chain: LiveChain, north: MemberNode) -> None:
@@ -100,7 +102,7 @@ async def test_a_call_is_not_signed_again_because_of_this_machines_clock(chain: 
 
 
 async def test_a_correction_is_filed_again_and_its_old_id_leads_to_it(chain: LiveChain, north: MemberNode) -> None:
-    first = (await north.deposits.take(content_of(b"wrong"), ABOUT)).record
+    first = (await north.deposits.upload(content_of(b"wrong"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"withdrawn", replace(ABOUT, amends=first, withdraws=True))
     first_block_after(chain, 2 * DAY_S)
 
@@ -115,9 +117,9 @@ async def test_a_correction_is_filed_again_and_its_old_id_leads_to_it(chain: Liv
 
 @pytest.mark.parametrize("chain", [0, 1], indirect=True)
 async def test_under_early_protocols_the_new_id_gets_the_facts_and_links(chain: LiveChain, north: MemberNode) -> None:
-    report = (await north.deposits.take(content_of(b"report"), ABOUT)).record
+    report = (await north.deposits.upload(content_of(b"report"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"result")
-    north.known.keep_content(old, PIA.key, IdKind.RECORD.id(old), Facts(content="result"))
+    north.known.keep_content(old, PIA.key, IdKind.RECORD.id(old), IdentityKeys(content="result"))
     await north.wholes.link(PIA.key, {report: [old]})
     first_block_after(chain, 2 * DAY_S)
 
@@ -125,7 +127,7 @@ async def test_under_early_protocols_the_new_id_gets_the_facts_and_links(chain: 
 
     new = await north.deposits.current_id(old)
     assert records_of_pia(chain, north) == [b"report", b"result"]
-    assert (report, new) in load_links(north.data_keys, PIA.key).all
+    assert (report, new) in load_part_links(north.data_keys, PIA.key).all
     assert (north.known.find(new).first, north.known.find(old)) == (IdKind.RECORD.id(new), None)
 
 
@@ -148,7 +150,7 @@ async def test_a_restored_home_finds_the_id_under_which_its_record_was_registere
 async def test_a_restored_home_destroys_a_record_that_was_filed_again_and_erased_since(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    first = (await north.deposits.take(content_of(b"wrong"), ABOUT)).record
+    first = (await north.deposits.upload(content_of(b"wrong"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"right", replace(ABOUT, amends=first))
     shutil.copytree(north.folder, tmp_path / "restored")
     first_block_after(chain, 2 * DAY_S)
@@ -171,7 +173,7 @@ async def test_a_record_stays_if_the_follower_has_registered_it_before_its_sende
 
     monkeypatch.setattr(north.deposits.registrations, "_context", replace(north.context, submit=second))
 
-    await north.deposits.take(content_of(b"result"), ABOUT)
+    await north.deposits.upload(content_of(b"result"), ABOUT)
 
     assert records_of_pia(chain, north) == [b"result"]
 
@@ -222,13 +224,13 @@ async def test_a_restored_home_does_not_discard_a_refused_record_that_was_regist
 
     await restored.deposits.registrations.discard_refused()
 
-    assert (records_of_pia(chain, restored), owed_in(restored.data_keys)) == ([b"result"], {})
+    assert (records_of_pia(chain, restored), load_pending_registrations(restored.data_keys)) == ([b"result"], {})
 
 
 async def test_a_pending_key_of_release_0_5_0_is_kept_and_named_if_its_call_has_expired(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    registered, expired = (await north.deposits.take(content_of(b"result"), ABOUT)).record, b"e" * 32
+    registered, expired = (await north.deposits.upload(content_of(b"result"), ABOUT)).record, b"e" * 32
     (folder := tmp_path / "old" / "datakeys").mkdir(parents=True)
     for record in (registered, expired):
         key = encode(DataKey(b"k" * 32, b"b" * 16, chain.time_s + 600))

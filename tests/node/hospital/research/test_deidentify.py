@@ -6,10 +6,17 @@ from datetime import date
 
 import pytest
 
-from node.formats.fhir.elements import definition_of, faults_in
-from node.hospital.research.deidentify import TYPES, Deidentifier, codes_of, source_in, terms_at, to_json
-from node.hospital.research.encrypted_extracts import PatientViews
-from node.hospital.research.private_topics import may_hide_a_topic
+from node.formats.fhir.elements import find_validation_errors, type_definition_of
+from node.hospital.research.deidentify import (
+    TYPES,
+    Deidentifier,
+    codes_at_paths,
+    codes_of,
+    parse_source_resource,
+    to_json,
+)
+from node.hospital.research.encrypted_extracts import PatientExtracts
+from node.hospital.research.private_topics import may_have_sensitive_code
 from tests.support.source_tree import ROOT
 from tests.support.studies import HL7, ICD, LOINC, concept, diagnosis, result
 
@@ -22,7 +29,7 @@ def deidentifier(dates="shifted", secret=bytes(32), **other):
 
 
 def view_of(resource, by=None):
-    view = (by or deidentifier()).view(b"record", source_in(json.dumps(resource).encode()))
+    view = (by or deidentifier()).view(b"record", parse_source_resource(json.dumps(resource).encode()))
     return view and json.loads(to_json(view))
 
 
@@ -33,7 +40,7 @@ def demo_resources():
 
 def with_name_everywhere(value, kind, depth=0):
     """Put a name into every text that R4 defines, also the absent ones. Codes and references stay usable."""
-    elements = definition_of(kind).elements
+    elements = type_definition_of(kind).elements
     for name, element in elements.items():
         is_other_form = any(elements[each].group == element.group for each in value.keys() & elements.keys() - {name})
         is_skipped = name in ("modifierExtension", "contained", "focus")
@@ -43,7 +50,7 @@ def with_name_everywhere(value, kind, depth=0):
             value[name] = [{"url": "https://Marwitz.example", "valueString": "Marwitz"}]
         elif element.type in TEXTS:
             value[name] = ["Marwitz"] if element.is_list else "Marwitz"
-        elif definition_of(element.type) and (name in value or depth < 2):
+        elif type_definition_of(element.type) and (name in value or depth < 2):
             found = value.setdefault(name, [{}] if element.is_list else {})
             for each in found if element.is_list else [found]:
                 with_name_everywhere(each, element.type, depth + 1)
@@ -84,7 +91,7 @@ def test_views_are_valid_r4_and_keep_every_measurement():
 
     views = [view_of(copy.deepcopy(each)) for each in resources]
 
-    assert [fault for view in views for fault in faults_in(view)] == []
+    assert [fault for view in views for fault in find_validation_errors(view)] == []
     for source, view in zip(resources, views, strict=True):
         if "valueQuantity" in source:
             assert view["valueQuantity"]["value"] == pytest.approx(source["valueQuantity"]["value"], rel=1e-3)
@@ -183,7 +190,7 @@ def test_a_unit_passes_as_hospitals_write_it(typed, unit):
 def test_a_coded_result_or_a_usual_word_passes_and_other_words_are_counted(value, terms):
     by, stated = deidentifier(), {name: each for name, each in result("a").items() if name != "valueQuantity"}
 
-    assert terms_at(view_of(stated | value, by), "valueCodeableConcept") == terms
+    assert codes_at_paths(view_of(stated | value, by), "valueCodeableConcept") == terms
     assert by.left_out["results in words"] == (not terms)
 
 
@@ -268,7 +275,7 @@ def test_an_exact_date_does_not_pass_if_it_is_the_birthday():
     ],
 )
 def test_a_code_without_a_name_may_hide_a_topic_unless_a_table_knows_it(code, is_doubtful):
-    assert may_hide_a_topic(result("a", code=code)) is is_doubtful
+    assert may_have_sensitive_code(result("a", code=code)) is is_doubtful
 
 
 def test_programs_of_0_6_0_get_only_codes_that_they_know_and_are_told_of_the_rest():
@@ -276,7 +283,7 @@ def test_programs_of_0_6_0_get_only_codes_that_they_know_and_are_told_of_the_res
     both = {"coding": cpt["coding"] + concept(LOINC, "4548-4")["coding"]}
     views = [view_of(result("a", code=code)) | {"id": name} for name, code in (("1", cpt), ("2", both))]
 
-    packed = PatientViews.of("", "", views, {})
+    packed = PatientExtracts.of("", "", views, {})
 
     assert ([codes_of(each) for each in packed.resources], sum(packed.left_out.values())) == ([["loinc:4548-4"]], 1)
     assert (packed.views, packed.reasons) == (views, {})

@@ -5,7 +5,7 @@ from caretrace.protocol.ids import IdKind
 from tests.cli.test_study_exports import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
-from tests.support.stored import damage_row
+from tests.support.store_damage import damage_row
 
 
 def test_a_result_that_only_may_belong_to_an_excluded_one_counts_as_damaged(tmp_path_factory):
@@ -14,7 +14,7 @@ def test_a_result_that_only_may_belong_to_an_excluded_one_counts_as_damaged(tmp_
         patient, keys = studies.patients[0], network.nodes["north"].data_keys
         exclusion = Exclude(provision("deny", records=(IdKind.RECORD.parse(studies.records[0][1]),)), False)
         assert studies.chain.do("consent.exclude", exclusion, [patient]).code == "ok"
-        keys.keep_known(links := b"wholes " + patient.key, b"")
+        keys.put_value(links := b"wholes " + patient.key, b"")
         damage_row(keys.store.place, keys._known(links))
 
         answer = studies.begin().export()

@@ -5,7 +5,7 @@ import json
 import pytest
 from openpyxl import Workbook
 
-from node.hospital.research.loinc_map import LoincMap, LoincMapError, parse_map
+from node.hospital.research.loinc_map import LoincMap, LoincMapError, parse_loinc_map
 
 TABLE = "system,code,loinc\nurn:lab,HBÄ,4548-4\nurn:lab,NEW,\n"
 
@@ -37,7 +37,7 @@ TABLE = "system,code,loinc\nurn:lab,HBÄ,4548-4\nurn:lab,NEW,\n"
     ],
 )
 def test_each_form_gives_the_same_codes(content):
-    assert parse_map(content) == {("urn:lab", "HBÄ"): "4548-4"}
+    assert parse_loinc_map(content) == {("urn:lab", "HBÄ"): "4548-4"}
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_each_form_gives_the_same_codes(content):
 )
 def test_a_mistake_is_named(text, named):
     with pytest.raises(LoincMapError, match=named):
-        parse_map(text.encode())
+        parse_loinc_map(text.encode())
 
 
 def test_a_missing_file_is_an_error_and_a_changed_one_is_read_again(tmp_path):

@@ -12,15 +12,15 @@ from caretrace.keys.keyfile import public_key
 from node.hospital.access_log.cipher import DAMAGED
 from node.hospital.access_log.login_journal import (
     Proof,
-    Signature,
-    find_proof,
-    seal_journals,
+    StaffSigningEntry,
+    decrypt_journals,
+    encrypt_journals,
+    find_login_proof,
     signatures_since,
-    unseal_journals,
 )
-from node.hospital.sso.people import LoginJournal
-from node.hospital.sso.schemas import Failure, LoginError
+from node.hospital.sso.schemas import FailureKind, SsoRequestError
 from node.hospital.sso.tokens import Login
+from node.hospital.sso.users import LoginJournal
 
 SECRETS = (b"s" * 32,)
 KEY = public_key("encryption", SECRETS[0])
@@ -42,22 +42,22 @@ LOGIN = Login(
 
 def test_a_line_that_was_cut_off_does_not_spoil_the_next(tmp_path: Path) -> None:
     first, second = (LoginJournal(tmp_path, KEY) for _ in range(2))
-    whole = first.note(replace(LOGIN, token_id="one"), 1_800_000_000)
+    whole = first.record_login(replace(LOGIN, token_id="one"), 1_800_000_000)
     (path,) = tmp_path.iterdir()
     with path.open("ab") as file:
         file.write(b'{"login":"00')
 
-    after = second.note(replace(LOGIN, token_id="two"), 1_800_000_000)
+    after = second.record_login(replace(LOGIN, token_id="two"), 1_800_000_000)
 
-    assert [find_proof(tmp_path, digest, SECRETS) is not None for digest in (whole, after)] == [True, True]
+    assert [find_login_proof(tmp_path, digest, SECRETS) is not None for digest in (whole, after)] == [True, True]
 
 
 def test_a_line_of_which_only_a_part_is_left_proves_nothing(tmp_path: Path) -> None:
-    login = LoginJournal(tmp_path, KEY).note(LOGIN, 1_800_000_000)
+    login = LoginJournal(tmp_path, KEY).record_login(LOGIN, 1_800_000_000)
     (path,) = tmp_path.iterdir()
     path.write_bytes(path.read_bytes()[:-20])
 
-    assert find_proof(tmp_path, login, SECRETS) is None
+    assert find_login_proof(tmp_path, login, SECRETS) is None
 
 
 @pytest.mark.parametrize(
@@ -72,19 +72,21 @@ def test_a_disk_that_takes_no_proof_is_named_and_the_login_is_proved_once_it_doe
     journal = LoginJournal(tmp_path, KEY)
     with monkeypatch.context() as disk:
         disk.setattr(os, "fsync", fail)
-        with pytest.raises(LoginError) as refused:
-            journal.note(LOGIN, 1_800_000_000)
-    digest = journal.note(LOGIN, 1_800_000_000)
+        with pytest.raises(SsoRequestError) as refused:
+            journal.record_login(LOGIN, 1_800_000_000)
+    digest = journal.record_login(LOGIN, 1_800_000_000)
 
-    assert (refused.value.failure, refused.value.code) == (Failure.UNAVAILABLE, code)
+    assert (refused.value.failure, refused.value.code) == (FailureKind.UNAVAILABLE, code)
     assert "journal-2027-01.jsonl" in str(refused.value)
-    assert find_proof(tmp_path, digest, SECRETS) is not None
+    assert find_login_proof(tmp_path, digest, SECRETS) is not None
 
 
 def test_plain_entries_of_the_previous_release_are_read_then_sealed_and_can_be_unsealed(tmp_path: Path) -> None:
     proof = Proof(login="", key="ab" * 32, said='{"sub":"planted"}')
     proof = msgspec.structs.replace(proof, login=proof.digest.hex())
-    signed = Signature(time_s=1_800_000_000, office="desk", sub="planted", name="", login="", method="", transaction="")
+    signed = StaffSigningEntry(
+        time_s=1_800_000_000, office="desk", sub="planted", name="", login="", method="", transaction=""
+    )
     plain = {
         "journal-2027-01.jsonl": b'{"login":"00","said":"planted\n' + msgspec.json.encode(proof) + b"\n",
         "offices-2027-01.jsonl": msgspec.json.encode(signed) + b"\n",
@@ -92,21 +94,23 @@ def test_plain_entries_of_the_previous_release_are_read_then_sealed_and_can_be_u
     for name, content in plain.items():
         (tmp_path / name).write_bytes(content)
 
-    def read() -> tuple[Proof | None, list[Signature]]:
-        return find_proof(tmp_path, proof.digest, SECRETS), signatures_since(tmp_path, 1_799_999_999, SECRETS)
+    def read() -> tuple[Proof | None, list[StaffSigningEntry]]:
+        return find_login_proof(tmp_path, proof.digest, SECRETS), signatures_since(tmp_path, 1_799_999_999, SECRETS)
 
     assert read() == (proof, [signed])
-    seal_journals(tmp_path, KEY)
+    encrypt_journals(tmp_path, KEY)
     assert read() == (proof, [signed])
     assert not any(b"planted" in path.read_bytes() for path in tmp_path.iterdir())
-    unseal_journals(tmp_path, SECRETS)
+    decrypt_journals(tmp_path, SECRETS)
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == plain
 
 
 def test_a_signature_that_does_not_open_is_listed_as_damaged(tmp_path: Path) -> None:
-    signed = Signature(time_s=1_800_000_000, office="desk", sub="dana", name="", login="", method="", transaction="")
+    signed = StaffSigningEntry(
+        time_s=1_800_000_000, office="desk", sub="dana", name="", login="", method="", transaction=""
+    )
     (tmp_path / "offices-2027-01.jsonl").write_bytes(msgspec.json.encode(signed) + b"\n")
-    seal_journals(tmp_path, public_key("encryption", b"r" * 32))
+    encrypt_journals(tmp_path, public_key("encryption", b"r" * 32))
 
     found = signatures_since(tmp_path, 1_799_999_999, SECRETS)
 

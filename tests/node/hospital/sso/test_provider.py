@@ -11,27 +11,27 @@ import trio.testing
 
 from node.config import GatewaySettings
 from node.hospital.sso import provider as caching
-from node.hospital.sso.presets import people_rules
+from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.provider import (
     ANSWER_BYTES_MAX,
-    KnownProvider,
-    Proof,
-    Provider,
+    CachedProvider,
+    LoginCredential,
     ProviderError,
-    authority,
-    discover,
-    fetch,
+    ProviderMetadata,
+    discover_provider,
+    read_provider_ca,
+    request_provider,
 )
 from node.hospital.sso.tokens import TokenError
-from node.servers.token_socket.routes import problem_of
+from node.servers.token_socket.routes import error_to_problem
 from testnet.openid_provider import KEY_ID, ROLES, OpenIdProvider, new_key
-from tests.support.logged_in import FHIR, URL
-from tests.support.tls_front import make_certificate, tls_front
+from tests.support.sso_hospital import FHIR, URL
+from tests.support.tls_proxy import make_certificate, tls_front
 
 
-def known(provider: OpenIdProvider, issuer: str = "") -> KnownProvider:
-    rules = people_rules(GatewaySettings(url=URL, issuer=provider.issuer, roles=ROLES))
-    return KnownProvider(lambda: discover(issuer or provider.issuer), rules, time.time)
+def known(provider: OpenIdProvider, issuer: str = "") -> CachedProvider:
+    rules = user_token_rules(GatewaySettings(url=URL, issuer=provider.issuer, roles=ROLES))
+    return CachedProvider(lambda: discover_provider(issuer or provider.issuer), rules, time.time)
 
 
 def test_a_private_authority_is_trusted_from_its_file_or_its_text(provider: OpenIdProvider, tmp_path: Path) -> None:
@@ -39,15 +39,15 @@ def test_a_private_authority_is_trusted_from_its_file_or_its_text(provider: Open
     with tls_front(certificate, int(provider.issuer.rpartition(":")[2])) as port:
         address, text = f"https://localhost:{port}/jwks", f"Our authority\n{certificate.read_text()}"
 
-        assert fetch(address, authority(certificate)) == fetch(address, text)
+        assert request_provider(address, read_provider_ca(certificate)) == request_provider(address, text)
         with pytest.raises(ProviderError, match=r"not trusted .* gateway\.ca"):
-            fetch(address, "")
+            request_provider(address, "")
 
 
 async def test_keys_are_fetched_once_for_many_tokens(provider: OpenIdProvider) -> None:
     people = known(provider)
 
-    logins = [await people.check(Proof(provider.token(user, FHIR))) for user in ("ito", "ana", "ito")]
+    logins = [await people.check(LoginCredential(provider.token(user, FHIR))) for user in ("ito", "ana", "ito")]
 
     assert [login.role for login in logins] == ["physician", "nurse", "physician"]
     assert provider.asked == ["/.well-known/openid-configuration", "/jwks"]
@@ -58,16 +58,16 @@ async def test_a_new_key_is_fetched_under_any_name_but_not_at_every_token(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch, name: str, code: str
 ) -> None:
     people = known(provider)
-    await people.check(Proof(provider.token("ito", FHIR)))
+    await people.check(LoginCredential(provider.token("ito", FHIR)))
     provider.keys[:] = [new_key(name)]
 
     with pytest.raises(TokenError) as too_soon:
-        await people.check(Proof(provider.token("ito", FHIR)))
+        await people.check(LoginCredential(provider.token("ito", FHIR)))
     monkeypatch.setattr(caching, "AGAIN_S", 0)
-    login = await people.check(Proof(provider.token("ito", FHIR)))
+    login = await people.check(LoginCredential(provider.token("ito", FHIR)))
 
     assert too_soon.value.code == code
-    assert "retry-after" in problem_of(too_soon.value).response().headers
+    assert "retry-after" in error_to_problem(too_soon.value).response().headers
     assert login.role == "physician"
     assert provider.asked.count("/jwks") == 2
 
@@ -76,11 +76,11 @@ async def test_a_signature_that_fresh_keys_do_not_verify_is_refused_for_good(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     people = known(provider)
-    await people.check(Proof(provider.token("ito", FHIR)))
+    await people.check(LoginCredential(provider.token("ito", FHIR)))
     monkeypatch.setattr(caching, "AGAIN_S", 0)
 
     with pytest.raises(TokenError) as refused:
-        await people.check(Proof(provider.token("ito", FHIR, key=new_key())))
+        await people.check(LoginCredential(provider.token("ito", FHIR, key=new_key())))
 
     assert (refused.value.code, refused.value.retry_after_s) == ("token.signature", None)
     assert provider.asked.count("/jwks") == 2
@@ -90,17 +90,17 @@ async def test_while_the_provider_is_gone_its_last_keys_serve_for_a_day(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     people = known(provider)
-    await people.check(Proof(provider.token("ito", FHIR)))
+    await people.check(LoginCredential(provider.token("ito", FHIR)))
     provider.answers["/.well-known/openid-configuration"] = {"error": "down"}
     monkeypatch.setattr(caching, "KEYS_FRESH_S", -1)
     monkeypatch.setattr(caching, "AGAIN_S", 0)
 
-    login = await people.check(Proof(provider.token("ito", FHIR)))
+    login = await people.check(LoginCredential(provider.token("ito", FHIR)))
     monkeypatch.setattr(caching, "KEYS_USABLE_S", -1)
 
     assert login.role == "physician"
     with pytest.raises(ProviderError, match="calls itself"):
-        await people.check(Proof(provider.token("ito", FHIR)))
+        await people.check(LoginCredential(provider.token("ito", FHIR)))
 
 
 async def test_keys_that_are_too_old_do_not_serve_while_newer_ones_are_fetched(
@@ -108,14 +108,14 @@ async def test_keys_that_are_too_old_do_not_serve_while_newer_ones_are_fetched(
 ) -> None:
     has_failed, told = Event(), list[str]()
 
-    def fetch() -> Provider:
+    def fetch() -> ProviderMetadata:
         if told:
             has_failed.wait(5)
             raise ProviderError("it is gone")
-        return discover(provider.issuer)
+        return discover_provider(provider.issuer)
 
-    people = KnownProvider(
-        fetch, people_rules(GatewaySettings(url=URL, issuer=provider.issuer, roles=ROLES)), time.time
+    people = CachedProvider(
+        fetch, user_token_rules(GatewaySettings(url=URL, issuer=provider.issuer, roles=ROLES)), time.time
     )
 
     async def ask() -> None:
@@ -153,7 +153,7 @@ def test_a_provider_that_does_not_answer_as_one_is_named_with_the_reason(
     provider.answers[path] = answer
 
     with pytest.raises(ProviderError, match=reason):
-        discover(provider.issuer)
+        discover_provider(provider.issuer)
 
 
 @pytest.mark.parametrize("address", [None, "", "jwks", "file:///etc/passwd", "http://login.south.example/jwks"])
@@ -163,16 +163,16 @@ def test_keys_are_not_fetched_from_an_address_that_others_could_answer_for(
     provider.answers["/.well-known/openid-configuration"] = provider.discovery() | {"jwks_uri": address}
 
     with pytest.raises(ProviderError, match="no https:// URL"):
-        discover(provider.issuer)
+        discover_provider(provider.issuer)
 
 
 def test_a_provider_whose_issuer_has_a_path_or_ends_in_a_slash_is_found(provider: OpenIdProvider) -> None:
     issuer = f"{provider.issuer}/realms/south/"
     provider.answers["/realms/south/.well-known/openid-configuration"] = provider.discovery() | {"issuer": issuer}
 
-    found = discover(issuer)
+    found = discover_provider(issuer)
 
-    assert isinstance(found, Provider)
+    assert isinstance(found, ProviderMetadata)
     assert found.document["token_endpoint"] == f"{provider.issuer}/token"
 
 
@@ -181,4 +181,4 @@ def test_a_provider_that_is_gone_is_named_at_once() -> None:
         issuer = stopped.issuer
 
     with pytest.raises(ProviderError, match="does not answer"):
-        discover(issuer)
+        discover_provider(issuer)

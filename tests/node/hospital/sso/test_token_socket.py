@@ -17,9 +17,9 @@ from caretrace.keys.encryption import decrypt_stream
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.people import RevokePractitioner
-from node.hospital.access_log.login_journal import find_proof
-from node.hospital.member.transaction_outbox import OwedCalls
-from node.hospital.sso import people
+from node.hospital.access_log.login_journal import find_login_proof
+from node.hospital.member.transaction_outbox import TransactionOutbox
+from node.hospital.sso import users
 from node.hospital.sso.schemas import (
     CONFIGURATION,
     CONTENT,
@@ -41,11 +41,11 @@ from node.ledger.contracts.signers import KEPT_KEYS
 from node.metrics import Metrics
 from node.servers.api.signatures import REQUESTS_EACH_MAX
 from testnet.openid_provider import OpenIdProvider
+from tests.support.api_server import operating, services_of, until
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import AUDIT, FHIR, TOKEN_URL, URL, bearer, letting_logins_in, program_token, token_form
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of, until
 from tests.support.small_ledger import Actor, service
+from tests.support.sso_hospital import AUDIT, FHIR, TOKEN_URL, URL, bearer, letting_logins_in, program_token, token_form
 
 PIA, PAT = Actor("pia"), Actor("pat")
 CONTENT_OF_RECORD = b'{"resourceType": "Observation", "status": "final"}'
@@ -147,7 +147,7 @@ async def test_the_ledger_says_that_the_hospital_keeps_the_key_and_the_hospital_
     (line,) = next((hospital.folder / "logins").glob("journal-*.jsonl")).read_text().splitlines()
     login = bytes.fromhex(msgspec.json.decode(line)["login"])
     secrets = hospital.south.custodian.encryption_secrets
-    proof = msgspec.to_builtins(find_proof(hospital.folder / "logins", login, secrets))
+    proof = msgspec.to_builtins(find_login_proof(hospital.folder / "logins", login, secrets))
     block = hospital.chain.kept.block(hospital.chain.kept.head.header.height)
     assert sha256(bytes.fromhex(proof["key"]) + proof["said"].encode()).hexdigest() == proof["login"]
     assert bytes.fromhex(proof["login"]) in block.envelopes[0]
@@ -585,7 +585,7 @@ async def test_a_ledger_or_custodian_that_is_slow_or_gone_is_an_error_that_says_
     (record,) = await hospital.records()
     hospital.grant()
     ito = hospital.as_("ito")
-    monkeypatch.setattr(people, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(users, "PATIENCE_S", 0.2)
     async with hospital.client() as client:
         (permit,) = (await permits_for(client, ito, record)).permits
         hospital.south.peers.nodes = {}
@@ -650,14 +650,14 @@ async def test_a_read_is_confirmed_once_after_a_restart(
         await client.get(CONTENT.format(access=permit.access), headers=ito)
         await client.post(KEYS, json=asked, headers=ito)
         height, chain.is_holding = chain.kept.head.header.height, True
-        monkeypatch.setattr(people, "PATIENCE_S", 0.01)
+        monkeypatch.setattr(users, "PATIENCE_S", 0.01)
         late = [await client.post(RECEIVED, json=asked, headers=ito) for _ in range(2)]
     if is_lost:
         chain.held.clear()
     chain.order_held()
     chain.is_holding = False
     chain.time_ms += 3_600_000
-    monkeypatch.setattr(OwedCalls, "retry_s", 0.01)
+    monkeypatch.setattr(TransactionOutbox, "retry_s", 0.01)
     (stored,) = hospital.folder.glob("logins/owed/*")
 
     async with hospital.client():
@@ -681,7 +681,7 @@ async def test_who_asks_again_because_no_answer_came_gets_one_permit_and_one_eme
         await client.post(ENROLMENT, headers=ito)
         height = chain.kept.head.header.height
         chain.is_holding = True
-        monkeypatch.setattr(people, "PATIENCE_S", 0.2)
+        monkeypatch.setattr(users, "PATIENCE_S", 0.2)
         late = [
             await client.post(path, json=asked, headers=ito)
             for path, asked in ((PERMITS, {"records": records}), (EMERGENCIES, wanted))

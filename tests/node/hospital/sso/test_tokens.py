@@ -10,11 +10,11 @@ import pytest
 from joserfc.jwk import KeySet, OctKey, OKPKey, RSAKey
 
 from node.config import GatewaySettings
-from node.hospital.sso.presets import people_rules
-from node.hospital.sso.schemas import grants
-from node.hospital.sso.tokens import Login, PeopleRules, TokenError, check_token, read_keys
+from node.hospital.sso.presets import user_token_rules
+from node.hospital.sso.schemas import scope_grants
+from node.hospital.sso.tokens import Login, TokenError, UserTokenRules, check_token, parse_jwks
 from testnet.openid_provider import KEY_ID, ROLES, OpenIdProvider, new_key
-from tests.support.logged_in import FHIR, URL, from_now
+from tests.support.sso_hospital import FHIR, URL, from_now
 
 LOGGED_IN_S = 1_790_000_000
 
@@ -25,12 +25,12 @@ def provider() -> Iterator[OpenIdProvider]:
         yield running
 
 
-def rules_of(provider: OpenIdProvider, **settings: Any) -> PeopleRules:
-    return people_rules(GatewaySettings(**{"url": URL, "issuer": provider.issuer, "roles": ROLES} | settings))
+def rules_of(provider: OpenIdProvider, **settings: Any) -> UserTokenRules:
+    return user_token_rules(GatewaySettings(**{"url": URL, "issuer": provider.issuer, "roles": ROLES} | settings))
 
 
 def checked(provider: OpenIdProvider, token: str) -> Login:
-    keys = read_keys(msgspec.json.encode(provider.key_set()))
+    keys = parse_jwks(msgspec.json.encode(provider.key_set()))
     return check_token(token, keys, rules_of(provider), time.time())
 
 
@@ -95,7 +95,7 @@ def test_other_tokens_of_the_provider_are_refused(provider: OpenIdProvider, typ:
 @pytest.mark.parametrize(("ours", "theirs"), [(":443", ""), ("", ":443"), (":443", ":443")])
 def test_an_audience_counts_with_and_without_its_default_port(provider: OpenIdProvider, ours: str, theirs: str) -> None:
     rules = rules_of(provider, url=f"https://south.example{ours}")
-    keys = read_keys(msgspec.json.encode(provider.key_set()))
+    keys = parse_jwks(msgspec.json.encode(provider.key_set()))
 
     assert check_token(provider.token("ito", f"https://south.example{theirs}/fhir"), keys, rules, time.time()).subject
     for port in (":80", ":4430", ":8443"):
@@ -105,7 +105,7 @@ def test_an_audience_counts_with_and_without_its_default_port(provider: OpenIdPr
 
 
 def test_a_hospital_can_insist_on_the_type_of_rfc_9068(provider: OpenIdProvider) -> None:
-    keys = read_keys(msgspec.json.encode(provider.key_set()))
+    keys = parse_jwks(msgspec.json.encode(provider.key_set()))
     rules = rules_of(provider, token_types=("at+jwt",))
     typed, usual = (provider.token("ito", FHIR, header={"typ": each}) for each in ("Application/AT+JWT", "JWT"))
 
@@ -251,7 +251,7 @@ def test_a_key_set_is_read_without_the_keys_that_cannot_verify() -> None:
     good, weak = new_key("good").as_dict(private=False), {"kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "weak"}
     others = [{"kty": "oct", "k": "c2VjcmV0"}, good | {"use": "enc"}, {"kty": "EC", "crv": "P-256"}, {"kty": "new"}, 7]
 
-    keys = read_keys(msgspec.json.encode({"keys": [*others, weak, good]}))
+    keys = parse_jwks(msgspec.json.encode({"keys": [*others, weak, good]}))
 
     assert [key.kid for key in keys] == ["good"]
 
@@ -259,7 +259,7 @@ def test_a_key_set_is_read_without_the_keys_that_cannot_verify() -> None:
 @pytest.mark.parametrize("data", [b"", b"[]", b"{}", b'{"keys": {}}', b'{"keys": []}', b"<html>", b"\xff"])
 def test_what_is_no_key_set_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError, match="JWK set"):
-        read_keys(data)
+        parse_jwks(data)
 
 
 @pytest.mark.parametrize(
@@ -281,4 +281,4 @@ def test_what_is_no_key_set_is_refused(data: bytes) -> None:
     ],
 )
 def test_a_scope_grants_what_smart_says(scope: str, *, is_granted: bool) -> None:
-    assert grants(scope, "user", "Observation", "r") is is_granted
+    assert scope_grants(scope, "user", "Observation", "r") is is_granted

@@ -11,8 +11,8 @@ from joserfc.jwk import OctKey
 
 from node.config import GatewaySettings
 from node.home import Home
-from node.hospital.sso.presets import people_rules
-from node.hospital.sso.provider import KnownProvider, Proof, provider_of
+from node.hospital.sso.presets import user_token_rules
+from node.hospital.sso.provider import CachedProvider, LoginCredential, fetch_provider_metadata
 from node.hospital.sso.tokens import TokenError
 from testnet.openid_provider import PAGES_CLIENT, ROLES, OpenIdProvider
 
@@ -26,18 +26,22 @@ def provider() -> Iterator[OpenIdProvider]:
         yield running
 
 
-def node_with(secret: str, provider: OpenIdProvider, folder: Path, **more: Any) -> KnownProvider:
+def node_with(secret: str, provider: OpenIdProvider, folder: Path, **more: Any) -> CachedProvider:
     (folder / "secret").write_text(f"{secret}\r\n")
     file = "secret" if secret else ""
     settings = GatewaySettings(
         issuer=provider.issuer, client_id=PAGES_CLIENT, roles=ROLES, id_token_secret=file, **more
     )
-    return KnownProvider(partial(provider_of, Home(folder), settings), people_rules(settings), time.time)
+    return CachedProvider(
+        partial(fetch_provider_metadata, Home(folder), settings), user_token_rules(settings), time.time
+    )
 
 
-def proof_of(provider: OpenIdProvider, secret: str = SECRET, **claims: Any) -> Proof:
+def proof_of(provider: OpenIdProvider, secret: str = SECRET, **claims: Any) -> LoginCredential:
     key, header = OctKey.import_key(secret), {"alg": "HS512", "typ": "JWT", "kid": "any"}
-    return Proof(provider.token("ito", PAGES_CLIENT, key=key, header=header, client_id=None, **claims), True, "opaque")
+    return LoginCredential(
+        provider.token("ito", PAGES_CLIENT, key=key, header=header, client_id=None, **claims), True, "opaque"
+    )
 
 
 async def test_only_userinfo_states_person_name_role_and_purpose(provider: OpenIdProvider, tmp_path: Path) -> None:

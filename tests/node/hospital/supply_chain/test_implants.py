@@ -12,12 +12,12 @@ from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain import implants
 from node.hospital.supply_chain.implants import IMPLANTS_SERVICE, NOTES_SERVICE, OPENINGS
 from node.hospital.supply_chain.stock import Pack, TradeError
+from tests.support.api_server import until
 from tests.support.json_views import as_json, audit
+from tests.support.product_ledger import GTIN, LOT
 from tests.support.provisions import provision
-from tests.support.served import until
 from tests.support.small_ledger import Actor
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import Traders, packs
+from tests.support.trading_members import Traders, packs
 
 SERIALS = [f"{number:04}" for number in range(40)]
 PIA, QUINN = Actor("pia"), Actor("quinn")
@@ -98,7 +98,7 @@ def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
     async def implant() -> None:
         await hospitals.supplied()
         await hospitals.settled(hospitals.houses["south"].implants.implant(device(0), PIA.key))
-        await hospitals.houses["east"].implants.follow(PIA.key, "south")
+        await hospitals.houses["east"].implants.import_from_hospital(PIA.key, "south")
         await until(lambda: hospitals.houses[member].book.answered_ms is not None)
 
     hospitals.run(implant)
@@ -182,8 +182,8 @@ def test_a_device_whose_serial_number_is_unknown_is_possibly_among_the_recalled_
     async def story() -> None:
         await hospitals.supplied()
         for _ in range(2):
-            west.implants.note_by_lot(GTIN, LOT, None, PIA.key)
-        assert await south.implants.follow(PIA.key, "west")
+            west.implants.record_by_lot(GTIN, LOT, None, PIA.key)
+        assert await south.implants.import_from_hospital(PIA.key, "west")
         assert hospitals.recalled() == {}
         await north.counter.recall(GTIN, LOT, [device(13)], 1)
 
@@ -205,12 +205,12 @@ def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospi
 
     async def story() -> None:
         await hospitals.supplied()
-        west.implants.note_by_lot(GTIN, LOT, None, PIA.key)
+        west.implants.record_by_lot(GTIN, LOT, None, PIA.key)
         for _ in range(2):
-            await south.implants.follow(PIA.key, "west")
+            await south.implants.import_from_hospital(PIA.key, "west")
         assert len(as_json(south.implants.listed())) == 1
         assert [west.implants.remove_by_lot(GTIN, LOT, PIA.key) for _ in range(2)] == [True, False]
-        await south.implants.follow(PIA.key, "west")
+        await south.implants.import_from_hospital(PIA.key, "west")
 
     hospitals.run(story)
 
@@ -227,7 +227,7 @@ def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release
     async def story() -> None:
         await hospitals.supplied()
         with monkeypatch.context() as earlier:
-            earlier.setattr(west.book, "note_scanned", lambda _: None)
+            earlier.setattr(west.book, "mark_scanned", lambda _: None)
             await hospitals.settled(west.implants.implant(device(10), PIA.key))
         await hospitals.settled(west.implants.implant(device(11), QUINN.key))
         await north.counter.recall(GTIN, LOT, [device(13)], 1)
@@ -249,7 +249,7 @@ def test_a_followed_serial_number_is_certain_only_if_its_hospital_says_so(hospit
     async def story() -> None:
         await hospitals.supplied()
         await hospitals.settled(west.implants.implant(device(10), PIA.key))
-        assert await south.implants.follow(PIA.key, "west") is not is_older
+        assert await south.implants.import_from_hospital(PIA.key, "west") is not is_older
         await north.counter.recall(GTIN, LOT, [device(13)], 1)
 
     hospitals.run(story)
@@ -265,10 +265,10 @@ def test_a_patient_who_moves_lets_the_next_hospital_follow_and_the_last_one_forg
         await hospitals.supplied()
         await hospitals.settled(south.implants.implant(device(0), PIA.key))
         with pytest.raises(TradeError) as refused:
-            await west.implants.follow(PIA.key, "south")
+            await west.implants.import_from_hospital(PIA.key, "south")
         assert refusal(refused) == "product.no_consent"
         hospitals.let(PIA, "west")
-        assert await west.implants.follow(PIA.key, "south")
+        assert await west.implants.import_from_hospital(PIA.key, "south")
         hospitals.chain.revoke(PIA, first)
         await north.counter.recall(GTIN, LOT, [], 2)
 
@@ -306,7 +306,7 @@ def test_a_request_for_implants_is_a_look_in_the_trail_and_version_3_requires_it
         with monkeypatch.context() as patch:
             patch.setattr(implants, "IMPLANTS_TIMEOUT_S", 0)
             assert bool(await south.implants.on_request("west", PIA.key)) == tells_without_a_line
-        assert [await west.implants.follow(PIA.key, "south") for _ in range(2)] == [True, True]
+        assert [await west.implants.import_from_hospital(PIA.key, "south") for _ in range(2)] == [True, True]
         assert len(as_json(west.implants.listed())) == 1
 
     hospitals.run(story)
@@ -328,7 +328,7 @@ def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_belie
         for answer in (openings, b"", encode("none")):
             south.services = {**south.services, IMPLANTS_SERVICE.name: saying(answer)}
             with pytest.raises(TradeError) as refused:
-                await west.implants.follow(QUINN.key, "south")
+                await west.implants.import_from_hospital(QUINN.key, "south")
             assert refusal(refused) == "product.not_told"
 
     hospitals.run(story)

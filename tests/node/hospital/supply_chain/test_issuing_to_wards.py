@@ -6,8 +6,8 @@ import pytest
 from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain.stock import TradeError
 from tests.support.json_views import as_json
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import Traders, packs
+from tests.support.product_ledger import GTIN, LOT
+from tests.support.trading_members import Traders, packs
 
 SERIALS = [f"{number:04}" for number in range(50)]
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.supply_chain.lost_goods import LostGoods
+from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.supply_chain.stock import StockStore
-from node.hospital.vault.inventory import Loss
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import Traders, packs
+from node.hospital.vault.inventory import DataLoss
+from tests.support.product_ledger import GTIN, LOT
+from tests.support.trading_members import Traders, packs
 
 
 @pytest.fixture
@@ -26,9 +26,9 @@ def lose_book(traders: Traders) -> None:
     traders.come_back("north")
 
 
-def losses(traders: Traders, member: str = "north", accepted: Container[str] = ()) -> list[Loss]:
+def losses(traders: Traders, member: str = "north", accepted: Container[str] = ()) -> list[DataLoss]:
     north = traders.houses["north"]
-    return LostGoods(member, north.book, north.serials).recover(traders.chain.kept.state, accepted)
+    return LostStockRecovery(member, north.book, north.serials).recover(traders.chain.kept.state, accepted)
 
 
 def test_packs_that_were_commissioned_after_the_backup_can_be_shipped_again(traders: Traders) -> None:

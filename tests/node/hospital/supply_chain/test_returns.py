@@ -4,14 +4,14 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
-from node.hospital.supply_chain.operations import Agreement
+from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import TradeError
+from tests.support.api_server import operating, services_of, until
 from tests.support.json_views import as_json
-from tests.support.served import operating, services_of, until
+from tests.support.product_ledger import GTIN, LOT
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import SSCC, Traders, packs
+from tests.support.trading_members import SSCC, Traders, packs
 
 PACKS = packs(SERIALS := [f"{number:04}" for number in range(6)])
 
@@ -54,7 +54,7 @@ def test_a_maker_does_not_approve_a_return_to_the_key_of_another(traders):
     async def story():
         north, south, west = await supplied(traders)
         await north.counter.recall(GTIN, LOT, [], 1)
-        agreed = Agreement((), "", traders.chain.time_s + DAY_S)
+        agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
         selling = south.desk.send(south.stock.select([], [SSCC]), "north", agreed, west.book.new_key(), back=True)
         assert await refusal(selling) == "receiver.unreachable"
 
@@ -66,7 +66,7 @@ def test_the_receiver_reports_one_pack_as_missing_and_the_sender_the_rest(trader
         north, south, west = await supplied(traders)
         shipment = await traders.ship("south", "west", PACKS[3:5], [SSCC])
         assert await refusal(north.answers.report_loss(shipment)) == "product.not_holder"
-        await west.counter.put_aside(PACKS[:1], "missing")
+        await west.counter.quarantine(PACKS[:1], "missing")
         await south.answers.report_loss(shipment)
         assert sorted(serial for case in as_json(north.cases.waiting()) for serial in case["serials"]) == SERIALS[:5]
         assert await refusal(west.answers.report_loss(shipment)) == "product.quarantined"

@@ -7,21 +7,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from caretrace.merkle import list_tree
-from node.hospital.supply_chain.serials import Double, Serials, Unit, root_of
+from node.hospital.supply_chain.serials import DuplicateSerial, SerialListStore, Unit, serials_merkle_root
 
 GTIN = "00614141123452"
 
 
 @pytest.fixture(scope="module")
-def kept(tmp_path_factory: pytest.TempPathFactory) -> Serials:
-    return Serials(tmp_path_factory.mktemp("trade") / "serials.db")
+def kept(tmp_path_factory: pytest.TempPathFactory) -> SerialListStore:
+    return SerialListStore(tmp_path_factory.mktemp("trade") / "serials.db")
 
 
 @given(st.integers(1, 400).flatmap(lambda size: st.tuples(st.just(size), st.integers(0, size - 1))))
-def test_every_unit_is_found_and_its_path_leads_to_the_root(kept: Serials, place: tuple[int, int]) -> None:
+def test_every_unit_is_found_and_its_path_leads_to_the_root(kept: SerialListStore, place: tuple[int, int]) -> None:
     size, number = place
     serials = [f"{size}-{each}" for each in range(size)]
-    unit = Unit(root_of(serials), number)
+    unit = Unit(serials_merkle_root(serials), number)
 
     kept.keep(unit.series, GTIN, serials)
 
@@ -31,21 +31,21 @@ def test_every_unit_is_found_and_its_path_leads_to_the_root(kept: Serials, place
 
 
 def test_a_serial_number_that_two_units_have_is_told_once(tmp_path: Path) -> None:
-    kept = Serials(tmp_path / "serials.db")
+    kept = SerialListStore(tmp_path / "serials.db")
 
-    assert kept.keep(b"1", GTIN, ["a", "b", "a"]) == [Double("a", Unit(b"1", 0), Unit(b"1", 2))]
-    assert kept.keep(b"2", GTIN, ["c", "b"]) == [Double("b", Unit(b"1", 1), Unit(b"2", 1))]
+    assert kept.keep(b"1", GTIN, ["a", "b", "a"]) == [DuplicateSerial("a", Unit(b"1", 0), Unit(b"1", 2))]
+    assert kept.keep(b"2", GTIN, ["c", "b"]) == [DuplicateSerial("b", Unit(b"1", 1), Unit(b"2", 1))]
     assert kept.keep(b"3", "00614141123469", ["c", "b"]) == []
 
 
 def test_what_is_known_outlives_the_node_and_is_nobody_elses(tmp_path: Path) -> None:
     path = tmp_path / "trade" / "serials.db"
-    before = Serials(path)
+    before = SerialListStore(path)
     before.keep(b"1", GTIN, ["a", "b"])
-    before.note_known(GTIN, 7)
+    before.mark_complete(GTIN, 7)
     before.close()
 
-    after = Serials(path)
+    after = SerialListStore(path)
 
     assert after.serials_of(b"1") == ("a", "b")
     assert (after.known_until(GTIN), after.known_until("another")) == (7, 0)
@@ -53,7 +53,7 @@ def test_what_is_known_outlives_the_node_and_is_nobody_elses(tmp_path: Path) -> 
 
 
 def test_a_list_is_kept_by_as_many_steps_however_many_units_there_are(tmp_path: Path) -> None:
-    kept, steps = Serials(tmp_path / "serials.db"), Counter[bytes]()
+    kept, steps = SerialListStore(tmp_path / "serials.db"), Counter[bytes]()
 
     def keep(series: bytes, count: int) -> None:
         kept._file.set_progress_handler(lambda: steps.update([series]), 100)

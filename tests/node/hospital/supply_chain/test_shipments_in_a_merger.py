@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.supply_chain.epcis.comparison import Origin
-from node.hospital.supply_chain.operations import Agreement
-from tests.support.council import merge
+from node.hospital.supply_chain.epcis.comparison import EventAttribution
+from node.hospital.supply_chain.operations import ShippingAgreement
+from tests.support.api_server import until
+from tests.support.governance_ledger import merge
 from tests.support.json_views import as_json
-from tests.support.served import until
 from tests.support.story import DAY_S
-from tests.support.traders import Traders, packs
+from tests.support.trading_members import Traders, packs
 
 
 @pytest.fixture
@@ -28,7 +28,9 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
     async def ship() -> bytes:
         await traders.commission(["A1"])
         chain.is_holding = not was_announced
-        shipped = await north.desk.ship(packs(["A1"]), [], "south", Agreement(("PO-1",), "", chain.time_s + DAY_S))
+        shipped = await north.desk.ship(
+            packs(["A1"]), [], "south", ShippingAgreement(("PO-1",), "", chain.time_s + DAY_S)
+        )
         await until(lambda: bool(south.trade.book.terms_of(shipped.holding)) == was_announced)
         return shipped.holding
 
@@ -43,7 +45,7 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
     west = traders.houses["west"] = traders.nodes["west"].with_key_of(south).trade
     west.book.adopt(south.folder / "trade" / "book.db")
 
-    assert Origin(north, chain.kept).is_shipped("west", packs(["A1"]), [])  # So its shipping event is known.
+    assert EventAttribution(north, chain.kept).is_shipped("west", packs(["A1"]), [])  # So its shipping event is known.
 
     async def receive() -> None:
         await until(lambda: west.book.terms_of(shipment) is not None)

@@ -7,16 +7,16 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import SERIES, verify_product_proof
-from node.hospital.supply_chain.operations import Agreement
+from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.serials import LIST_SERVICE
 from node.hospital.supply_chain.stock import Pack, TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
+from tests.support.api_server import until
 from tests.support.json_views import as_json
-from tests.support.served import until
+from tests.support.product_ledger import GTIN, LOT
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import OTHER_SSCC, SSCC, Traders, packs
+from tests.support.trading_members import OTHER_SSCC, SSCC, Traders, packs
 
 SERIALS = [f"{number:04}" for number in range(40)]
 
@@ -83,7 +83,7 @@ def test_a_label_is_used_again_after_its_container_was_opened(traders: Traders) 
 
 def test_a_long_list_is_refused_with_the_pack_that_is_not_here(traders: Traders) -> None:
     north, south = traders.houses["north"], traders.houses["south"]
-    agreed = Agreement((), "", traders.chain.time_s + DAY_S)
+    agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
 
     async def story() -> None:
         await traders.commission(SERIALS)
@@ -109,7 +109,7 @@ def test_what_was_sent_back_has_not_changed_hands(traders: Traders) -> None:
 
     async def story() -> list[tuple[str, bool]]:
         await traders.commission(SERIALS)
-        agreed = Agreement((), "", traders.chain.time_s + 3 * DAY_S)
+        agreed = ShippingAgreement((), "", traders.chain.time_s + 3 * DAY_S)
         shipped = await traders.settled(north.desk.ship([unit], [], "south", agreed))
         assert shipped.holding is not None
         await until(lambda: south.book.terms_of(shipped.holding) is not None)
@@ -131,7 +131,7 @@ def test_a_maker_sees_which_packs_wait_for_its_judgement(traders: Traders) -> No
 
     async def story() -> None:
         await traders.commission(SERIALS)
-        (aside,) = await north.counter.put_aside([Pack(GTIN, SERIALS[3]), Pack(GTIN, SERIALS[7])], "suspect")
+        (aside,) = await north.counter.quarantine([Pack(GTIN, SERIALS[3]), Pack(GTIN, SERIALS[7])], "suspect")
         assert traders.outcome(aside).code == "ok"
 
     traders.run(story)
@@ -149,7 +149,7 @@ def test_many_packs_that_do_not_lie_together_are_stopped_at_once(traders: Trader
         await traders.commission(serials)
         for done in (
             await north.counter.recall(GTIN, LOT, scattered, 2),
-            await north.counter.put_aside(scattered, "suspect"),
+            await north.counter.quarantine(scattered, "suspect"),
             await north.counter.decommission(scattered, "destroyed"),
         ):
             assert [traders.outcome(each).code for each in done] == ["ok"] * 2
@@ -169,7 +169,7 @@ def test_packs_are_put_aside_with_others_that_already_are(traders: Traders) -> N
         return [
             traders.outcome(done).code
             for some in (packs[:1], packs, packs)
-            for done in await north.counter.put_aside(some, "suspect")
+            for done in await north.counter.quarantine(some, "suspect")
         ]
 
     assert traders.run(story) == ["ok", "ok", "product.quarantined"]
@@ -183,7 +183,7 @@ def test_a_maker_puts_a_pack_aside_that_lies_in_a_case_on_its_pallet(traders: Tr
         await traders.commission(SERIALS)
         await traders.settled(north.desk.pack(packs(SERIALS[:2]), [], SSCC))
         await traders.settled(north.desk.pack([], [SSCC], OTHER_SSCC))
-        (done,) = await north.counter.put_aside(packs(SERIALS[:1]), "suspect")
+        (done,) = await north.counter.quarantine(packs(SERIALS[:1]), "suspect")
         return traders.outcome(done).code
 
     assert traders.run(story) == "ok"
@@ -194,7 +194,7 @@ def test_nothing_cannot_be_packed_or_shipped(traders: Traders) -> None:
 
     async def story() -> list[str]:
         codes = []
-        for act in (desk.pack([], [], SSCC), desk.ship([], [], "south", Agreement((), "", traders.expiry_s))):
+        for act in (desk.pack([], [], SSCC), desk.ship([], [], "south", ShippingAgreement((), "", traders.expiry_s))):
             with pytest.raises(TradeError) as refused:
                 await act
             codes.append(refused.value.code)
@@ -258,7 +258,7 @@ def test_a_recall_finds_who_has_the_lot_and_tells_only_recaller_and_regulator(tr
 
 def test_a_receiver_sees_that_recalled_packs_are_on_their_way(traders: Traders) -> None:
     north, west = traders.houses["north"], traders.houses["west"]
-    agreed = Agreement((), "", traders.chain.time_s + DAY_S)
+    agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
 
     async def story() -> None:
         await traders.commission(SERIALS)
@@ -281,7 +281,7 @@ def test_a_recall_of_single_packs_names_only_the_patients_who_got_them(traders: 
         await traders.commission(SERIALS)
         for pack, patient in zip(packs(SERIALS[:2]), patients, strict=False):
             await traders.settled(north.counter.dispense(pack, patient.key))
-        north.counter.give_part(Pack(GTIN, SERIALS[2]), patients[2].key)
+        north.counter.dispense_partially(Pack(GTIN, SERIALS[2]), patients[2].key)
         assert len(named()) == 3
         await north.counter.recall(GTIN, LOT, packs(SERIALS[1:2]), 1)
 
@@ -296,7 +296,7 @@ def test_recalled_packs_on_their_way_are_counted_at_their_sender(traders: Trader
     async def story() -> None:
         await traders.commission(SERIALS)
         await traders.deliver("north", "south", [Pack(GTIN, serial) for serial in SERIALS[:6]], [])
-        agreed = Agreement((), "", traders.chain.time_s + DAY_S)
+        agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
         await traders.settled(south.desk.ship([Pack(GTIN, serial) for serial in SERIALS[:4]], [], "west", agreed))
         await north.counter.recall(GTIN, LOT, [], 1)
         await until(lambda: len(as_json(north.inventory.of_lot(lot_id(GTIN, LOT)))["holders"]) == 2)

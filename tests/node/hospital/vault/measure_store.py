@@ -22,12 +22,12 @@ from tempfile import TemporaryDirectory
 
 from pyrage import x25519
 
-from node.hospital.backup.sets import Backups
+from node.hospital.backup.sets import BackupFolder
 from node.hospital.backup.store_copy import copy_store, restore_store
-from node.hospital.vault.rows import RowKeys
-from node.hospital.vault.store import Store, synced_later
-from node.hospital.vault.store_files import StorePlace
-from tests.support.stored import store_in
+from node.hospital.vault.rows import RowKeyFile
+from node.hospital.vault.store import CustodyStore, deferred_sync
+from node.hospital.vault.store_files import StorePaths
+from tests.support.store_damage import store_in
 
 BATCH, MEASURED, ERASED, TURNS = 50, 2000, 100, 400
 _BYTES = random.Random(0).randbytes(2000)
@@ -41,13 +41,13 @@ def facts(number: int) -> dict[str, bytes]:
     return {f"known-0{number:063x}": _BYTES[:620], f"known-1{number:063x}": _BYTES[:80]}
 
 
-def file_batch(store: Store, numbers: range) -> None:
+def file_batch(store: CustodyStore, numbers: range) -> None:
     owed = f"owed-{numbers[0]:064x}"
-    with store.together():
+    with store.transaction():
         for number in numbers:
             store.change(stored(number) | facts(number))
         store.change({owed: _BYTES * 7})
-    with synced_later():
+    with deferred_sync():
         store.change({owed: None})
 
 
@@ -57,18 +57,18 @@ def milliseconds(work: Callable[[], object], count: int) -> float:
     return (time.process_time() - begun) * 1000 / count
 
 
-def count_syncs(store: Store, work: Callable[[], object]) -> int:
+def count_syncs(store: CustodyStore, work: Callable[[], object]) -> int:
     """Count synced commits and syncs of the key file. SQLite adds three for each 64 MiB that it writes."""
-    syncs, sync = [], RowKeys.sync
-    RowKeys.sync = lambda keys: syncs.append(sync(keys))
+    syncs, sync = [], RowKeyFile.sync
+    RowKeyFile.sync = lambda keys: syncs.append(sync(keys))
     store._files.writer.set_trace_callback(lambda sql: syncs.append(sql) if sql.endswith("= FULL") else None)
     work()
-    RowKeys.sync = sync
+    RowKeyFile.sync = sync
     store._files.writer.set_trace_callback(None)
     return len(syncs)
 
 
-def measure(store: Store, home: Path, size: int) -> None:
+def measure(store: CustodyStore, home: Path, size: int) -> None:
     batches = [range(first, first + BATCH) for first in range(size - MEASURED, size, BATCH)]
     half, chosen = len(batches) // 2, random.Random(size).sample(range(size), ERASED)
     filing = milliseconds(lambda: [file_batch(store, each) for each in batches[:half]], MEASURED // 2)
@@ -90,13 +90,13 @@ def count_disk_reads() -> int:
     return int(Path("/proc/self/io").read_text().split("syscr:")[1].split()[0])
 
 
-def read_some(store: Store, numbers: list[int]) -> None:
+def read_some(store: CustodyStore, numbers: list[int]) -> None:
     for number in numbers:
         for name in stored(number):
             store.get(name)
 
 
-def measure_reading(stores: dict[int, Store]) -> None:
+def measure_reading(stores: dict[int, CustodyStore]) -> None:
     chooser, times, calls = random.Random(0), defaultdict(list), defaultdict(list)
     for _ in range(TURNS):
         for size, store in stores.items():
@@ -107,10 +107,10 @@ def measure_reading(stores: dict[int, Store]) -> None:
         print(f"{size:,} records: reading {mean(times[size]):.3f} ms, {mean(calls[size]):.1f} system calls")  # noqa: T201
 
 
-def measure_backup(place: StorePlace, folder: Path, size: int) -> None:
-    backups, identity, copies = Backups(folder / "backups"), x25519.Identity.generate(), []
+def measure_backup(place: StorePaths, folder: Path, size: int) -> None:
+    backups, identity, copies = BackupFolder(folder / "backups"), x25519.Identity.generate(), []
     copying = milliseconds(lambda: copies.append(copy_store(place, backups, [identity.to_public()]).copy), size)
-    target = StorePlace.unpacked_in(folder / "restored")
+    target = StorePaths.unpacked_in(folder / "restored")
     restoring = milliseconds(lambda: restore_store(backups, copies[0], [identity], target), size)
     print(f"first backup {copying:.2f} ms for each record, restoration {restoring:.2f} ms")  # noqa: T201
 

@@ -6,13 +6,13 @@ from threading import Event, Thread, current_thread
 
 import pytest
 
-from node.hospital.vault.bucket import OBJECT_BYTES, Bucket, BucketPlace, BucketVersions, Credentials
+from node.hospital.vault.bucket import OBJECT_BYTES, BucketAddress, BucketVersions, S3Bucket, S3Credentials
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, VaultError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
 from tests.support.object_store import ACCESS_KEY_ID, SECRET_ACCESS_KEY, ObjectStore, free_port, object_store
 from tests.support.patience import pause
 
-CREDENTIALS = Credentials(ACCESS_KEY_ID, SECRET_ACCESS_KEY)
+CREDENTIALS = S3Credentials(ACCESS_KEY_ID, SECRET_ACCESS_KEY)
 
 
 @pytest.fixture(scope="module")
@@ -22,14 +22,14 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
 
 
 @pytest.fixture
-def bucket(server: ObjectStore, tmp_path: Path) -> Bucket:
+def bucket(server: ObjectStore, tmp_path: Path) -> S3Bucket:
     return bucket_at(server.endpoint, tmp_path)
 
 
-def bucket_at(endpoint: str, folder: Path, name: str = "records") -> Bucket:
+def bucket_at(endpoint: str, folder: Path, name: str = "records") -> S3Bucket:
     """A bucket under a prefix of the test's own."""
-    place = BucketPlace(name, folder.name, endpoint, "us-east-1")
-    return Bucket(place, lambda: CREDENTIALS, folder / "uploads")
+    place = BucketAddress(name, folder.name, endpoint, "us-east-1")
+    return S3Bucket(place, lambda: CREDENTIALS, folder / "uploads")
 
 
 def stored(vault: Vault, content: bytes) -> bytes:
@@ -48,7 +48,7 @@ def refusal(call: Callable[[], object]) -> VaultError:
 
 
 @pytest.mark.parametrize("size", [1, 1 << 20, OBJECT_BYTES, 2 * OBJECT_BYTES + 5])
-def test_a_blob_of_any_length_comes_back_as_it_was(bucket: Bucket, size: int) -> None:
+def test_a_blob_of_any_length_comes_back_as_it_was(bucket: S3Bucket, size: int) -> None:
     vault, content = Vault(bucket), (bytes(range(251)) * (size // 251 + 1))[:size]
 
     blob = stored(vault, content)
@@ -58,7 +58,7 @@ def test_a_blob_of_any_length_comes_back_as_it_was(bucket: Bucket, size: int) ->
     assert b"".join(pieces) == content
 
 
-def test_a_removed_blob_leaves_no_object(bucket: Bucket, server: ObjectStore, tmp_path: Path) -> None:
+def test_a_removed_blob_leaves_no_object(bucket: S3Bucket, server: ObjectStore, tmp_path: Path) -> None:
     vault = Vault(bucket)
     blob, other = stored(vault, bytes(OBJECT_BYTES + 1)), stored(vault, b"stays")
 
@@ -71,7 +71,7 @@ def test_a_removed_blob_leaves_no_object(bucket: Bucket, server: ObjectStore, tm
 
 
 def test_what_a_broken_upload_left_is_removed_at_the_next_look(
-    bucket: Bucket, server: ObjectStore, tmp_path: Path
+    bucket: S3Bucket, server: ObjectStore, tmp_path: Path
 ) -> None:
     vault = Vault(bucket)
     _, file = vault.begin()
@@ -91,7 +91,7 @@ def test_what_a_broken_upload_left_is_removed_at_the_next_look(
 
 
 def test_what_could_not_be_removed_while_the_store_was_gone_goes_when_it_is_back(
-    bucket: Bucket, server: ObjectStore, tmp_path: Path
+    bucket: S3Bucket, server: ObjectStore, tmp_path: Path
 ) -> None:
     blob, kept = stored(Vault(bucket), b"to be erased"), stored(Vault(bucket), b"stays")
 
@@ -103,7 +103,7 @@ def test_what_could_not_be_removed_while_the_store_was_gone_goes_when_it_is_back
 
 
 def test_a_blob_that_is_uploaded_again_stays_although_broken_uploads_are_removed_meanwhile(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
+    bucket: S3Bucket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     vault = Vault(bucket)
     blob, is_back = stored(vault, b"as in the backup"), Event()
@@ -119,7 +119,7 @@ def test_a_blob_that_is_uploaded_again_stays_although_broken_uploads_are_removed
 
     monkeypatch.setattr(BucketVersions, "remove", slowly)
     vault.remove(blob)
-    with vault.begin_again(blob) as file:
+    with vault.begin_with_id(blob) as file:
         file.write(b"as in the backup")
         file.keep()
     is_back.set()
@@ -128,7 +128,7 @@ def test_a_blob_that_is_uploaded_again_stays_although_broken_uploads_are_removed
     assert vault.read(blob, 0) == b"as in the backup"
 
 
-def test_an_object_is_created_and_never_replaced(bucket: Bucket) -> None:
+def test_an_object_is_created_and_never_replaced(bucket: S3Bucket) -> None:
     bucket.put("name", 0, b"first")
 
     bucket.put("name", 0, b"FIRST")
@@ -138,7 +138,7 @@ def test_an_object_is_created_and_never_replaced(bucket: Bucket) -> None:
     assert bucket.read("name", 0, 100) == b"first"
 
 
-def test_an_object_that_was_changed_is_found_damaged(bucket: Bucket, server: ObjectStore, tmp_path: Path) -> None:
+def test_an_object_that_was_changed_is_found_damaged(bucket: S3Bucket, server: ObjectStore, tmp_path: Path) -> None:
     vault = Vault(bucket)
     blob = stored(vault, b"as it was written")
     bucket.remove(blob.hex())

@@ -7,10 +7,10 @@ import pytest
 from nacl.public import PrivateKey
 
 from caretrace.keys import encryption
-from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError
-from node.hospital.vault.store import Store
-from tests.support.stored import damage_row, store_in
+from node.hospital.vault.store import CustodyStore
+from tests.support.store_damage import damage_row, store_in
 
 SECRET = b"e" * 32
 PUBLIC = bytes(PrivateKey(SECRET).public_key)
@@ -19,23 +19,23 @@ DATA_KEY = DataKey(b"k" * 32, b"b" * 16, 1_700_000_000)
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path: Path) -> Iterator[CustodyStore]:
     with closing(store_in(tmp_path)) as opened:
         yield opened
 
 
 @pytest.fixture(params=[4, 5], ids=["with a key agreement", "symmetric"])
-def keys(store: Store, request: pytest.FixtureRequest) -> DataKeys:
-    return DataKeys(store, PUBLIC, (SECRET,), lambda: request.param)
+def keys(store: CustodyStore, request: pytest.FixtureRequest) -> DataKeyStore:
+    return DataKeyStore(store, PUBLIC, (SECRET,), lambda: request.param)
 
 
-def keep_pending(keys: DataKeys, record: bytes) -> None:
+def keep_pending(keys: DataKeyStore, record: bytes) -> None:
     """Store a key as release 0.5.0 did until its record was registered."""
     keys.keep(record, DATA_KEY)
     keys.store.change({f"{record.hex()}.pending": keys.store.get(record.hex()), record.hex(): None})
 
 
-def test_a_pending_key_of_an_earlier_release_opens_before_and_after_it_is_confirmed(keys: DataKeys) -> None:
+def test_a_pending_key_of_an_earlier_release_opens_before_and_after_it_is_confirmed(keys: DataKeyStore) -> None:
     keep_pending(keys, RECORD)
 
     assert (keys.pending(), keys.get(RECORD)) == ([RECORD], DATA_KEY)
@@ -44,9 +44,9 @@ def test_a_pending_key_of_an_earlier_release_opens_before_and_after_it_is_confir
 
 
 @pytest.mark.parametrize("confirmed", [True, False])
-def test_a_destroyed_key_is_gone(keys: DataKeys, confirmed: bool) -> None:
+def test_a_destroyed_key_is_gone(keys: DataKeyStore, confirmed: bool) -> None:
     keep_pending(keys, RECORD)
-    keys.note_copy(RECORD)
+    keys.mark_as_copy(RECORD)
     if confirmed:
         keys.confirm(RECORD)
 
@@ -58,17 +58,17 @@ def test_a_destroyed_key_is_gone(keys: DataKeys, confirmed: bool) -> None:
 
 
 def test_the_row_shows_no_byte_of_the_key_and_opens_for_its_member_only(
-    keys: DataKeys, store: Store, tmp_path: Path
+    keys: DataKeyStore, store: CustodyStore, tmp_path: Path
 ) -> None:
     keys.keep(RECORD, DATA_KEY)
 
     assert DATA_KEY.key not in store.get(RECORD.hex())
     assert {path.stat().st_mode & 0o777 for path in tmp_path.rglob("*")} == {0o600, 0o700}
     with pytest.raises(DataKeyDamagedError):
-        DataKeys(store, PUBLIC, (b"x" * 32,)).get(RECORD)
+        DataKeyStore(store, PUBLIC, (b"x" * 32,)).get(RECORD)
 
 
-def test_a_key_moved_to_another_record_does_not_open(keys: DataKeys, store: Store) -> None:
+def test_a_key_moved_to_another_record_does_not_open(keys: DataKeyStore, store: CustodyStore) -> None:
     keys.keep(RECORD, DATA_KEY)
 
     store.change({OTHER_RECORD.hex(): store.get(RECORD.hex())})
@@ -78,7 +78,9 @@ def test_a_key_moved_to_another_record_does_not_open(keys: DataKeys, store: Stor
 
 
 @pytest.mark.parametrize("position", [0, 31, 32, 60, -1, None])
-def test_a_changed_byte_of_a_key_or_a_damaged_row_is_found(keys: DataKeys, store: Store, position: int | None) -> None:
+def test_a_changed_byte_of_a_key_or_a_damaged_row_is_found(
+    keys: DataKeyStore, store: CustodyStore, position: int | None
+) -> None:
     keys.keep(RECORD, DATA_KEY)
     if position is None:
         damage_row(store.place, RECORD.hex())
@@ -91,7 +93,7 @@ def test_a_changed_byte_of_a_key_or_a_damaged_row_is_found(keys: DataKeys, store
         keys.get(RECORD)
 
 
-def test_a_patient_has_one_label_key_at_a_member_which_stays(keys: DataKeys) -> None:
+def test_a_patient_has_one_label_key_at_a_member_which_stays(keys: DataKeyStore) -> None:
     first = keys.label_key(PATIENT, b"1" * 32)
 
     assert first == b"1" * 32
@@ -100,7 +102,7 @@ def test_a_patient_has_one_label_key_at_a_member_which_stays(keys: DataKeys) -> 
     assert keys.pending() == []
 
 
-def test_a_patients_first_label_key_is_one_however_many_records_come_in_at_once(keys: DataKeys) -> None:
+def test_a_patients_first_label_key_is_one_however_many_records_come_in_at_once(keys: DataKeyStore) -> None:
     fresh = [bytes([number]) * 32 for number in range(8)]
 
     with ThreadPoolExecutor(8) as threads:
@@ -109,7 +111,7 @@ def test_a_patients_first_label_key_is_one_however_many_records_come_in_at_once(
     assert given == {keys.label_key(PATIENT, bytes(32))}
 
 
-def test_a_key_is_found_while_it_is_being_confirmed(keys: DataKeys) -> None:
+def test_a_key_is_found_while_it_is_being_confirmed(keys: DataKeyStore) -> None:
     records = [bytes([number]) * 32 for number in range(60)]
     for record in records:
         keep_pending(keys, record)
@@ -123,25 +125,25 @@ def test_a_key_is_found_while_it_is_being_confirmed(keys: DataKeys) -> None:
 
 
 def test_what_was_sealed_to_an_encryption_key_before_opens_and_new_keys_are_sealed_to_the_new_one(
-    store: Store,
+    store: CustodyStore,
 ) -> None:
     new_secret = b"n" * 32
     new_key = bytes(PrivateKey(new_secret).public_key)
-    DataKeys(store, PUBLIC, (SECRET,)).keep(RECORD, DATA_KEY)
-    keys = DataKeys(store, new_key, (new_secret, SECRET))
+    DataKeyStore(store, PUBLIC, (SECRET,)).keep(RECORD, DATA_KEY)
+    keys = DataKeyStore(store, new_key, (new_secret, SECRET))
 
     kept = keys.get(RECORD)
     keys.keep(OTHER_RECORD, DATA_KEY)
 
     assert kept == DATA_KEY
-    assert DataKeys(store, new_key, (new_secret,)).get(OTHER_RECORD) == DATA_KEY
+    assert DataKeyStore(store, new_key, (new_secret,)).get(OTHER_RECORD) == DATA_KEY
 
 
 def test_from_protocol_version_5_on_a_row_needs_no_key_agreement_and_all_earlier_rows_still_open(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: CustodyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     version, new_secret = [4], b"n" * 32
-    keys = DataKeys(store, PUBLIC, (SECRET,), lambda: version[0])
+    keys = DataKeyStore(store, PUBLIC, (SECRET,), lambda: version[0])
     keys.keep(RECORD, DATA_KEY)
     version[0] = 5
     with monkeypatch.context() as patch:
@@ -150,7 +152,7 @@ def test_from_protocol_version_5_on_a_row_needs_no_key_agreement_and_all_earlier
         assert keys.get(OTHER_RECORD) == DATA_KEY
     old, new = store.get(RECORD.hex()), store.get(OTHER_RECORD.hex())
     new_key = bytes(PrivateKey(new_secret).public_key)
-    rekeyed, stranger = DataKeys(store, new_key, (new_secret, SECRET)), DataKeys(store, new_key, (new_secret,))
+    rekeyed, stranger = DataKeyStore(store, new_key, (new_secret, SECRET)), DataKeyStore(store, new_key, (new_secret,))
 
     assert (rekeyed.get(RECORD), rekeyed.get(OTHER_RECORD), len(new)) == (DATA_KEY, DATA_KEY, len(old))
     assert encryption.open_at_rest((SECRET,), old, RECORD), "as release 0.6.0 opens it"

@@ -10,13 +10,13 @@ import pytest
 
 from node.hospital.vault import migration
 from node.hospital.vault.errors import RowDamagedError, VaultFullError, VaultUnreachableError
-from node.hospital.vault.folder import BlobFolder, Folder
-from node.hospital.vault.migration import Migration, unpack
+from node.hospital.vault.folder import BlobFolder, PrivateFolder
+from node.hospital.vault.migration import FileToRowMigration, unpack_store_to_files
 from node.hospital.vault.mounts import MARKER, MARKER_TEXT
-from node.hospital.vault.rows import shared
+from node.hospital.vault.rows import shared_lock
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
-from tests.support.killing import killed_at_step
-from tests.support.stored import damage_row, files_with, store_in
+from tests.support.crash_points import killed_at_step
+from tests.support.store_damage import damage_row, files_with, store_in
 
 KEYS = {"11" * 32: b"key one", "22" * 32 + ".pending": b"key two", "label-" + "33" * 32: b"label", "names.key": b"n"}
 BLOBS = {b"s" * 16: b"small", b"l" * 16: b"large" * SMALL_BYTES_MAX}
@@ -28,7 +28,7 @@ def old_home(home: Path, keys: dict[str, bytes] = KEYS) -> Path:
     for name, content in (keys | {MARKER: MARKER_TEXT}).items():
         (home / "datakeys" / name).write_bytes(content)
     for blob, content in BLOBS.items():
-        with Vault(Folder(home / "vault")).begin_again(blob) as file:
+        with Vault(PrivateFolder(home / "vault")).begin_with_id(blob) as file:
             file.write(content)
             file.keep()
     return home
@@ -37,11 +37,11 @@ def old_home(home: Path, keys: dict[str, bytes] = KEYS) -> Path:
 @contextmanager
 def opened(home: Path) -> Iterator[Vault]:
     with closing(store_in(home)) as store:
-        yield Vault(BlobFolder(Folder(home / "vault")), store)
+        yield Vault(BlobFolder(PrivateFolder(home / "vault")), store)
 
 
 def migrate(vault: Vault) -> None:
-    moving = Migration(vault.store, vault)
+    moving = FileToRowMigration(vault.store, vault)
     while moving.step():
         pass
 
@@ -76,7 +76,7 @@ def test_unpacking_gives_the_same_files_and_the_marker_of_the_older_release(tmp_
 
     with opened(tmp_path) as vault:
         migrate(vault)
-        unpack(vault.store, vault.files)
+        unpack_store_to_files(vault.store, vault.files)
 
     assert files_of(tmp_path) == before
 
@@ -88,10 +88,10 @@ def test_a_kill_at_any_step_of_a_migration_with_erasures_loses_nothing_and_bring
 
     def work(home: Path, confirm: Callable[[], None]) -> None:
         with opened(home) as vault:
-            Migration(vault.store, vault).step()
+            FileToRowMigration(vault.store, vault).step()
             vault.store.change({"names.key": b"newer"})
             confirm()
-            with vault.store.together():
+            with vault.store.transaction():
                 vault.remove(SMALL)
                 vault.store.erase(ERASED)
             confirm()
@@ -127,7 +127,7 @@ def test_after_a_kill_at_any_step_of_unpacking_the_node_has_everything_and_older
 ) -> None:
     def work(home: Path, confirm: Callable[[], None]) -> None:
         with opened(home) as vault:
-            unpack(vault.store, vault.files)
+            unpack_store_to_files(vault.store, vault.files)
         confirm()
 
     for step in range(1, 1000):
@@ -140,7 +140,7 @@ def test_after_a_kill_at_any_step_of_unpacking_the_node_has_everything_and_older
             assert not (home / "vault" / "store").exists()
         with opened(home) as vault:
             assert contents(vault) == KEYS | BLOBS
-            unpack(vault.store, vault.files)
+            unpack_store_to_files(vault.store, vault.files)
         assert files_of(home).items() >= before.items()
         if is_done:
             break
@@ -164,7 +164,7 @@ def test_the_migration_waits_for_room_and_for_a_backup(tmp_path: Path, monkeypat
     before = files_of(old_home(tmp_path))
 
     with opened(tmp_path) as vault:
-        with shared(tmp_path / "datakeys"), pytest.raises(VaultUnreachableError, match="backup"):
+        with shared_lock(tmp_path / "datakeys"), pytest.raises(VaultUnreachableError, match="backup"):
             migrate(vault)
         with monkeypatch.context() as patch, pytest.raises(VaultFullError, match="MiB free"):  # noqa: PT012
             patch.setattr(migration, "FREE_BYTES_MIN", 1 << 60)
@@ -179,6 +179,6 @@ def test_a_store_with_a_damaged_row_is_not_unpacked(tmp_path: Path) -> None:
         damage_row(vault.store.place, ERASED)
 
         with pytest.raises(RowDamagedError):
-            unpack(vault.store, vault.files)
+            unpack_store_to_files(vault.store, vault.files)
 
         assert (vault.store.get("names.key"), (tmp_path / "datakeys" / MARKER).exists()) == (b"n", False)

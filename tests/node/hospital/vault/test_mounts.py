@@ -5,14 +5,14 @@ from pathlib import Path
 import pytest
 
 from node.hospital.vault.errors import DiskMissingError
-from node.hospital.vault.mounts import MARKER, Mount, MountedFolder
+from node.hospital.vault.mounts import MARKER, MountedFolder, MountGuard
 
 
-def mount_in(home: Path) -> Mount:
-    return Mount(home / "vault", home / "vault.used")
+def mount_in(home: Path) -> MountGuard:
+    return MountGuard(home / "vault", home / "vault.used")
 
 
-def unmount(mount: Mount) -> Path:
+def unmount(mount: MountGuard) -> Path:
     """Leave an empty folder where the disk was; returns where its files are."""
     disk = mount.path.rename(mount.path.with_name("disk"))
     mount.path.mkdir()

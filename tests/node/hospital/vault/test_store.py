@@ -13,15 +13,15 @@ import pytest
 
 from node.hospital.vault import store as store_module
 from node.hospital.vault.errors import RowDamagedError, StoreMismatchError, VaultError, VaultUnreachableError
-from node.hospital.vault.rows import RowKeys, shared
-from node.hospital.vault.store import SecretRows, Store
+from node.hospital.vault.rows import RowKeyFile, shared_lock
+from node.hospital.vault.store import CustodyStore, ErasableRows
+from tests.support.crash_points import killed_at_step
 from tests.support.full_disk import files_no_larger_than, refusing_writes
-from tests.support.killing import killed_at_step
-from tests.support.stored import damage_row, files_with, key_of, store_in
+from tests.support.store_damage import damage_row, files_with, key_of, store_in
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[Store]:
+def store(tmp_path: Path) -> Iterator[CustodyStore]:
     with closing(store_in(tmp_path / "home")) as opened:
         yield opened
 
@@ -30,8 +30,8 @@ def name(number: int) -> str:
     return f"test-{number:08x}"
 
 
-def test_rows_of_a_kind_are_written_replaced_listed_and_erased(store: Store) -> None:
-    mail, boxes = SecretRows(store, "mail"), SecretRows(store, "box")
+def test_rows_of_a_kind_are_written_replaced_listed_and_erased(store: CustodyStore) -> None:
+    mail, boxes = ErasableRows(store, "mail"), ErasableRows(store, "box")
     for key, content in ((b"pia", b"old"), (b"pia", b"new"), (b"ben", b"his")):
         mail.put(key, content)
     boxes.put(b"pia", b"box")
@@ -42,7 +42,9 @@ def test_rows_of_a_kind_are_written_replaced_listed_and_erased(store: Store) -> 
     assert (mail.get(b"pia"), mail.get(b"ben")) == (b"new", None)
 
 
-def test_after_an_erasure_no_file_has_the_key_of_the_row_or_of_its_earlier_values(store: Store, tmp_path: Path) -> None:
+def test_after_an_erasure_no_file_has_the_key_of_the_row_or_of_its_earlier_values(
+    store: CustodyStore, tmp_path: Path
+) -> None:
     sizes = random.Random(1)
     store.change({name(number): b"secret" * sizes.randrange(1, 400) for number in range(60)})
     earlier = key_of(store.place, name(0))
@@ -57,11 +59,11 @@ def test_after_an_erasure_no_file_has_the_key_of_the_row_or_of_its_earlier_value
     assert files_with(tmp_path, b"secret") == []
 
 
-def test_writes_together_are_all_or_nothing(store: Store) -> None:
+def test_writes_together_are_all_or_nothing(store: CustodyStore) -> None:
     store.change({name(1): b"before"})
 
     def interrupted() -> None:
-        with store.together():
+        with store.transaction():
             store.change({name(2): b"new"})
             store.erase(name(1))
             assert (store.get(name(1)), store.get(name(2))) == (None, b"new")
@@ -73,7 +75,7 @@ def test_writes_together_are_all_or_nothing(store: Store) -> None:
     assert dict(store.items("test")) == {name(1): b"before"}
 
 
-def test_a_row_is_always_found_while_it_is_replaced_and_purged(store: Store) -> None:
+def test_a_row_is_always_found_while_it_is_replaced_and_purged(store: CustodyStore) -> None:
     store.change({name(1): b"0"})
 
     def replace() -> None:
@@ -114,7 +116,7 @@ def test_after_a_kill_at_any_step_batches_are_whole_and_nothing_confirmed_is_los
     assert 20 < step < 999
 
 
-def test_a_full_disk_refuses_a_write_completely_and_reads_go_on(store: Store) -> None:
+def test_a_full_disk_refuses_a_write_completely_and_reads_go_on(store: CustodyStore) -> None:
     store.change({name(0): b"kept"})
 
     with files_no_larger_than(200_000), pytest.raises(VaultError):
@@ -126,20 +128,22 @@ def test_a_full_disk_refuses_a_write_completely_and_reads_go_on(store: Store) ->
 
 
 def test_a_committed_write_is_not_called_failed_if_the_disk_is_full_just_afterwards(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: CustodyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     store.change({name(0): b"first"})
-    monkeypatch.setattr(RowKeys, "write_commit_count", full)
+    monkeypatch.setattr(RowKeyFile, "write_commit_count", full)
 
     store.change({name(1): b"second"})
 
     assert store.get(name(1)) == b"second"
 
 
-def test_a_read_only_disk_is_read_and_takes_no_erasure_until_it_is_repaired(store: Store, tmp_path: Path) -> None:
+def test_a_read_only_disk_is_read_and_takes_no_erasure_until_it_is_repaired(
+    store: CustodyStore, tmp_path: Path
+) -> None:
     store.change({name(0): b"kept"})
     store.close()
 
@@ -154,20 +158,20 @@ def test_a_read_only_disk_is_read_and_takes_no_erasure_until_it_is_repaired(stor
 
 
 def test_an_erasure_is_not_complete_while_a_backup_copies_the_keys(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: CustodyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store_module, "BACKUP_WAIT_S", 0)
     store.change({name(0): b"secret"})
     key = key_of(store.place, name(0))
 
-    with shared(store.place.key_file), pytest.raises(VaultUnreachableError, match="backup"):
+    with shared_lock(store.place.key_file), pytest.raises(VaultUnreachableError, match="backup"):
         store.erase(name(0))
     store.erase(name(0))
 
     assert key not in store.place.key_file.read_bytes()
 
 
-def test_a_damaged_row_is_an_error_and_can_be_erased(store: Store) -> None:
+def test_a_damaged_row_is_an_error_and_can_be_erased(store: CustodyStore) -> None:
     store.change({name(0): b"content", name(1): b"other"})
     damage_row(store.place, name(0))
 
@@ -222,7 +226,7 @@ def test_files_that_do_not_belong_together_are_named_and_left_alone(
 
 
 @pytest.mark.parametrize("file", [KEY_FILE, DATABASE])
-def test_a_file_that_is_deleted_while_the_node_runs_is_noticed(store: Store, tmp_path: Path, file: str) -> None:
+def test_a_file_that_is_deleted_while_the_node_runs_is_noticed(store: CustodyStore, tmp_path: Path, file: str) -> None:
     store.change({name(0): b"content"})
 
     (tmp_path / "home" / file).unlink()
@@ -244,8 +248,8 @@ def test_a_lost_database_is_mended_from_copies_and_erased_rows_stay_erased(tmp_p
 
     with closing(store_in(home)) as store:
         with pytest.raises(StoreMismatchError):
-            store.mend(rows("foreign"))
-        store.mend(rows("older"))
+            store.restore_rows(rows("foreign"))
+        store.restore_rows(rows("older"))
 
         assert dict(store.rows(strict=True)) == {name(0): b"first"}
 

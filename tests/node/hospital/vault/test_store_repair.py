@@ -11,12 +11,12 @@ import pytest
 from nacl.public import PrivateKey
 
 from node.hospital.vault import store as store_module
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DatabaseDamagedError, DataKeyDamagedError, RowDamagedError, VaultFullError
 from node.hospital.vault.rows import NAMES_KEY
-from node.hospital.vault.store import Store
-from storage.sqlite import damage_of
-from tests.support.stored import PAGE_BYTES, flip, flip_in_index, key_of, pages_of, slot_of, store_in
+from node.hospital.vault.store import CustodyStore
+from storage.sqlite import find_corruption
+from tests.support.store_damage import PAGE_BYTES, flip, flip_in_index, key_of, pages_of, slot_of, store_in
 
 ROWS = {f"test-{number:08x}": b"%d" % number for number in range(400)}
 SECRET = PrivateKey.generate()
@@ -32,18 +32,18 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def store(whole: Path, tmp_path: Path) -> Iterator[Store]:
+def store(whole: Path, tmp_path: Path) -> Iterator[CustodyStore]:
     with closing(store_in(shutil.copytree(whole, tmp_path / "home"))) as closed:
         yield closed
 
 
-def keys_in(store: Store) -> DataKeys:
-    return DataKeys(store, bytes(SECRET.public_key), [bytes(SECRET)])
+def keys_in(store: CustodyStore) -> DataKeyStore:
+    return DataKeyStore(store, bytes(SECRET.public_key), [bytes(SECRET)])
 
 
 @pytest.mark.parametrize("byte", [0, 4, 17, 18])
 @pytest.mark.parametrize("use", ["read", "list", "erase", "add"])
-def test_a_changed_entry_of_the_index_hides_no_row(store: Store, byte: int, use: str) -> None:
+def test_a_changed_entry_of_the_index_hides_no_row(store: CustodyStore, byte: int, use: str) -> None:
     name, expected = "test-00000100", dict(ROWS)
     key = key_of(store.place, name)
     flip_in_index(store.place, name, byte)
@@ -59,7 +59,7 @@ def test_a_changed_entry_of_the_index_hides_no_row(store: Store, byte: int, use:
         del expected[name]
         assert key not in store.place.key_file.read_bytes()
 
-    assert (dict(store.rows(strict=True)), damage_of(store.place.database)) == (expected, "")
+    assert (dict(store.rows(strict=True)), find_corruption(store.place.database)) == (expected, "")
 
 
 @pytest.mark.parametrize("part", ["by_tag", "items"])
@@ -76,12 +76,14 @@ def test_after_a_check_no_bit_in_the_head_of_a_page_makes_a_row_absent(whole: Pa
                     assert store.get(name) == content
                 except RowDamagedError:
                     damaged += 1
-            assert damage_of(store.place.database) == ""
+            assert find_corruption(store.place.database) == ""
             assert part == "items" or not damaged, "an index costs no row"
 
 
 @pytest.mark.parametrize("is_checked_first", [True, False])
-def test_a_row_that_claims_a_gibibyte_is_damaged_and_costs_no_other(store: Store, is_checked_first: bool) -> None:
+def test_a_row_that_claims_a_gibibyte_is_damaged_and_costs_no_other(
+    store: CustodyStore, is_checked_first: bool
+) -> None:
     page = pages_of(store.place, "items")[1] * PAGE_BYTES
     content = bytearray(store.place.database.read_bytes())
     # In SQLite's format, the places of a page's cells follow its 8 bytes of head. This is cell 50.
@@ -97,29 +99,29 @@ def test_a_row_that_claims_a_gibibyte_is_damaged_and_costs_no_other(store: Store
     rows = [row for _, _, row in store.scan()]
 
     assert (len(rows), rows.count(None)) == (len(ROWS), 1)
-    assert damage_of(store.place.database) == ""
+    assert find_corruption(store.place.database) == ""
 
 
-def test_the_rows_of_a_lost_page_read_as_damaged_until_copies_put_them_back(store: Store, whole: Path) -> None:
+def test_the_rows_of_a_lost_page_read_as_damaged_until_copies_put_them_back(store: CustodyStore, whole: Path) -> None:
     with store.place.database.open("r+b") as file:
         file.seek(pages_of(store.place, "items")[2] * PAGE_BYTES)
         file.write(bytes(PAGE_BYTES))
 
     assert 0 < [row for _, _, row in store.scan()].count(None) < len(ROWS) / 2
     with closing(sqlite3.connect(store_in(whole).place.database)) as copy:
-        store.mend(copy.execute("SELECT slot, sealed FROM items"))
+        store.restore_rows(copy.execute("SELECT slot, sealed FROM items"))
     assert dict(store.rows(strict=True)) == ROWS
 
 
 @pytest.mark.parametrize("byte", [5, 40])
-def test_a_changed_bit_in_the_head_of_the_key_file_costs_no_row(store: Store, byte: int) -> None:
+def test_a_changed_bit_in_the_head_of_the_key_file_costs_no_row(store: CustodyStore, byte: int) -> None:
     flip(store.place.key_file, byte)
 
     assert {name: store.get(name) for name in ROWS} == ROWS
 
 
 @pytest.mark.parametrize("word", [b"INTEGER", b"PRIMARY"])
-def test_a_changed_letter_in_the_definition_of_the_table_costs_no_row(store: Store, word: bytes) -> None:
+def test_a_changed_letter_in_the_definition_of_the_table_costs_no_row(store: CustodyStore, word: bytes) -> None:
     content = store.place.database.read_bytes()
     flip(store.place.database, content.index(word, content.index(b"TABLE items")), 2)
 
@@ -127,7 +129,7 @@ def test_a_changed_letter_in_the_definition_of_the_table_costs_no_row(store: Sto
 
 
 def test_a_store_that_cannot_be_built_again_says_so_and_calls_nothing_absent(
-    store: Store, monkeypatch: pytest.MonkeyPatch
+    store: CustodyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(_: object) -> None:
         raise VaultFullError("the disk of the store is full")
@@ -144,7 +146,9 @@ def test_a_store_that_cannot_be_built_again_says_so_and_calls_nothing_absent(
 
 
 @pytest.mark.parametrize("frame", range(6))
-def test_after_a_checkpoint_a_damaged_write_ahead_log_costs_no_row(store: Store, tmp_path: Path, frame: int) -> None:
+def test_after_a_checkpoint_a_damaged_write_ahead_log_costs_no_row(
+    store: CustodyStore, tmp_path: Path, frame: int
+) -> None:
     for content in (b"old", b"new"):
         store.change({"test-ff": content})
 
@@ -158,20 +162,20 @@ def test_after_a_checkpoint_a_damaged_write_ahead_log_costs_no_row(store: Store,
 
 def test_names_are_found_although_the_index_has_lost_their_key(tmp_path: Path) -> None:
     with closing(store_in(tmp_path)) as store:
-        keys_in(store).keep_known(b"Ekdahl", b"5001")
+        keys_in(store).put_value(b"Ekdahl", b"5001")
     flip_in_index(store.place, NAMES_KEY)
 
     with closing(store_in(tmp_path)) as store:
-        keys_in(store).keep_known(b"Meyer", b"5002")
-        assert [keys_in(store).find_known(name) for name in (b"Ekdahl", b"Meyer")] == [b"5001", b"5002"]
+        keys_in(store).put_value(b"Meyer", b"5002")
+        assert [keys_in(store).get_value(name) for name in (b"Ekdahl", b"Meyer")] == [b"5001", b"5002"]
 
 
-def test_a_store_that_has_names_never_makes_a_second_key_for_them(store: Store) -> None:
-    keys_in(store).keep_known(b"Ekdahl", b"5001")
+def test_a_store_that_has_names_never_makes_a_second_key_for_them(store: CustodyStore) -> None:
+    keys_in(store).put_value(b"Ekdahl", b"5001")
     with closing(sqlite3.connect(store.place.database)) as database, database:
         database.execute("DELETE FROM items WHERE slot = ?", (slot_of(store.place, NAMES_KEY),))
 
-    for call in (lambda keys: keys.find_known(b"Ekdahl"), lambda keys: keys.keep_known(b"Meyer", b"5002")):
+    for call in (lambda keys: keys.get_value(b"Ekdahl"), lambda keys: keys.put_value(b"Meyer", b"5002")):
         with pytest.raises(DataKeyDamagedError, match="is lost"):
             call(keys_in(store))
     assert store.get(NAMES_KEY) is None

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, VaultFullError, VaultUnreachableError
-from node.hospital.vault.folder import Folder
+from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import PIECE_BYTES, Vault
 from tests.support.full_disk import files_no_larger_than
 
@@ -23,7 +23,7 @@ def mode(path: Path) -> int:
 
 
 def test_a_blob_is_read_back_in_pieces_of_at_most_a_mebibyte(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     content = bytes(range(256)) * 4096 + b"the end"
 
     blob = stored(vault, content[:1000], content[1000:])
@@ -35,7 +35,7 @@ def test_a_blob_is_read_back_in_pieces_of_at_most_a_mebibyte(tmp_path: Path) -> 
 
 
 def test_a_blob_that_was_not_committed_leaves_nothing(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
 
     blob, file = vault.begin()
     with file:
@@ -47,13 +47,13 @@ def test_a_blob_that_was_not_committed_leaves_nothing(tmp_path: Path) -> None:
 
 
 def test_a_blob_half_written_at_a_crash_is_gone_after_the_next_start(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     kept = stored(vault, b"whole")
     _, file = vault.begin()
     with file:
         file.write(b"half")
 
-        again = Vault(Folder(tmp_path / "vault"))
+        again = Vault(PrivateFolder(tmp_path / "vault"))
 
         assert again.read(kept, 0) == b"whole"
         assert [path.name for path in (tmp_path / "vault").iterdir()] == [kept.hex()]
@@ -62,7 +62,7 @@ def test_a_blob_half_written_at_a_crash_is_gone_after_the_next_start(tmp_path: P
 def test_files_and_folder_are_their_owners_only(tmp_path: Path) -> None:
     (tmp_path / "vault").mkdir(mode=0o755)
 
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     blob = stored(vault, b"content")
 
     assert mode(tmp_path / "vault") == 0o700
@@ -70,7 +70,7 @@ def test_files_and_folder_are_their_owners_only(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_is_full_while_writing_is_named_and_leaves_nothing(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
 
     with files_no_larger_than(100_000), pytest.raises(VaultFullError):
         stored(vault, *[bytes(65_536)] * 4)
@@ -79,7 +79,7 @@ def test_a_disk_that_is_full_while_writing_is_named_and_leaves_nothing(tmp_path:
 
 
 def test_a_disk_that_is_full_at_the_last_flush_is_named_and_leaves_nothing(tmp_path: Path) -> None:
-    folder = Folder(tmp_path / "keys")
+    folder = PrivateFolder(tmp_path / "keys")
     folder.write("key", b"old")
 
     with files_no_larger_than(100), pytest.raises(VaultFullError):
@@ -90,7 +90,7 @@ def test_a_disk_that_is_full_at_the_last_flush_is_named_and_leaves_nothing(tmp_p
 
 
 def test_a_removed_blob_is_gone_and_removing_it_again_is_no_error(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     blob = stored(vault, b"content")
 
     vault.remove(blob)
@@ -101,7 +101,7 @@ def test_a_removed_blob_is_gone_and_removing_it_again_is_no_error(tmp_path: Path
 
 
 def test_no_two_blobs_share_an_id(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
 
     blobs = {stored(vault, b"same") for _ in range(20)}
 
@@ -110,7 +110,7 @@ def test_no_two_blobs_share_an_id(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("position", [0, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 20, -1])
 def test_a_byte_that_changed_at_rest_is_found_where_it_is_and_nowhere_else(tmp_path: Path, position: int) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     blob = stored(vault, bytes(3 * PIECE_BYTES))
     path = tmp_path / "vault" / blob.hex()
     content = bytearray(path.read_bytes())
@@ -128,7 +128,7 @@ def test_a_byte_that_changed_at_rest_is_found_where_it_is_and_nowhere_else(tmp_p
 
 
 def test_a_blob_under_another_name_or_with_its_pieces_moved_is_damaged(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     one, other, moved = (stored(vault, each * PIECE_BYTES + b"x" * PIECE_BYTES) for each in (b"a", b"b", b"c"))
     folder, stored_bytes = tmp_path / "vault", PIECE_BYTES + 16
     (folder / one.hex()).write_bytes((folder / other.hex()).read_bytes())
@@ -142,7 +142,7 @@ def test_a_blob_under_another_name_or_with_its_pieces_moved_is_damaged(tmp_path:
 
 
 def test_a_vault_whose_disk_is_gone_says_so(tmp_path: Path) -> None:
-    vault = Vault(Folder(tmp_path / "vault"))
+    vault = Vault(PrivateFolder(tmp_path / "vault"))
     vault.check()
 
     (tmp_path / "vault").rmdir()

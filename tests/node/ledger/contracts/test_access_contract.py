@@ -7,7 +7,7 @@ from caretrace.protocol.people import EnrolPractitioner, RevokePractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.access_decisions import is_shut_by_holder
+from node.ledger.contracts.access_decisions import is_denied_by_holder
 from node.ledger.contracts.entries import ACCESSES, RECORDS, USES
 from node.ledger.contracts.policy import RecordFacts
 from tests.support.provisions import provision
@@ -293,4 +293,4 @@ def test_the_custodian_who_knows_the_day_may_withhold_what_the_ledger_permits() 
     assert access is not None
     assert record is not None
     dated = [RecordFacts(categories=("laboratory",), labels=(), days=(day, day)) for day in (2020_12_31, 2021_01_01)]
-    assert [is_shut_by_holder(state, access, record, story.time_ms, known) for known in dated] == [False, True]
+    assert [is_denied_by_holder(state, access, record, story.time_ms, known) for known in dated] == [False, True]

@@ -10,7 +10,7 @@ from caretrace.protocol.consent import (
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.access_decisions import standing_consents
+from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import (
     CONSENTS,
     FOR_EVERYONE,
@@ -18,9 +18,9 @@ from node.ledger.contracts.entries import (
     FOR_PRACTITIONER,
     PEOPLE,
     Patient,
-    load_active,
+    load_active_consents,
 )
-from node.ledger.contracts.policy import Request, days_of
+from node.ledger.contracts.policy import PolicyRequest, day_range
 from tests.support.provisions import provision
 from tests.support.story import Story
 
@@ -28,7 +28,7 @@ TREAT = {"purposes": ("TREAT",)}
 
 
 def index_lines(story: Story, key: bytes) -> list[bytes]:
-    return [line.consent for line in load_active(story.ledger.state, key)]
+    return [line.consent for line in load_active_consents(story.ledger.state, key)]
 
 
 def test_a_grant_stands_under_each_of_its_grantees() -> None:
@@ -132,7 +132,7 @@ def test_a_consent_that_names_an_asker_twice_is_found_once() -> None:
     story = Story()
     consent = story.grant(provision(practitioners=(story.ben.key,), members=("south",), **TREAT))
 
-    asked = Request(
+    asked = PolicyRequest(
         practitioner=story.ben.key,
         member="south",
         role="south/physician",
@@ -141,10 +141,10 @@ def test_a_consent_that_names_an_asker_twice_is_found_once() -> None:
         records=(story.record,),
         category="laboratory",
         tags=(),
-        days=days_of(0),
+        days=day_range(0),
         time_s=story.time_s,
     )
 
-    found = standing_consents(story.ledger.state, story.pia.key, asked)
+    found = applicable_consents(story.ledger.state, story.pia.key, asked)
 
     assert [name for name, _ in found] == [consent]

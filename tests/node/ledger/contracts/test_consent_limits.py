@@ -4,8 +4,8 @@ import pytest
 
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import derived_id
-from tests.support.cohorts import Cohorts, rule
 from tests.support.provisions import provision
+from tests.support.research_ledger import Cohorts, rule
 from tests.support.story import Story
 
 TREAT = {"purposes": ("TREAT",)}

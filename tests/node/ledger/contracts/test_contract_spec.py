@@ -15,7 +15,7 @@ from node.ledger.contracts.rule import rule
 from tests.support.contract_tables import PAGES, with_tables
 from tests.support.refusal_facts import RULE_FILES, facts_of_refusals
 from tests.support.source_tree import python_files, syntax_of
-from tests.support.state_forms import TABLES
+from tests.support.state_tables import TABLES
 
 CODE = re.compile(r"[a-z]+\.[a-z_]+")
 FACTS = facts_of_refusals()

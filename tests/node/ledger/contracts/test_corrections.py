@@ -12,7 +12,7 @@ from caretrace.protocol.record import (
     RequestCorrection,
     RequestErasure,
 )
-from tests.support.council import organisation, vote_out
+from tests.support.governance_ledger import organisation, vote_out
 from tests.support.json_views import list_corrections, show_correction
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story

@@ -7,9 +7,9 @@ from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Grant, Period, Provision
 from caretrace.protocol.record import TAGS_MAX, RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.access_decisions import read_request, spent_consents, standing_consents
+from node.ledger.contracts.access_decisions import applicable_consents, build_read_request, exhausted_consents
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Practitioner
-from node.ledger.contracts.policy import RecordFacts, decide
+from node.ledger.contracts.policy import RecordFacts, evaluate_consents
 from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -51,9 +51,9 @@ def decided_s(chain: LiveChain, reader: Actor, record: bytes) -> float:
     assert isinstance(person, Practitioner)
     assert entry is not None
     start_s = time.process_time()
-    asked = read_request(state, reader.key, person, record, entry, "TREAT", chain.time_s).by(KNOWN)
-    consents = standing_consents(state, PIA.key, asked)
-    decision = decide(consents, asked, spent_consents(state, consents, asked))
+    asked = build_read_request(state, reader.key, person, record, entry, "TREAT", chain.time_s).with_facts(KNOWN)
+    consents = applicable_consents(state, PIA.key, asked)
+    decision = evaluate_consents(consents, asked, exhausted_consents(state, consents, asked))
     took_s = time.process_time() - start_s
     assert (decision.is_permitted, len(consents)) == (True, CONSENTS_EACH)
     return took_s

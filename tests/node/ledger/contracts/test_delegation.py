@@ -9,7 +9,7 @@ from caretrace.protocol.consent import ConsentGranted, ConsentRevoked, EndExclus
 from caretrace.protocol.people import Delegate, DelegationEnded, DelegationMade, EndDelegation, RevokePractitioner
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.people import DELEGATES_MAX
-from node.ledger.contracts.signers import DELEGATES, may_act
+from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
 from tests.support.json_views import audit
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -91,7 +91,7 @@ def test_a_delegation_ends_by_block_time() -> None:
     story.wait(DAY_S + 1)
 
     assert grant_as_dora(story).code == "delegation.not_given"
-    assert not may_act(story.ledger.state, story.pia.key, DORA.key, "consent", story.time_s)
+    assert not may_act_for_patient(story.ledger.state, story.pia.key, DORA.key, "consent", story.time_s)
 
 
 @pytest.mark.parametrize("who", ["pia", "dora"])

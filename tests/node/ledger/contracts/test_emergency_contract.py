@@ -11,10 +11,16 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.people import RevokePractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.emergency import CASE_COUNTS, NOTICES_MAX, OPEN_CASE_COUNTS, OPEN_CASES_MAX, load_case_place
+from node.ledger.contracts.emergency import (
+    CASE_COUNTS,
+    NOTICES_MAX,
+    OPEN_CASE_COUNTS,
+    OPEN_CASES_MAX,
+    load_emergency_id_at,
+)
 from node.ledger.contracts.entries import CUSTODIANS, MemberEntry
-from node.ledger.contracts.members import member_state
-from tests.support.glass import Glass
+from node.ledger.contracts.members import new_member_writes
+from tests.support.break_glass_ledger import Glass
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 
@@ -71,7 +77,7 @@ def test_an_outcome_has_room_for_the_notices_to_a_patients_custodians_however_ma
     names = tuple(f"{'h' * 29}{number}" for number in range(100, 226))
     for name in names:
         keys = {f"{kind}_key": of_member(name, kind).key for kind in ("organisation", "node", "service", "encryption")}
-        story.ledger.state.values |= member_state(
+        story.ledger.state.values |= new_member_writes(
             MemberEntry(name=name, **keys, addresses=(), roles=("observer",), rekeyed_ms=None)
         )
     story.ledger.state.values[CUSTODIANS.key(story.pia.key)] = encode(names)
@@ -88,7 +94,7 @@ def test_an_emergency_is_listed_with_all_whom_it_concerns() -> None:
     state = story.ledger.state
     for subject in (story.pia.key, story.ben.key, *(of_member(m, "organisation").key for m in ("south", "north"))):
         assert CASE_COUNTS.get(state, subject) == 2
-        assert [load_case_place(state, subject, number) for number in (0, 1)] == [first, second]
+        assert [load_emergency_id_at(state, subject, number) for number in (0, 1)] == [first, second]
 
 
 def test_what_cites_an_emergency_is_permitted_without_any_consent_and_served() -> None:

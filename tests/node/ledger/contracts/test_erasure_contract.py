@@ -5,10 +5,10 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import ErasureRequested, RecordDestroyed, RecordHeld, RecordRetained
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts import record as rules
-from node.ledger.contracts.record_state import ERASURE_COUNTS, load_erasure_place
+from node.ledger.contracts.record_state import ERASURE_COUNTS, load_pending_erasure_at
 from tests.support.json_views import show_erasure
 from tests.support.provisions import provision
-from tests.support.record_lives import RecordStory
+from tests.support.record_lifecycle import RecordStory
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
 
@@ -19,7 +19,7 @@ def read(story: RecordStory, who: Actor, member: str) -> str:
 
 def to_erase(story: RecordStory, member: str) -> list[bytes]:
     state = story.ledger.state
-    return [load_erasure_place(state, number, member) for number in range(ERASURE_COUNTS.get(state, member))]
+    return [load_pending_erasure_at(state, number, member) for number in range(ERASURE_COUNTS.get(state, member))]
 
 
 def test_a_member_gets_a_copy_only_where_the_patient_lets_it_have_one_and_then_serves_it() -> None:

@@ -11,12 +11,12 @@ from caretrace.protocol.block import ZERO_DIGEST, EvidenceError, Outcome, eviden
 from caretrace.protocol.members import EquivocationProven, Evidence, SignedVote
 from caretrace.protocol.signatures import sign
 from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, NEWEST_EVIDENCE, EvidenceEntry
-from node.ledger.contracts.registry import execute
-from node.ledger.contracts.rule import Call, ContractError
+from node.ledger.contracts.registry import execute_rule
+from node.ledger.contracts.rule import ContractError, ExecutionContext
 from tests.support.json_views import list_evidence, show_transaction
+from tests.support.second_signature import second_signature
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import World
-from tests.support.twin import second_signature
 
 BLOCKS = (b"\x01" * 32, b"\x02" * 32)
 RESULTS = (b"\x03" * 32, b"\x04" * 32)
@@ -145,7 +145,7 @@ def test_evidence_is_of_heights_that_are_there_and_not_long_past(height: int, co
     world, north = World(), service("north")
     parameters, arguments = world.genesis.parameters, two_prepares(height=height)
     now = HEIGHTS_BACK_MAX + 2
-    call = Call(
+    call = ExecutionContext(
         tx_id=bytes(32),
         signers=(north.key,),
         payer="north",
@@ -161,9 +161,9 @@ def test_evidence_is_of_heights_that_are_there_and_not_long_past(height: int, co
     assert code_of(call, world) == code
 
 
-def code_of(call: Call, world: World) -> str:
+def code_of(call: ExecutionContext, world: World) -> str:
     try:
-        execute(call, world.ledger.state)
+        execute_rule(call, world.ledger.state)
     except ContractError as refusal:
         return refusal.code
     return "ok"

@@ -13,11 +13,11 @@ from caretrace.protocol.block import Outcome
 from caretrace.protocol.product import Goods, Part
 from caretrace.protocol.product_state import HOLDINGS, HoldingEntry
 from caretrace.protocol.transaction import derived_id
-from node.hospital.supply_chain.stock import runs_of
+from node.hospital.supply_chain.stock import consecutive_runs
 from node.ledger.contracts import product
 from tests.support.goods_model import DEPTH_MAX, Box, GoodsModel, Shown
+from tests.support.product_ledger import MAKER, PHARMACY, WHOLESALER, Supply
 from tests.support.story import DAY_S
-from tests.support.supply import MAKER, PHARMACY, WHOLESALER, Supply
 
 PACKS = 8
 HOLDERS = {"maker": MAKER, "wholesaler": WHOLESALER, "pharmacy": PHARMACY}
@@ -103,7 +103,7 @@ class Play:
         return source, frozenset(inside[pack % len(inside)] for pack in packs) if is_there else packs, case
 
     def goods(self, source: int, packs: frozenset[int], case: int | None) -> Goods:
-        parts = (Part(self.holdings[source], self.series, runs_of(packs)),) if packs else ()
+        parts = (Part(self.holdings[source], self.series, consecutive_runs(packs)),) if packs else ()
         return Goods(parts, () if case is None else (self.holdings[case],))
 
     def pack(self, name: str, source: int, packs: frozenset[int], case: int | None) -> None:
@@ -172,31 +172,31 @@ def test_every_pack_is_in_one_place_and_moves_only_by_its_holder(story: list[tup
 
 
 BUGS: dict[str, tuple[Callable[..., Any], str, str]] = {
-    "packs are taken out of a closed case": (product.take_part, "if entry.is_closed:", "if False:"),
-    "what lies in a closed case is taken": (product.outermost, "if entry.is_closed and", "if False and"),
+    "packs are taken out of a closed case": (product.take_units, "if entry.is_closed:", "if False:"),
+    "what lies in a closed case is taken": (product.load_outermost_holding, "if entry.is_closed and", "if False and"),
     "what is on its way is taken": (product.check_held, "is not None", "is False"),
     "anybody takes": (product.check_held, "if outer.holder not in keys:", "if False:"),
-    "packs are taken that are not there": (product.take_part, "if not contain(runs, part.runs):", "if False:"),
-    "packs stay where they were as well": (product.take_part, "without(runs, part.runs)", "runs"),
-    "cases nest too deep": (product.take, "depth > DEPTH_MAX", "depth > DEPTH_MAX + 1"),
+    "packs are taken that are not there": (product.take_units, "if not contain(runs, part.runs):", "if False:"),
+    "packs stay where they were as well": (product.take_units, "without(runs, part.runs)", "runs"),
+    "cases nest too deep": (product.take_goods, "depth > DEPTH_MAX", "depth > DEPTH_MAX + 1"),
     "a case stays where it was as well": (product._move, "if each != holding", ""),
     "open boxes are moved": (product._move, "if not entry.is_closed:", "if False:"),
     "a shipment is closed": (product._shipped, "is_closed=False", "is_closed=True"),
     "a case is not opened": (product.unpack, "is_closed=False", "is_closed=True"),
-    "it is received too late": (product.receive, "if entry.on_its_way(call.time_ms) is None:", "if False:"),
-    "anybody receives": (product.receive, "or entry.transfer.receiver not in keys", ""),
-    "what is sent back is the receiver's": (product.receive, "if arguments.accept:", "if True:"),
-    "what is sent back stays on its way": (product.receive, "transfer=None, ", ""),
+    "it is received too late": (product.receive_shipment, "if entry.on_its_way(call.time_ms) is None:", "if False:"),
+    "anybody receives": (product.receive_shipment, "or entry.transfer.receiver not in keys", ""),
+    "what is sent back is the receiver's": (product.receive_shipment, "if arguments.accept:", "if True:"),
+    "what is sent back stays on its way": (product.receive_shipment, "transfer=None, ", ""),
     "a shipment comes back too early": (
         HoldingEntry.on_its_way,
         "self.transfer.until_ms",
         "self.transfer.until_ms - 86_400_000",
     ),
     "a pack in quarantine is given out": (product._fault, "holds(series.quarantined, number)", "False"),
-    "anybody takes back": (product.take_back, "or entry.dispensed.holder not in keys", ""),
-    "a pack comes back twice": (product.take_back, "replace(entry, dispensed=None)", "entry"),
+    "anybody takes back": (product.take_back_dispensed_unit, "or entry.dispensed.holder not in keys", ""),
+    "a pack comes back twice": (product.take_back_dispensed_unit, "replace(entry, dispensed=None)", "entry"),
     "a pack comes back as if nothing was": (
-        product.take_back,
+        product.take_back_dispensed_unit,
         "if holds(series.quarantined, arguments.number)",
         "if True",
     ),

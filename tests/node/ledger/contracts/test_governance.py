@@ -10,7 +10,7 @@ from caretrace.protocol.members import (
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS, PROPOSAL_LIST
 from node.ledger.contracts.members import PROPOSAL_MS
-from tests.support.council import Council, card
+from tests.support.governance_ledger import Council, card
 from tests.support.small_ledger import Actor
 
 HARBOUR = card("harbour")

@@ -10,7 +10,7 @@ from caretrace.protocol.members import Change, Remove, SetRole
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, OPEN_PROPOSALS_PER_MEMBER_MAX, PROPOSAL_LIST
 from node.ledger.contracts.members import PROPOSAL_MS
-from tests.support.council import Council, card
+from tests.support.governance_ledger import Council, card
 
 FOUNDERS = ("east", "north", "south", "west")
 APPLICANTS = ("abbey", "harbour", "lake")

@@ -12,7 +12,7 @@ from caretrace.protocol.people import (
     GuardianshipEnded,
 )
 from node.ledger.contracts.signers import DELEGATES, GUARDIANS
-from tests.support.council import vote_out
+from tests.support.governance_ledger import vote_out
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story

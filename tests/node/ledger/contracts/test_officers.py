@@ -18,10 +18,10 @@ from caretrace.protocol.members import (
     ValidatorsChanged,
 )
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
-from node.ledger.contracts.members import OBJECTION_MS, SEAT_MS, check_reopened_members
+from node.ledger.contracts.members import OBJECTION_MS, VALIDATOR_OFFER_MS, check_reopened_members
 from node.ledger.execution.includable import BlockInvalidError
-from node.runtime.alerts import officer_duties, vote_duties
-from tests.support.council import Council, card, organisation
+from node.runtime.alerts import officer_alerts, vote_alerts
+from tests.support.governance_ledger import Council, card, organisation
 from tests.support.recoveries import new_keys, next_set
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
@@ -133,7 +133,7 @@ def test_the_holder_of_a_key_that_was_called_lost_objects_within_the_week(counci
 def test_a_member_is_alarmed_from_the_proposal_until_it_objects(council: Council) -> None:
     def duties() -> list[str]:
         about = (council.ledger.state, "north", council.time_ms)
-        return [duty.kind for duty in (*vote_duties(*about), *officer_duties(*about))]
+        return [duty.kind for duty in (*vote_alerts(*about), *officer_alerts(*about))]
 
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, False))
     assert duties() == ["proposal_about_us"]
@@ -148,12 +148,12 @@ def test_a_member_is_alarmed_from_the_proposal_until_it_objects(council: Council
 def test_a_member_whose_key_was_stolen_is_alarmed_until_it_replaces_its_nodes_keys(council: Council) -> None:
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, True))
     council.wait(1)
-    assert len([*officer_duties(council.ledger.state, "north", council.time_ms)]) == 1
-    assert [*officer_duties(council.ledger.state, "north", council.time_ms + WEEK_S * 1000)] == []
+    assert len([*officer_alerts(council.ledger.state, "north", council.time_ms)]) == 1
+    assert [*officer_alerts(council.ledger.state, "north", council.time_ms + WEEK_S * 1000)] == []
 
     assert rekey(council, "new node key", BOB, CEM) == "ok"
 
-    assert [*officer_duties(council.ledger.state, "north", council.time_ms)] == []
+    assert [*officer_alerts(council.ledger.state, "north", council.time_ms)] == []
 
 
 def test_a_thief_who_objects_and_replaces_the_nodes_keys_loses_them_with_the_next_vote(council: Council) -> None:
@@ -212,7 +212,7 @@ def test_a_vote_only_offers_a_seat_which_expires_and_can_be_withdrawn(council: C
 
     council.decide_by_quorum(SetRole("lake", "validator"))
     assert (council.validators.epoch, council.validators.quorum) == (0, 3)
-    council.wait(SEAT_MS // 1000 + 1)
+    council.wait(VALIDATOR_OFFER_MS // 1000 + 1)
     assert council.take_seat("lake").code == "member.no_seat"
 
     council.decide_by_quorum(SetRole("lake", "validator"))

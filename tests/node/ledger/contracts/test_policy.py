@@ -1,16 +1,16 @@
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Period, Provision
-from node.ledger.contracts.policy import Decision, Request, decide, explain
-from tests.support.asking import CONSENT, NOW, OTHER, ask, consent
+from node.ledger.contracts.policy import PolicyDecision, PolicyRequest, evaluate_consents, explain_decision
+from tests.support.policy_queries import CONSENT, NOW, OTHER, ask, consent
 from tests.support.provisions import PRACTITIONERS, STUDIES, TAGS, TEAMS, provision
 
 
-def decide_one(root: Provision, request: Request) -> Decision:
-    return decide([(CONSENT, consent(root))], request)
+def decide_one(root: Provision, request: PolicyRequest) -> PolicyDecision:
+    return evaluate_consents([(CONSENT, consent(root))], request)
 
 
 def test_without_any_consent_the_answer_is_deny() -> None:
-    decision = decide([], ask())
+    decision = evaluate_consents([], ask())
 
     assert not decision.is_permitted
     assert decision.code == "consent.denied"
@@ -45,8 +45,8 @@ def test_the_deepest_matching_provision_decides() -> None:
     root = provision(purposes=("TREAT",), provisions=(exception,))
 
     assert decide_one(root, ask(category="laboratory")).path == ()
-    assert decide_one(root, ask(category="note")) == Decision(False, "narrowed", CONSENT, (1,))
-    assert decide_one(root, ask(category="note", tags=TAGS)) == Decision(True, "granted", CONSENT, (1, 1))
+    assert decide_one(root, ask(category="note")) == PolicyDecision(False, "narrowed", CONSENT, (1,))
+    assert decide_one(root, ask(category="note", tags=TAGS)) == PolicyDecision(True, "granted", CONSENT, (1, 1))
 
 
 def test_what_lies_below_a_provision_that_does_not_match_is_not_looked_at() -> None:
@@ -69,7 +69,7 @@ def test_a_deny_inside_a_grant_narrows_that_grant_only() -> None:
     narrow = consent(provision(provisions=(provision("deny", categories=("note",)),)))
     wide = consent(provision(members=("north",)))
 
-    decision = decide([(CONSENT, narrow), (OTHER, wide)], ask(category="note"))
+    decision = evaluate_consents([(CONSENT, narrow), (OTHER, wide)], ask(category="note"))
 
     assert decision.is_permitted
     assert decision.consent == OTHER
@@ -79,26 +79,26 @@ def test_an_exclusion_beats_every_grant() -> None:
     grants = [(bytes([number]) * 32, consent(provision())) for number in range(5)]
     exclusion = consent(provision("deny", practitioners=PRACTITIONERS), is_exclusion=True)
 
-    decision = decide([*grants, (OTHER, exclusion)], ask())
+    decision = evaluate_consents([*grants, (OTHER, exclusion)], ask())
 
-    assert decision == Decision(False, "excluded", OTHER, ())
+    assert decision == PolicyDecision(False, "excluded", OTHER, ())
 
 
 def test_a_permit_inside_an_exclusion_grants_nothing_but_lifts_the_exclusion() -> None:
     lifted = provision("deny", provisions=(provision("permit", purposes=("TREAT",)),))
     exclusion = (OTHER, consent(lifted, is_exclusion=True))
 
-    assert decide([exclusion], ask()).reason == "uncovered"
-    assert decide([exclusion, (CONSENT, consent(provision()))], ask()).is_permitted
-    assert not decide([exclusion, (CONSENT, consent(provision()))], ask(purpose="HRESCH")).is_permitted
+    assert evaluate_consents([exclusion], ask()).reason == "uncovered"
+    assert evaluate_consents([exclusion, (CONSENT, consent(provision()))], ask()).is_permitted
+    assert not evaluate_consents([exclusion, (CONSENT, consent(provision()))], ask(purpose="HRESCH")).is_permitted
 
 
 def test_a_consent_that_was_ended_neither_permits_nor_excludes() -> None:
     ended_grant = (CONSENT, consent(provision(), ended_ms=5))
     ended_exclusion = (CONSENT, consent(provision("deny"), is_exclusion=True, ended_ms=5))
 
-    assert not decide([ended_grant], ask()).is_permitted
-    assert decide([ended_exclusion, (OTHER, consent(provision()))], ask()).is_permitted
+    assert not evaluate_consents([ended_grant], ask()).is_permitted
+    assert evaluate_consents([ended_exclusion, (OTHER, consent(provision()))], ask()).is_permitted
 
 
 def test_of_a_record_whose_day_is_unknown_a_permit_matches_if_it_may_and_a_denial_if_it_must() -> None:
@@ -137,7 +137,7 @@ def test_a_care_team_and_a_study_are_actors_like_others() -> None:
 def test_a_grant_without_limit_of_uses_answers_before_a_limited_one() -> None:
     limited, unlimited = consent(provision(), uses=3), consent(provision())
 
-    decision = decide([(CONSENT, limited), (OTHER, unlimited)], ask())
+    decision = evaluate_consents([(CONSENT, limited), (OTHER, unlimited)], ask())
 
     assert decision.consent == OTHER
 
@@ -145,9 +145,9 @@ def test_a_grant_without_limit_of_uses_answers_before_a_limited_one() -> None:
 def test_a_grant_whose_uses_are_spent_does_not_permit() -> None:
     limited = consent(provision(), uses=3)
 
-    decision = decide([(CONSENT, limited)], ask(), spent=(CONSENT,))
+    decision = evaluate_consents([(CONSENT, limited)], ask(), spent=(CONSENT,))
 
-    assert decision == Decision(False, "spent", CONSENT, ())
+    assert decision == PolicyDecision(False, "spent", CONSENT, ())
 
 
 def test_a_permit_ends_with_the_earliest_end_on_the_way_to_its_provision() -> None:
@@ -166,7 +166,7 @@ def test_the_explanation_names_consent_provision_and_what_it_speaks_of() -> None
     consents = [(CONSENT, consent(root))]
     asked = ask(category="note")
 
-    words = explain(decide(consents, asked), consents, asked)
+    words = explain_decision(evaluate_consents(consents, asked), consents, asked)
 
     assert words.startswith(f"{typed_id('c', CONSENT)}, provision 1, leaves it out")
     assert words.endswith("deny; category note")
@@ -175,7 +175,7 @@ def test_the_explanation_names_consent_provision_and_what_it_speaks_of() -> None
 def test_an_exclusion_is_explained_by_its_own_kind_of_id() -> None:
     consents = [(OTHER, consent(provision("deny", purposes=("TREAT",)), is_exclusion=True))]
 
-    words = explain(decide(consents, ask()), consents, ask())
+    words = explain_decision(evaluate_consents(consents, ask()), consents, ask())
 
     assert words.startswith(f"{typed_id('x', OTHER)}, the consent itself, shuts it out")
 
@@ -186,7 +186,7 @@ def test_where_nothing_covers_it_the_explanation_says_what_each_consent_lacks() 
         (OTHER, consent(provision(period=Period(None, NOW - 1)))),
     ]
 
-    words = explain(decide(consents, ask()), consents, ask())
+    words = explain_decision(evaluate_consents(consents, ask()), consents, ask())
 
     assert f"{typed_id('c', CONSENT)} is for other purposes" in words
     assert f"{typed_id('c', OTHER)} is not in force at this time" in words

@@ -4,10 +4,10 @@ from caretrace.protocol.members import AssignPrefix, SetRegulator
 from caretrace.protocol.product import SERIES_UNITS_MAX, Dispense, Run, UnitsCommissioned, Unpack, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
 from caretrace.protocol.refusals import explain
-from tests.support.council import organisation, vote_out
+from tests.support.governance_ledger import organisation, vote_out
+from tests.support.product_ledger import GTIN, LOT, MAKER, PREFIX, SERIALS, WHOLESALER, Supply, run
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT, MAKER, PREFIX, SERIALS, WHOLESALER, Supply, run
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ import pytest
 from caretrace.protocol.product import Goods, Part, Run, Split, Uncommission, Undo, lot_id, unit_id
 from caretrace.protocol.product_state import LOTS, SERIES, UNITS
 from caretrace.protocol.transaction import derived_id
+from tests.support.product_ledger import GTIN, LOT, MAKER, PHARMACY, SERIALS, WHOLESALER, Supply, run, units
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT, MAKER, PHARMACY, SERIALS, WHOLESALER, Supply, run, units
 
 
 @pytest.fixture

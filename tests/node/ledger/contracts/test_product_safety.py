@@ -23,9 +23,9 @@ from caretrace.protocol.product import (
 from caretrace.protocol.product_state import LOTS
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts import product
+from tests.support.product_ledger import GTIN, LOT, MAKER, PHARMACY, TERMS, WHOLESALER, Supply, containers, run, units
 from tests.support.small_ledger import service
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT, MAKER, PHARMACY, TERMS, WHOLESALER, Supply, containers, run, units
 
 
 def is_gtin(text):

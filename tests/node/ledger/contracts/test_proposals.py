@@ -10,9 +10,9 @@ from node.ledger.contracts.entries import (
     PROPOSAL_LIST,
     PROPOSALS,
     ProposalEntry,
-    Proposals,
+    ProposalIndex,
 )
-from tests.support.council import Council, card, organisation
+from tests.support.governance_ledger import Council, card, organisation
 from tests.support.small_ledger import Actor, of_member, service
 
 HARBOUR = card("harbour")
@@ -118,7 +118,7 @@ def with_over(council: Council, count: int) -> list[bytes]:
     )
     listed = PROPOSAL_LIST.get(council.ledger.state)
     council.ledger.state.values |= {PROPOSALS.key(name): encode(over) for name in names}
-    council.ledger.state.values[PROPOSAL_LIST.key()] = encode(Proposals(listed.newest, (*names, *listed.open)))
+    council.ledger.state.values[PROPOSAL_LIST.key()] = encode(ProposalIndex(listed.newest, (*names, *listed.open)))
     return names
 
 

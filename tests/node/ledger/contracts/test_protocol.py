@@ -6,7 +6,7 @@ from caretrace.protocol.members import AssignPrefix, Upgrade, upgrade_of
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from caretrace.protocol.record import RegisterRecord
 from node.ledger.contracts.protocol import PROTOCOL, scheduled_upgrade, version_in_force
-from tests.support.council import Council
+from tests.support.governance_ledger import Council
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
 from tests.support.story import Story

@@ -3,8 +3,8 @@ import pytest
 from caretrace.merkle import list_tree
 from caretrace.protocol.product import ExposeSerial, Quarantine, Scan, SerialPosition, UnitScanned, UnitsQuarantined
 from caretrace.protocol.transaction import derived_id
+from tests.support.product_ledger import MAKER, SERIALS, WHOLESALER, Supply, run, units
 from tests.support.small_ledger import service
-from tests.support.supply import MAKER, SERIALS, WHOLESALER, Supply, run, units
 
 
 @pytest.fixture

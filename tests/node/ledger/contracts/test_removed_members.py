@@ -8,8 +8,8 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
-from node.ledger.execution.includable import BlockInvalidError, check_payer, payer_refusal
-from tests.support.council import Council, card, organisation
+from node.ledger.execution.includable import BlockInvalidError, check_payer, payer_refusal_code
+from tests.support.governance_ledger import Council, card, organisation
 from tests.support.json_views import check_consent, show_member, show_person, show_record
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
@@ -84,11 +84,11 @@ def test_nothing_that_a_removed_member_signs_is_taken_in() -> None:
     )
 
     for transaction in (by_service, by_organisation, with_newcomer):
-        assert payer_refusal(transaction.body, MEMBERS.get(state, "north"), state) == "member.removed"
+        assert payer_refusal_code(transaction.body, MEMBERS.get(state, "north"), state) == "member.removed"
         with pytest.raises(BlockInvalidError, match=r"member\.removed"):
             council.ledger.append([transaction], council.time_ms + 1000)
     stranger = council.sign("consent.revoke", Revoke(b"c" * 32), [Actor("kim")])
-    assert payer_refusal(stranger.body, MEMBERS.get(state, "north"), state) == "tx.payer_unbound"
+    assert payer_refusal_code(stranger.body, MEMBERS.get(state, "north"), state) == "tx.payer_unbound"
 
 
 def test_what_a_member_signed_before_its_removal_in_the_same_block_counts_and_what_follows_does_not() -> None:
@@ -186,6 +186,6 @@ def test_another_key_of_a_removed_member_binds_nobody_either() -> None:
     council = without("north")
     node = council.sign("access.served", ServeAccess(b"a" * 32), [of_member("north", "node")])
 
-    assert payer_refusal(node.body, MEMBERS.get(council.ledger.state, "north"), council.ledger.state) == (
+    assert payer_refusal_code(node.body, MEMBERS.get(council.ledger.state, "north"), council.ledger.state) == (
         "tx.payer_unbound"
     )

@@ -4,7 +4,7 @@ from caretrace.protocol.members import KeysReplaced, ReplaceKeys, ValidatorsChan
 from caretrace.protocol.record import RegisterRecord
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBERS
 from node.ledger.contracts.members import REKEY_PAUSE_MS
-from tests.support.council import Council, card, organisation
+from tests.support.governance_ledger import Council, card, organisation
 from tests.support.small_ledger import Actor, of_member, service
 
 NEW = Actor("west, anew")

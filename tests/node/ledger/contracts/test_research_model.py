@@ -7,7 +7,7 @@ from caretrace.protocol.block import Outcome
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from tests.support.cohorts import GRU, HMB, NCU, NPU, NPUNCU, NRES, Cohorts, rule
+from tests.support.research_ledger import GRU, HMB, NCU, NPU, NPUNCU, NRES, Cohorts, rule
 from tests.support.research_model import ResearchModel
 from tests.support.small_ledger import Actor, service
 

@@ -1,7 +1,7 @@
 import pytest
 
 from caretrace.protocol.study import PORTION, Participant, StudyEnrolled
-from tests.support.cohorts import ASTHMA, DIABETES, DS, GRU, HMB, IRB, NCU, NPU, NPUNCU, NRES, Cohorts, rule
+from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, HMB, IRB, NCU, NPU, NPUNCU, NRES, Cohorts, rule
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
 

@@ -7,8 +7,8 @@ from caretrace.protocol.consent import ConsentGranted, Grant, Revoke
 from caretrace.protocol.people import EnrolPractitioner, KeyRotated, RegisterPatient, RevokePractitioner, RotateKey
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import MEMBERS, PEOPLE
-from node.ledger.contracts.signers import load_signing_keys, load_speaker
-from node.ledger.execution.includable import payer_refusal
+from node.ledger.contracts.signers import load_key_owner, load_signing_keys
+from node.ledger.execution.includable import payer_refusal_code
 from tests.support.json_views import audit
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
@@ -30,7 +30,7 @@ def test_the_new_key_speaks_for_the_same_person() -> None:
     entry = PEOPLE.get(story.ledger.state, story.pia.key)
     assert entry is not None
     assert (entry.signing_key, entry.sealing_key) == (anew.key, anew.sealing_key)
-    assert load_speaker(story.ledger.state, anew.key) == (story.pia.key, entry)
+    assert load_key_owner(story.ledger.state, anew.key) == (story.pia.key, entry)
     granted = story.do("consent.grant", Grant(TREATMENT, None), [anew])
     assert granted.events == (ConsentGranted(derived_id(granted.id), story.pia.key, None),)
     assert story.do("consent.revoke", Revoke(consent), [anew]).code == "ok"
@@ -124,7 +124,7 @@ def test_a_replaced_key_binds_no_payer_and_so_enters_no_block() -> None:
     late = story.sign("consent.grant", Grant(TREATMENT, None), [story.pia])
     state = story.ledger.state
 
-    assert payer_refusal(late.body, MEMBERS.get(state, "north"), state) == "tx.payer_unbound"
+    assert payer_refusal_code(late.body, MEMBERS.get(state, "north"), state) == "tx.payer_unbound"
 
 
 def test_the_trail_of_a_person_holds_what_was_refused_to_each_of_their_keys(tmp_path: Path) -> None:

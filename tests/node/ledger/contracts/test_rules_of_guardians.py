@@ -7,7 +7,7 @@ from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Revoke
 from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.record import ErasureRequested, RequestErasure
 from caretrace.protocol.transaction import derived_id
-from node.ledger.execution.includable import AdmissionError, check_own_exclusion
+from node.ledger.execution.includable import AdmissionError, check_delegate_exclusions
 from tests.node.ledger.contracts.test_guardians import DORA, appoint, end
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -48,7 +48,7 @@ def test_under_older_versions_the_guardians_node_rejects_such_an_exclusion() -> 
     call = story.sign("consent.exclude", Exclude(denial, False, story.pia.key), [DORA], "west")
 
     with pytest.raises(AdmissionError, match="cannot exclude another guardian"):
-        check_own_exclusion(call, story.ledger.state, story.time_s)
+        check_delegate_exclusions(call, story.ledger.state, story.time_s)
 
 
 def test_the_hospital_ends_an_exclusion_from_before_the_other_guardians_appointment() -> None:

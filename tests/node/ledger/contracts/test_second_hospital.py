@@ -12,9 +12,9 @@ from caretrace.protocol.people import EnrolWithKeeper, RevokePractitioner, Rotat
 from caretrace.protocol.refusals import explain
 from node.ledger.contracts.emergency import CASES, OPEN_CASE_COUNTS, OPEN_CASES, OPEN_CASES_MAX, reviewers_of
 from node.ledger.contracts.treatment import TREATING
+from tests.support.break_glass_ledger import Glass
 from tests.support.chain import NAMES
-from tests.support.council import Council, organisation, vote_out
-from tests.support.glass import Glass
+from tests.support.governance_ledger import Council, organisation, vote_out
 from tests.support.json_views import show_member
 from tests.support.small_ledger import Actor, of_member, service
 

@@ -6,7 +6,14 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from node.ledger.contracts.entries import ConsentEntry
-from node.ledger.contracts.policy import DAY_MAX, UNDATED, RecordFacts, Request, decide, decide_emergency
+from node.ledger.contracts.policy import (
+    DAY_MAX,
+    UNDATED,
+    PolicyRequest,
+    RecordFacts,
+    decide_emergency,
+    evaluate_consents,
+)
 from tests.node.ledger.contracts.test_policy_laws import entries, requests
 from tests.support.provisions import CATEGORIES, TAGS
 
@@ -24,25 +31,25 @@ several = st.lists(entries, max_size=4).map(
 )
 
 
-def permits(consents: Consents, request: Request, known: RecordFacts) -> bool:
-    return decide(consents, request.by(known)).is_permitted
+def permits(consents: Consents, request: PolicyRequest, known: RecordFacts) -> bool:
+    return evaluate_consents(consents, request.with_facts(known)).is_permitted
 
 
 @settings(max_examples=100)
 @given(several, requests, knowledge)
 def test_a_strict_decision_is_never_laxer_than_the_ledgers(
-    consents: Consents, request: Request, known: RecordFacts
+    consents: Consents, request: PolicyRequest, known: RecordFacts
 ) -> None:
-    strict = request.by(known)
+    strict = request.with_facts(known)
 
-    assert decide(consents, request).is_permitted or not decide(consents, strict).is_permitted
+    assert evaluate_consents(consents, request).is_permitted or not evaluate_consents(consents, strict).is_permitted
     assert decide_emergency(consents, request).is_permitted or not decide_emergency(consents, strict).is_permitted
 
 
 @settings(max_examples=100)
 @given(several, requests, knowledge, st.sampled_from(CATEGORIES))
 def test_a_further_category_never_makes_a_request_permitted(
-    consents: Consents, request: Request, known: RecordFacts, category: str
+    consents: Consents, request: PolicyRequest, known: RecordFacts, category: str
 ) -> None:
     more = replace(known, categories=(*known.categories, category))
 
@@ -52,7 +59,7 @@ def test_a_further_category_never_makes_a_request_permitted(
 @settings(max_examples=100)
 @given(several, requests, knowledge, st.sampled_from([(TAGS[0],), (TAGS[1],), TAGS]))
 def test_a_further_label_never_makes_a_request_permitted(
-    consents: Consents, request: Request, known: RecordFacts, label: tuple[bytes, ...]
+    consents: Consents, request: PolicyRequest, known: RecordFacts, label: tuple[bytes, ...]
 ) -> None:
     # A first label may: what is granted by label opens only records that bear one.
     labelled = replace(known, labels=known.labels or ((TAGS[0],),))
@@ -64,15 +71,17 @@ def test_a_further_label_never_makes_a_request_permitted(
 @settings(max_examples=300)
 @given(entries, requests, knowledge)
 def test_a_consent_decides_as_if_each_category_with_each_label_was_asked_by_itself(
-    entry: ConsentEntry, request: Request, known: RecordFacts
+    entry: ConsentEntry, request: PolicyRequest, known: RecordFacts
 ) -> None:
     consents = [(bytes(32), entry)]
     alone = [
-        decide(consents, request.by(RecordFacts(categories=(category,), labels=(label,), days=known.days)))
+        evaluate_consents(
+            consents, request.with_facts(RecordFacts(categories=(category,), labels=(label,), days=known.days))
+        )
         for category, label in product(known.categories, known.labels or ((),))
     ]
 
-    together = decide(consents, request.by(known))
+    together = evaluate_consents(consents, request.with_facts(known))
 
     assert together.is_permitted is all(decision.is_permitted for decision in alone)
     assert (together.reason == "excluded") is any(decision.reason == "excluded" for decision in alone)

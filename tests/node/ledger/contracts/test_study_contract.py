@@ -13,8 +13,8 @@ from caretrace.protocol.study import (
     ReturnResults,
 )
 from node.ledger.contracts.study import ENROLLING, ETHICS_BOARDS, PORTIONS_PER_BLOCK_MAX, RESULTS
-from tests.support.cohorts import ASTHMA, DS, GRU, NPU, PROTOCOL, Cohorts, rule
 from tests.support.provisions import provision
+from tests.support.research_ledger import ASTHMA, DS, GRU, NPU, PROTOCOL, Cohorts, rule
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import DAY_S
 

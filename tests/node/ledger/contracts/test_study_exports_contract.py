@@ -13,10 +13,10 @@ from caretrace.protocol.study import (
     approval_digest,
 )
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.study_export import LINE_VALID_MS, REQUEST_VALID_MS, line_ms
+from node.ledger.contracts.study_export import EXPORT_VALID_MS, REQUEST_VALID_MS, export_logged_ms
 from node.ledger.execution.includable import AdmissionError, check_method
-from tests.node.hospital.research.test_sealed_rules import Sealing
-from tests.support.cohorts import PROTOCOL, rule
+from tests.node.hospital.research.test_encrypted_rules import Sealing
+from tests.support.research_ledger import PROTOCOL, rule
 from tests.support.small_ledger import service
 
 
@@ -36,7 +36,9 @@ class Exports(Sealing):
 
     def has_line(self):
         return bool(
-            line_ms(self.ledger.state, self.id, self.study(self.id), self.pia.key, self.time_ms - LINE_VALID_MS)
+            export_logged_ms(
+                self.ledger.state, self.id, self.study(self.id), self.pia.key, self.time_ms - EXPORT_VALID_MS
+            )
         )
 
     def wait(self, time_ms):
@@ -94,7 +96,7 @@ def test_a_line_ends_with_a_withdrawal_and_after_a_day(world):
     world.pull(world.id, EXPORT_PAGE)
     world.admit()
     world.write()
-    world.wait(LINE_VALID_MS)
+    world.wait(EXPORT_VALID_MS)
     assert not world.has_line()
     world.pull(world.id, EXPORT_PAGE)
     world.write()

@@ -27,13 +27,13 @@ from caretrace.protocol.record import (
     TakeBackCopy,
 )
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.records.label_rules import key_numbers
+from node.hospital.records.label_rules import member_key_indexes
 from node.ledger.contracts.emergency import CASES, reviewers_of
-from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, present_name
+from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, current_member_name
 from node.ledger.contracts.record_state import ERASURE_COUNTS
-from node.ledger.views.trail import Viewer
-from tests.support.council import Council, organisation
-from tests.support.glass import Glass
+from node.ledger.views.trail import LedgerViewer
+from tests.support.break_glass_ledger import Glass
+from tests.support.governance_ledger import Council, organisation
 from tests.support.json_views import (
     list_cases,
     list_erasures,
@@ -106,7 +106,11 @@ def reading(**named) -> Provision:
 def test_one_vote_hands_over_and_rewrites_no_entry_of_a_person_or_a_record(world: Merging) -> None:
     world.by("east", AssignPrefix("north", "0614141", True))
     world.by("east", SetRegulator("north", True))
-    before = PEOPLE.get(world.state, world.pia.key), RECORDS.get(world.state, world.record), key_numbers(world.state)
+    before = (
+        PEOPLE.get(world.state, world.pia.key),
+        RECORDS.get(world.state, world.record),
+        member_key_indexes(world.state),
+    )
     proposal = world.proposed(Succeed("north", "east", True), "east")
     world.vote(proposal, "south")
 
@@ -114,7 +118,7 @@ def test_one_vote_hands_over_and_rewrites_no_entry_of_a_person_or_a_record(world
 
     assert outcome.events[-1] == MemberSucceeded("north", organisation("north").key, "east", organisation("east").key)
     state = world.state
-    assert (PEOPLE.get(state, world.pia.key), RECORDS.get(state, world.record), key_numbers(state)) == before
+    assert (PEOPLE.get(state, world.pia.key), RECORDS.get(state, world.record), member_key_indexes(state)) == before
     assert [each.member for each in COMPANY_PREFIXES.get(state)] == ["east"]
     assert "east" not in REGULATORS.get(state)
     assert "north" not in world.names()
@@ -211,7 +215,10 @@ def test_an_exclusion_of_the_successor_binds_the_old_staff_through_later_mergers
     assert world.serve(permit).code == "consent.denied"
     assert world.readers() == {"wim"}
     world.succeed("east", "west")
-    assert (present_name("south", world.state), PREDECESSORS.get(world.state, "west")) == ("west", ("east", "south"))
+    assert (current_member_name("south", world.state), PREDECESSORS.get(world.state, "west")) == (
+        "west",
+        ("east", "south"),
+    )
     assert world.readers() == {"wim"}
 
 
@@ -341,12 +348,12 @@ def test_a_patient_who_excluded_the_successor_is_told_while_the_vote_is_open(wor
 
 
 def test_the_successor_sees_and_lists_the_people_of_both(world: Merging) -> None:
-    assert not Viewer("east").sees(world.state, "person", BEN.key)
+    assert not LedgerViewer("east").sees(world.state, "person", BEN.key)
 
     world.succeed("south", "east")
 
-    assert Viewer("east").sees(world.state, "person", BEN.key)
-    assert not Viewer("west").sees(world.state, "person", BEN.key)
+    assert LedgerViewer("east").sees(world.state, "person", BEN.key)
+    assert not LedgerViewer("west").sees(world.state, "person", BEN.key)
     assert [each["member"] for each in list_practitioners(world.state, "east", world.time_s)] == ["east", "south"]
     assert [each["member"] for each in list_practitioners(world.state, "east", world.time_s, 1, EVE.key)] == ["south"]
     assert list_practitioners(world.state, "east", world.time_s, 1, BEN.key) == []

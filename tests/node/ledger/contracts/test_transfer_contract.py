@@ -3,9 +3,9 @@ import pytest
 from caretrace.protocol.product import Goods, Part, Run
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
+from tests.support.product_ledger import MAKER, PHARMACY, SERIALS, WHOLESALER, Supply, containers, run, units
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
-from tests.support.supply import MAKER, PHARMACY, SERIALS, WHOLESALER, Supply, containers, run, units
 
 
 @pytest.fixture

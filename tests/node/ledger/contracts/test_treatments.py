@@ -10,10 +10,10 @@ from caretrace.protocol.members import SetTreating, SetTreatmentGround
 from caretrace.protocol.record import RegisterRecord, RequestErasure, RetainRecord
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT, DeclareTreatment, EndTreatment
-from node.ledger.contracts.access_decisions import is_shut_by_holder
+from node.ledger.contracts.access_decisions import is_denied_by_holder
 from node.ledger.contracts.entries import ACCESSES, RECORDS
-from node.ledger.contracts.record_state import load_known
-from tests.support.council import Council
+from node.ledger.contracts.record_state import load_record_facts
+from tests.support.governance_ledger import Council
 from tests.support.json_views import list_treatments
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
@@ -99,9 +99,9 @@ def test_an_exclusion_by_label_wins_at_the_ledger_and_at_the_holder(ward: Ward) 
     assert ward.request(labelled).code == "consent.denied"
     permitted, state = ward.request(), ward.ledger.state
     permit, record = ACCESSES.get(state, derived_id(permitted.id)), RECORDS.get(state, ward.record)
-    known = load_known(state, ward.record, record)
-    assert not is_shut_by_holder(state, permit, record, ward.time_ms, known)
-    assert is_shut_by_holder(state, permit, record, ward.time_ms, replace(known, suspected=(LABEL,)))
+    known = load_record_facts(state, ward.record, record)
+    assert not is_denied_by_holder(state, permit, record, ward.time_ms, known)
+    assert is_denied_by_holder(state, permit, record, ward.time_ms, replace(known, suspected=(LABEL,)))
 
 
 def test_a_treatment_does_not_open_what_the_patient_left_out_of_a_consent(ward: Ward) -> None:
@@ -113,8 +113,8 @@ def test_a_treatment_does_not_open_what_the_patient_left_out_of_a_consent(ward: 
     permitted, state = ward.request(), ward.ledger.state
     assert permitted.events[0].consent == consent
     permit, record = ACCESSES.get(state, derived_id(permitted.id)), RECORDS.get(state, ward.record)
-    suspected = replace(load_known(state, ward.record, record), suspected=(LABEL,))
-    assert is_shut_by_holder(state, permit, record, ward.time_ms, suspected)
+    suspected = replace(load_record_facts(state, ward.record, record), suspected=(LABEL,))
+    assert is_denied_by_holder(state, permit, record, ward.time_ms, suspected)
 
 
 def test_a_treatment_is_bounded_and_can_be_prolonged(ward: Ward) -> None:

@@ -17,7 +17,7 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.execution.includable import BlockInvalidError
-from tests.support.council import merge
+from tests.support.governance_ledger import merge
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import DAY_S, Story

@@ -10,10 +10,10 @@ from caretrace.protocol.people import (
 )
 from caretrace.protocol.transaction import METHODS, derived_id
 from caretrace.protocol.versions import FORM
-from node.ledger.contracts.access_decisions import standing_provision_count
+from node.ledger.contracts.access_decisions import applicable_provision_count
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.execution.includable import AdmissionError, BlockInvalidError, check_own_exclusion
-from tests.support.council import Council
+from node.ledger.execution.includable import AdmissionError, BlockInvalidError, check_delegate_exclusions
+from tests.support.governance_ledger import Council
 from tests.support.json_views import check_consent
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
@@ -87,9 +87,9 @@ def test_who_may_end_an_exclusion(version: int, whom: dict[str, object], signer:
 
     if is_bound:
         with pytest.raises(AdmissionError, match="only the patient"):
-            check_own_exclusion(ending, story.ledger.state, story.time_s)
+            check_delegate_exclusions(ending, story.ledger.state, story.time_s)
     else:
-        check_own_exclusion(ending, story.ledger.state, story.time_s)
+        check_delegate_exclusions(ending, story.ledger.state, story.time_s)
     assert story.order(ending)[0].code == ("consent.binds_delegate" if is_bound and version == 4 else "ok")
 
 
@@ -122,7 +122,7 @@ def test_an_excluded_delegate_adds_nobody_to_a_team_but_can_remove_people(versio
     removing = ChangeCareTeam(team, (), (story.ben.key,), story.pia.key)
 
     with pytest.raises(AdmissionError, match="only the patient"):
-        check_own_exclusion(adding, story.ledger.state, story.time_s)
+        check_delegate_exclusions(adding, story.ledger.state, story.time_s)
     assert story.order(adding)[0].code == ("consent.binds_delegate" if version == 4 else "ok")
     assert story.do("consent.change_care_team", removing, [OTTO]).code == "ok"
 
@@ -183,4 +183,4 @@ def test_the_exclusions_of_delegates_count_towards_the_work_of_a_block() -> None
     story, _ = with_grant_of_otto(4)
     about = (story.ledger.state, story.pia.key, story.ben.key, "south")
 
-    assert [standing_provision_count(*about, version=version) for version in (3, 4)] == [1, 2]
+    assert [applicable_provision_count(*about, version=version) for version in (3, 4)] == [1, 2]

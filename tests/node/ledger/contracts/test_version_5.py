@@ -5,7 +5,7 @@ from msgspec.structs import asdict
 
 from caretrace.protocol.members import Join, Upgrade
 from node.ledger.contracts.protocol import version_in_force
-from tests.support.council import Council, card, organisation
+from tests.support.governance_ledger import Council, card, organisation
 
 
 def joining(name: str, role: str, *, treats: bool = True, **changed: object) -> Join:

@@ -11,7 +11,13 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import LIFETIME_S_MAX, METHODS, encode_body, encode_envelope
 from caretrace.protocol.transaction import sign_body as sign
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.execution.includable import AdmissionError, admit, check_method, check_payer, payer_refusal
+from node.ledger.execution.includable import (
+    AdmissionError,
+    admit_transaction,
+    check_method,
+    check_payer,
+    payer_refusal_code,
+)
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import Story, World
@@ -22,7 +28,7 @@ REGISTER = RegisterPatient(PIA.sealing_key)
 
 def refusal(envelope: bytes, world: World, *, now_s: int | None = None, verify: bool = False) -> AdmissionError:
     with pytest.raises(AdmissionError) as caught:
-        admit(envelope, world.genesis.chain_id, world.time_s if now_s is None else now_s, verify=verify)
+        admit_transaction(envelope, world.genesis.chain_id, world.time_s if now_s is None else now_s, verify=verify)
     return caught.value
 
 
@@ -36,7 +42,7 @@ def test_a_good_envelope_is_admitted_as_its_transaction() -> None:
     world = World()
     envelope = envelope_of(world, "identity.register_patient", REGISTER)
 
-    transaction = admit(envelope, world.genesis.chain_id, world.time_s, verify=True)
+    transaction = admit_transaction(envelope, world.genesis.chain_id, world.time_s, verify=True)
 
     assert transaction.envelope == envelope
 
@@ -66,8 +72,8 @@ def test_the_window_holds_on_both_of_its_ends_and_not_beyond() -> None:
     last, first = world.time_s, world.time_s - LIFETIME_S_MAX
     chain_id = world.genesis.chain_id
 
-    assert admit(transaction.envelope, chain_id, last).id == transaction.id
-    assert admit(transaction.envelope, chain_id, first).id == transaction.id
+    assert admit_transaction(transaction.envelope, chain_id, last).id == transaction.id
+    assert admit_transaction(transaction.envelope, chain_id, first).id == transaction.id
     assert refusal(transaction.envelope, world, now_s=last + 1).code == "tx.expired"
     assert refusal(transaction.envelope, world, now_s=first - 1).code == "tx.too_far_future"
 
@@ -178,7 +184,7 @@ def test_a_payer_is_bound_by_a_signature(signers: list[Actor], payer: str, code:
     transaction = story.sign("access.request", RequestAccess(story.record, "TREAT"), signers, payer)
 
     payer_entry = MEMBERS.get(story.ledger.state, payer)
-    assert payer_refusal(transaction.body, payer_entry, story.ledger.state) == code
+    assert payer_refusal_code(transaction.body, payer_entry, story.ledger.state) == code
 
 
 def test_a_replaced_key_binds_no_payer() -> None:
@@ -187,7 +193,7 @@ def test_a_replaced_key_binds_no_payer() -> None:
     story.replace_key(story.pia)
 
     payer = MEMBERS.get(story.ledger.state, "north")
-    assert payer_refusal(transaction.body, payer, story.ledger.state) == "tx.payer_unbound"
+    assert payer_refusal_code(transaction.body, payer, story.ledger.state) == "tx.payer_unbound"
 
 
 def test_an_unbound_payer_is_refused_by_the_name_of_its_field() -> None:

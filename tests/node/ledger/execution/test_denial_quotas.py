@@ -10,12 +10,12 @@ from caretrace.protocol.transaction import Transaction, derived_id
 from node.ledger.execution.includable import (
     AdmissionError,
     BlockInvalidError,
-    check_denials,
+    check_denial_limit,
     check_room_for_refusal,
-    passed_over,
-    select,
+    find_censored_transactions,
+    select_transactions,
 )
-from tests.support.glass import Glass
+from tests.support.break_glass_ledger import Glass
 from tests.support.json_views import audit
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -33,8 +33,13 @@ def ordered(story: Story, waiting: Sequence[Transaction]) -> Counter[str]:
     """Let honest primaries order what waits, block after block; how often each outcome, or reason to drop it, came."""
     codes: Counter[str] = Counter()
     while waiting:
-        selection = select(waiting, story.ledger, story.genesis, story.time_ms + 1000)
-        assert passed_over(selection.left, selection.included, story.time_ms + 1000, story.ledger, story.genesis) == []
+        selection = select_transactions(waiting, story.ledger, story.genesis, story.time_ms + 1000)
+        assert (
+            find_censored_transactions(
+                selection.left, selection.included, story.time_ms + 1000, story.ledger, story.genesis
+            )
+            == []
+        )
         codes.update(code for _, code in selection.dropped)
         if selection.included:
             codes.update(outcome.code for outcome in story.order(*selection.included))
@@ -70,12 +75,12 @@ def test_refusals_flood_no_trail_and_are_let_in_again_in_the_next_window() -> No
     ordered(story, asks(story, 200))
     assert denials_in_trail(story) == PAIR_MAX
     with pytest.raises(AdmissionError, match="refused") as refused:
-        check_denials(asks(story, 1)[0], story.ledger.state, story.genesis.parameters, story.time_s)
+        check_denial_limit(asks(story, 1)[0], story.ledger.state, story.genesis.parameters, story.time_s)
     assert refused.value.code == "access.denied_too_often"
 
     story.wait(WINDOW_S)
 
-    check_denials(asks(story, 1)[0], story.ledger.state, story.genesis.parameters, story.time_s)
+    check_denial_limit(asks(story, 1)[0], story.ledger.state, story.genesis.parameters, story.time_s)
     assert ordered(story, asks(story, 1)) == {"consent.denied": 1}
 
 

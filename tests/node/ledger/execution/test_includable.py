@@ -18,12 +18,12 @@ from caretrace.protocol.transaction import (
     encode_envelope,
     signing_preimage,
 )
-from node.ledger.execution.includable import BlockInvalidError, check_block, select
+from node.ledger.execution.includable import BlockInvalidError, check_block, select_transactions
 from tests.support.chain import make_header
 from tests.support.provisions import provision
+from tests.support.second_signature import second_signature
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
-from tests.support.twin import second_signature
 
 
 def ask(story: Story, **options: Any) -> Transaction:
@@ -190,7 +190,7 @@ def test_what_is_selected_is_always_a_valid_block() -> None:
     waiting = [done, ask(story), by_pia, ask(story, not_after_s=story.time_s - 5), ask(story), revoke_ben(story)]
     waiting += [ask(story), ask(story), story.sign("access.request", RequestAccess(story.record, "X"), [Actor("eve")])]
 
-    selection = select(waiting, story.ledger, story.genesis, story.time_ms + 1000)
+    selection = select_transactions(waiting, story.ledger, story.genesis, story.time_ms + 1000)
 
     assert verdict(story, selection.included) == "valid"
     assert [transaction.method.name for transaction in selection.included] == [
@@ -206,7 +206,7 @@ def test_what_is_selected_is_always_a_valid_block() -> None:
 
 
 def selected(story: Story, *waiting: Transaction) -> tuple[list[Transaction], list[Transaction]]:
-    selection = select(waiting, story.ledger, story.genesis, story.time_ms + 1000)
+    selection = select_transactions(waiting, story.ledger, story.genesis, story.time_ms + 1000)
     assert selection.dropped == ()
     return list(selection.included), list(selection.left)
 
@@ -269,7 +269,7 @@ def test_a_registration_that_its_payer_no_longer_signs_for_is_dropped_and_waits_
     new = Actor("new")
     register = story.sign("identity.register_patient", RegisterPatient(new.sealing_key), [new, service("south")])
 
-    selection = select([register], story.ledger, story.genesis, story.time_ms)
+    selection = select_transactions([register], story.ledger, story.genesis, story.time_ms)
 
     assert selection.dropped == ((register, "tx.payer_unbound"),)
 

@@ -11,7 +11,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.transaction import SEEN_LIST_COUNT, Transaction, derived_id, seen_key
 from node.ledger.contracts import registry
-from node.ledger.contracts.rule import Call, Changes, Overlay, Rule
+from node.ledger.contracts.rule import ContractRule, ExecutionContext, StateChanges, StateOverlay
 from node.ledger.execution.transition import SEEN_EXPIRED_PER_BLOCK, execute_block
 from tests.support.chain import make_header
 from tests.support.provisions import provision
@@ -181,19 +181,19 @@ def test_more_lists_are_forgotten_than_a_block_adds() -> None:
 def test_a_bug_of_ours_stops_the_node_and_makes_no_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     story = Story()
 
-    def broken(call: Call, state: StateReader) -> Changes:
+    def broken(call: ExecutionContext, state: StateReader) -> StateChanges:
         raise ZeroDivisionError
 
-    monkeypatch.setitem(registry.RULES, "access.request", Rule(execute=broken))
+    monkeypatch.setitem(registry.RULES, "access.request", ContractRule(execute=broken))
 
     with pytest.raises(ZeroDivisionError):
         story.order(ask(story))
 
 
 def test_an_overlay_shows_what_is_below_until_something_else_is_written() -> None:
-    below = Overlay(Story().ledger.state)
+    below = StateOverlay(Story().ledger.state)
     below.apply({b"a": b"below"})
-    overlay = Overlay(below)
+    overlay = StateOverlay(below)
 
     before = [overlay.get(b"a"), overlay.get(b"b")]
     overlay.apply({b"b": b"above", b"a": None})

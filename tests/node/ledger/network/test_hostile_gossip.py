@@ -11,7 +11,7 @@ from libp2p.utils import encode_varint_prefixed
 
 from node.ledger.network.peers import NetworkLimits
 from node.ledger.network.yamux import MuxerStream
-from tests.support.members import TOPIC, Member, Node, Puppet, make_node, members, running, until
+from tests.support.libp2p_members import TOPIC, Member, Node, Puppet, make_node, members, running, until
 
 pytestmark = pytest.mark.network
 

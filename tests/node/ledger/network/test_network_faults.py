@@ -7,7 +7,7 @@ import trio
 from node.ledger.network.frames import encode_frame
 from node.ledger.network.peers import NetworkLimits, PeerFaultError
 from node.ledger.network.yamux import Muxer, MuxerStream
-from tests.support.members import BULK, VOTE, Node, Puppet, make_node, members, running, until
+from tests.support.libp2p_members import BULK, VOTE, Node, Puppet, make_node, members, running, until
 
 pytestmark = pytest.mark.network
 

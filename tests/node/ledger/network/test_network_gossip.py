@@ -5,7 +5,7 @@ from libp2p.peer.id import ID
 from node.ledger.network.host import Gossip
 from node.ledger.network.peers import NetworkLimits, Peer, PeerFaultError
 from node.ledger.network.transport import peer_id_of
-from tests.support.members import TOPIC, Node, make_node, members, running, until
+from tests.support.libp2p_members import TOPIC, Node, make_node, members, running, until
 
 pytestmark = pytest.mark.network
 

@@ -2,11 +2,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from node.ledger.network.peers import Allowance
+from node.ledger.network.peers import TokenBucket
 
 
 async def test_a_burst_is_allowed_and_then_the_rate(autojump_clock: MockClock) -> None:
-    allowance = Allowance(per_s=10, burst=3)
+    allowance = TokenBucket(per_s=10, burst=3)
 
     at_once = [allowance.take() for _ in range(4)]
     await trio.sleep(0.2)
@@ -17,7 +17,7 @@ async def test_a_burst_is_allowed_and_then_the_rate(autojump_clock: MockClock) -
 
 
 async def test_who_was_quiet_for_long_has_one_burst_and_no_more(autojump_clock: MockClock) -> None:
-    allowance = Allowance(per_s=10, burst=3)
+    allowance = TokenBucket(per_s=10, burst=3)
     allowance.take(3)
     await trio.sleep(3600)
 
@@ -25,7 +25,7 @@ async def test_who_was_quiet_for_long_has_one_burst_and_no_more(autojump_clock: 
 
 
 async def test_spending_more_than_there_is_waits_until_the_debt_is_worked_off(autojump_clock: MockClock) -> None:
-    allowance = Allowance(per_s=10, burst=5)
+    allowance = TokenBucket(per_s=10, burst=5)
     start = trio.current_time()
 
     await allowance.spend(5)

@@ -7,7 +7,18 @@ from node.ledger.network import link
 from node.ledger.network.peers import NetworkLimits, Peer
 from node.ledger.network.tcp import AddressInUseError, ConnectError, TcpStream, listeners
 from node.ledger.network.transport import peer_id_of
-from tests.support.members import TOPIC, VOTE, Member, Puppet, connect_to, free_port, make_node, members, running, until
+from tests.support.libp2p_members import (
+    TOPIC,
+    VOTE,
+    Member,
+    Puppet,
+    connect_to,
+    free_port,
+    make_node,
+    members,
+    running,
+    until,
+)
 from tests.support.patience import pause
 
 pytestmark = pytest.mark.network

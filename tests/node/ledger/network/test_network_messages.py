@@ -5,7 +5,7 @@ import pytest
 import trio
 
 from node.ledger.network.peers import NetworkLimits, Peer
-from tests.support.members import BULK, VOTE, Node, Puppet, make_node, members, running, until
+from tests.support.libp2p_members import BULK, VOTE, Node, Puppet, make_node, members, running, until
 
 pytestmark = pytest.mark.network
 

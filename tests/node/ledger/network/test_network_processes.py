@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from node.ledger.network.peers import NetworkLimits
-from tests.support.members import Member, Node, make_node, members, running, until
+from tests.support.libp2p_members import Member, Node, make_node, members, running, until
 from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.network

@@ -10,7 +10,7 @@ from node.ledger.network.peers import (
     RequestTimeoutError,
 )
 from node.ledger.network.requests import REQUEST_PROTOCOL
-from tests.support.members import SERVICE, Node, Puppet, make_node, members, running, until
+from tests.support.libp2p_members import SERVICE, Node, Puppet, make_node, members, running, until
 
 pytestmark = pytest.mark.network
 

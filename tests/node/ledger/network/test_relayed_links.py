@@ -9,7 +9,7 @@ import trio
 from node.ledger.network import relay
 from node.ledger.network.peers import KIB, MIB, NetworkLimits
 from node.ledger.network.transport import STREAM_ENDS
-from tests.support.members import TOPIC, VOTE
+from tests.support.libp2p_members import TOPIC, VOTE
 from tests.support.virtual_sites import WORDS, Sites, virtual_sites, within
 
 pytestmark = pytest.mark.network

@@ -13,10 +13,10 @@ from node.ledger.network.tcp import (
     TcpStream,
     address_of,
     listeners,
-    look_up,
     parse_address,
+    resolve_multiaddr,
 )
-from tests.support.members import connect_to, free_port
+from tests.support.libp2p_members import connect_to, free_port
 
 pytestmark = pytest.mark.network
 
@@ -106,7 +106,7 @@ async def test_a_name_leads_to_every_machine_that_has_it_and_to_one_family_if_it
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
 
     for kind in ("dns", "dns4", "dns6"):
-        found = await look_up(f"/{kind}/north.example/tcp/4101", 2, trio.CapacityLimiter(1))
+        found = await resolve_multiaddr(f"/{kind}/north.example/tcp/4101", 2, trio.CapacityLimiter(1))
         assert [place.place for place in found] == [("192.0.2.1", 4101), ("192.0.2.2", 4101)]
 
     assert asked == [socket.AF_UNSPEC, socket.AF_INET, socket.AF_INET6]
@@ -114,7 +114,7 @@ async def test_a_name_leads_to_every_machine_that_has_it_and_to_one_family_if_it
 
 async def test_an_address_of_a_later_release_is_no_reason_to_fail() -> None:
     with pytest.raises(ConnectError, match="not the multiaddr of a TCP port"):
-        await look_up("/ip4/192.0.2.1/udp/4001/quic-v1", 2, trio.CapacityLimiter(1))
+        await resolve_multiaddr("/ip4/192.0.2.1/udp/4001/quic-v1", 2, trio.CapacityLimiter(1))
 
 
 async def test_everywhere_means_ipv4_alone_where_the_machine_lacks_ipv6(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,8 @@ from caretrace.keys.private_file import write_private
 from node.ledger.network.dialler import Dialler
 from node.ledger.network.peers import MIB, NetworkLimits
 from node.ledger.network.tcp import ConnectError
-from node.proxy import Proxy, ProxyError, Tunnel
-from tests.support.members import SERVICE, Member, Node, free_port, make_node, members, running, until
+from node.proxy import ConnectTunnel, Proxy, ProxyError
+from tests.support.libp2p_members import SERVICE, Member, Node, free_port, make_node, members, running, until
 from tests.support.tinyproxy import PASSWORD, USER, tinyproxy
 
 pytestmark = pytest.mark.network
@@ -69,7 +69,7 @@ async def test_a_wrong_password_is_sent_once_although_many_members_are_dialled_a
     (north,) = members("north")
     with tinyproxy(tmp_path, [north.port]) as server:
         dialler = Dialler(NetworkLimits(connect_s_max=60), with_password(tmp_path, server.port, "wrong-word"))
-        (place,) = await dialler.places(north.address)
+        (place,) = await dialler.resolve(north.address)
 
         async def dial() -> None:
             with pytest.raises(ConnectError, match="the proxy rejects the login"):
@@ -113,7 +113,7 @@ def test_a_password_file_that_others_can_read_or_that_is_missing_is_named(tmp_pa
 
 def answered(answer: bytes) -> bytes:
     """Feed an answer to a tunnel, and return what is left for the peer's handshake."""
-    tunnel, read = Tunnel("north.example", 443, ""), 0
+    tunnel, read = ConnectTunnel("north.example", 443, ""), 0
     while not tunnel.is_open:
         tunnel.feed(answer[read : read + 1])
         read += 1
@@ -143,6 +143,6 @@ def test_any_other_answer_is_refused_with_its_cause(answer: bytes, words: str) -
 
 
 def test_an_announced_address_cannot_add_lines_to_the_request() -> None:
-    assert Tunnel("::1", 443, "").request == b"CONNECT [::1]:443 HTTP/1.1\r\nHost: [::1]:443\r\n\r\n"
+    assert ConnectTunnel("::1", 443, "").request == b"CONNECT [::1]:443 HTTP/1.1\r\nHost: [::1]:443\r\n\r\n"
     with pytest.raises(ProxyError, match="not a host name"):
-        Tunnel("north.example\r\nX: y", 443, "")
+        ConnectTunnel("north.example\r\nX: y", 443, "")

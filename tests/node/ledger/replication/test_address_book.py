@@ -11,9 +11,9 @@ from caretrace.protocol.members import NodeAddress, encode_addresses, sign_addre
 from caretrace.protocol.signatures import public_key_of
 from node.ledger.network.peers import (
     NO_SUCH_SERVICE,
-    Carrier,
     Peer,
     PeerFaultError,
+    PeerMessaging,
     PeerStatus,
     PeerUnreachableError,
     RequestRefusedError,
@@ -85,7 +85,7 @@ class Town:
         self.books = {name: self.open(name) for name in names}
 
     def open(self, name: str) -> AddressBook:
-        end = cast(Carrier, End(name, self.cable))
+        end = cast(PeerMessaging, End(name, self.cable))
         file = self.folder / f"{name}.addresses"
         return AddressBook(name, seed(name), CHAIN, file, lambda: tuple(self.stated.values()), end)
 

@@ -12,11 +12,17 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction
 from node.ledger.mempool import Mempool
 from node.ledger.network.peers import PeerStatus
-from node.ledger.replication.chain import Chain
-from node.ledger.replication.transaction_relay import CHANNEL, GOSSIP_EVERY_S, STANDSTILL_S, SWEEP_EVERY_S, Intake
+from node.ledger.replication.chain import Blockchain
+from node.ledger.replication.transaction_relay import (
+    CHANNEL,
+    GOSSIP_EVERY_S,
+    STANDSTILL_S,
+    SWEEP_EVERY_S,
+    TransactionRelay,
+)
 from node.ledger.replication.wire import BATCH
 from node.metrics import Metrics
-from storage.accepted_log import AcceptedLog
+from storage.accepted_log import PendingTransactionLog
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
@@ -30,10 +36,12 @@ class East:
         self.story, self.mempool = Story(path=folder / "ledger"), Mempool()
         self.primary, self.unreachable, self.ahead_ms = "east", "", 0
         self.spread: list[tuple[str, bytes]] = []
-        chain = Chain(self.story.ledger.ledger, self.story.genesis, Metrics())
-        self.accepted = AcceptedLog(folder / "accepted.log")
+        chain = Blockchain(self.story.ledger.ledger, self.story.genesis, Metrics())
+        self.accepted = PendingTransactionLog(folder / "accepted.log")
         clock = self._wall_ms
-        self.intake = Intake("east", chain, self.mempool, self.accepted, self, Metrics(), clock, lambda: self.primary)
+        self.intake = TransactionRelay(
+            "east", chain, self.mempool, self.accepted, self, Metrics(), clock, lambda: self.primary
+        )
         self._number = 0
 
     def _wall_ms(self) -> int:

@@ -14,28 +14,28 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import decode_transaction, envelope_leaf
 from node.ledger.contracts.members import genesis_state
-from node.ledger.network.host import Network
+from node.ledger.network.host import PeerNetwork
 from node.ledger.network.peers import PeerFaultError, RequestRefusedError
 from node.ledger.replication import catch_up
-from node.ledger.replication.catch_up import CatchUp
+from node.ledger.replication.catch_up import BlockSync
 from node.ledger.replication.chain import DivergedError
 from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
 from node.ledger.replication.transaction_relay import CHANNEL, OVERDUE_CHANNEL
 from node.ledger.replication.wire import (
-    BLOCKS_ANSWER,
     BLOCKS_REQUEST,
+    BLOCKS_RESPONSE,
     BLOCKS_SERVICE,
     HEADS_TOPIC,
     TRANSACTIONS_TOPIC,
-    BlocksAnswer,
     BlocksRequest,
+    BlocksResponse,
     NewHead,
 )
 from node.runtime.replica import other_members
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import certify
-from tests.support.kept_ledger import KeptLedger
-from tests.support.members import until
+from tests.support.libp2p_members import until
+from tests.support.persistent_ledger import KeptLedger
 from tests.support.small_ledger import of_member
 from tests.support.wired_nodes import WiredNode, registration
 
@@ -65,7 +65,7 @@ class Holder:
         self.requests = 0
         self.refuses = 0
         seed = of_member(name, "node").seed
-        self.network = Network(name, seed, member.addresses, other_members(genesis_state(genesis), name))
+        self.network = PeerNetwork(name, seed, member.addresses, other_members(genesis_state(genesis), name))
         for channel in (VOTE_CHANNEL, BLOCK_CHANNEL, CHANNEL, OVERDUE_CHANNEL):
             is_bulk = channel in (CHANNEL, OVERDUE_CHANNEL)
             self.network.on_message(channel, lambda _peer, _data: None, drop_oldest=not is_bulk)
@@ -78,7 +78,7 @@ class Holder:
         if self.requests <= self.refuses:
             raise RequestRefusedError("not now")
         first = BLOCKS_REQUEST.decode(payload).from_height
-        return encode(BlocksAnswer(len(self.blocks), (), tuple(self.blocks[first - 1 :])))
+        return encode(BlocksResponse(len(self.blocks), (), tuple(self.blocks[first - 1 :])))
 
 
 def another_certificate(_: Genesis, block: CertifiedBlock) -> CertifiedBlock:
@@ -230,7 +230,7 @@ async def test_a_peer_that_sends_blocks_slowly_is_left_for_the_next(
 
     async def request(peer: str, _service: str, payload: bytes, _timeout_s: float) -> bytes:
         await trio.sleep(100 if peer == "east" else 1)
-        return encode(BlocksAnswer(3, (), (blocks[BLOCKS_REQUEST.decode(payload).from_height - 1],)))
+        return encode(BlocksResponse(3, (), (blocks[BLOCKS_REQUEST.decode(payload).from_height - 1],)))
 
     monkeypatch.setattr(west.network, "request", request)
     monkeypatch.setattr(west.driver, "apply_certified", lambda *block: commit(west, *block))
@@ -254,8 +254,8 @@ def holding(node: WiredNode, blocks: list[CertifiedBlock]) -> WiredNode:
     return node
 
 
-async def asked(catch_up: CatchUp, from_height: int) -> BlocksAnswer:
-    return BLOCKS_ANSWER.decode(await catch_up.answer("east", encode(BlocksRequest(from_height, 0))))
+async def asked(catch_up: BlockSync, from_height: int) -> BlocksResponse:
+    return BLOCKS_RESPONSE.decode(await catch_up.answer("east", encode(BlocksRequest(from_height, 0))))
 
 
 async def test_a_malformed_request_is_the_fault_of_who_sent_it(make: Make) -> None:

@@ -11,11 +11,11 @@ from caretrace.protocol.members import Upgrade
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction
 from node.ledger.execution.includable import BlockInvalidError
-from node.ledger.replication.chain import Chain, NewBlock, ProgramTooOldError
+from node.ledger.replication.chain import Blockchain, NewBlock, ProgramTooOldError
 from node.metrics import Metrics
 from tests.support.chain import certify
-from tests.support.council import Council
-from tests.support.kept_ledger import KeptLedger
+from tests.support.governance_ledger import Council
+from tests.support.persistent_ledger import KeptLedger
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
 
@@ -28,7 +28,7 @@ class Standing:
         assert isinstance(self.story.ledger, KeptLedger)
         self.ledger = self.story.ledger.ledger
         self.metrics = Metrics()
-        self.chain = Chain(self.ledger, self.story.genesis, self.metrics)
+        self.chain = Blockchain(self.ledger, self.story.genesis, self.metrics)
         self.transactions = [self.registration("zoe"), self.registration("ros")]
         self.header = self.chain.next_header("east", 0, self.story.time_ms + 1000, self.transactions)
 
@@ -139,12 +139,12 @@ def test_a_program_that_is_too_old_stops_before_the_first_block_of_the_new_proto
     council.decide(Upgrade(1, at_ms).proposed_by("north"), "north", "south", "east")
     assert isinstance(council.ledger, KeptLedger)
     ledger = council.ledger.ledger
-    chain = Chain(ledger, council.genesis, Metrics(), newest_version=0)
+    chain = Blockchain(ledger, council.genesis, Metrics(), newest_version=0)
 
     last = chain.next_header("east", 0, at_ms - 1, [])
     with pytest.raises(ProgramTooOldError, match="protocol version 1"):
         chain.next_header("east", 0, at_ms, [])
-    first = Chain(ledger, council.genesis, Metrics(), newest_version=1).next_header("east", 0, at_ms, [])
+    first = Blockchain(ledger, council.genesis, Metrics(), newest_version=1).next_header("east", 0, at_ms, [])
     with pytest.raises(ProgramTooOldError):
         chain.check(first, [])
 

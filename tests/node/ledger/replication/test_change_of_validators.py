@@ -19,8 +19,8 @@ from caretrace.protocol.transaction import (
 from node.ledger.contracts.entries import load_validators
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
-from tests.support.council import card, organisation
-from tests.support.members import free_port, until
+from tests.support.governance_ledger import card, organisation
+from tests.support.libp2p_members import free_port, until
 from tests.support.small_ledger import of_member
 from tests.support.wired_nodes import WiredNode, are_level, is_registered, registration, running
 

@@ -10,17 +10,17 @@ from caretrace.protocol.access import RequestAccess, ServeAccess
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import Transaction, derived_id
 from node.ledger.mempool import BACKLOG_MIN, REQUESTS_AHEAD_MAX
-from node.ledger.replication.driver import BLOCK_CALLS_MIN, BLOCK_TARGET_MS
+from node.ledger.replication.driver import BLOCK_TARGET_MS, BLOCK_TRANSACTIONS_MIN
 from node.ledger.replication.transaction_relay import (
     BULK_WAIT_MS_MAX,
     CHANNEL,
     OVERDUE_CHANNEL,
     PENDING_ALWAYS_ALLOWED,
-    Intake,
+    TransactionRelay,
 )
 from node.ledger.replication.wire import BATCH
 from node.metrics import Metrics
-from storage.accepted_log import AcceptedLog
+from storage.accepted_log import PendingTransactionLog
 from tests.node.ledger.replication.test_proposer import Primary
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
@@ -34,8 +34,8 @@ class Node(Primary):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self.channels: dict[bytes, str] = {}
-        accepted = AcceptedLog(folder / "accepted.log")
-        self.intake = Intake(
+        accepted = PendingTransactionLog(folder / "accepted.log")
+        self.intake = TransactionRelay(
             "north", self.chain, self.mempool, accepted, self, Metrics(), lambda: self.wall_ms, lambda: "west"
         )
 
@@ -76,25 +76,25 @@ async def test_blocks_double_while_they_are_quick_and_shrink_at_once(node: Node)
 
     sizes = [len(node.draft(took_ms)) for took_ms in (10, 10, 2 * BLOCK_TARGET_MS, 60_000, 0)]
 
-    assert sizes == [BLOCK_CALLS_MIN, 400, 800, 400, BLOCK_CALLS_MIN]
+    assert sizes == [BLOCK_TRANSACTIONS_MIN, 400, 800, 400, BLOCK_TRANSACTIONS_MIN]
 
 
 async def test_a_quick_block_with_few_calls_does_not_shrink_the_next(node: Node) -> None:
-    await node.take(node.grants(BLOCK_CALLS_MIN))
+    await node.take(node.grants(BLOCK_TRANSACTIONS_MIN))
     node.mempool.remove([each.id for each in node.draft(10)])
     await node.take(node.grants(1))
     node.draft(100)
 
     await node.take(node.grants(500))
 
-    assert len(node.draft()) == 2 * BLOCK_CALLS_MIN
+    assert len(node.draft()) == 2 * BLOCK_TRANSACTIONS_MIN
 
 
 async def test_calls_that_cannot_be_included_yet_take_no_place_in_a_block(node: Node) -> None:
     far_s = node.story.time_s + 10 * 24 * 3600
-    for _ in range(BLOCK_CALLS_MIN):
+    for _ in range(BLOCK_TRANSACTIONS_MIN):
         node.mempool.add(node.story.sign("consent.grant", GRANT, [service("north")], not_after_s=far_s))
-    ready = await node.take(node.grants(BLOCK_CALLS_MIN))
+    ready = await node.take(node.grants(BLOCK_TRANSACTIONS_MIN))
 
     assert list(node.draft()) == ready
 
@@ -108,7 +108,7 @@ async def test_urgent_calls_are_never_cut_and_leave_each_payer_a_turn(node: Node
 
 
 async def test_a_revocation_waits_for_its_grant_that_was_cut_from_a_block(node: Node) -> None:
-    grants = await node.take(node.grants(BLOCK_CALLS_MIN + 100))
+    grants = await node.take(node.grants(BLOCK_TRANSACTIONS_MIN + 100))
     (revocation,) = await node.take(
         [node.story.sign("consent.revoke", Revoke(derived_id(grants[-1].id)), [node.story.pia])]
     )
@@ -146,7 +146,7 @@ async def test_a_request_that_needs_a_pending_grant_does_not_overtake_it(node: N
 
     calls = await node.take(node.grants(1, "south") + node.requests(1))
 
-    assert node.mempool.fair(1_000)[-2:] == calls
+    assert node.mempool.in_fair_order(1_000)[-2:] == calls
 
 
 async def test_bulk_work_is_refused_from_a_backlog_on_unless_it_has_an_urgent_call(node: Node) -> None:

@@ -6,8 +6,8 @@ from typing import cast
 import pytest
 import trio
 
-from node.ledger.network.peers import Carrier, PeerStatus
-from node.ledger.replication.peer_info import Presences
+from node.ledger.network.peers import PeerMessaging, PeerStatus
+from node.ledger.replication.peer_info import PresenceMonitor
 
 Answer = Callable[[str, bytes], Awaitable[bytes]]
 
@@ -41,9 +41,11 @@ async def test_a_clock_is_compared_with_the_median_of_the_others(
 ) -> None:
     services: dict[str, Answer] = {}
 
-    def node(name: str, off_ms: int, *, votes: bool = True) -> Presences:
+    def node(name: str, off_ms: int, *, votes: bool = True) -> PresenceMonitor:
         clock = lambda: 1_800_000_000_000 + off_ms  # noqa: E731
-        return Presences(lambda: votes, clock, cast(Carrier, Cable(name, services)), lambda: frozenset(services))
+        return PresenceMonitor(
+            lambda: votes, clock, cast(PeerMessaging, Cable(name, services)), lambda: frozenset(services)
+        )
 
     others = [node(name, off_ms) for name, off_ms in zip(("east", "south", "west"), clocks_ms, strict=True)]
     north = node("north", 600_000, votes=False)
@@ -66,8 +68,12 @@ async def test_a_peer_that_does_not_vote_is_asked_often_only_if_it_is_a_validato
 ) -> None:
     services: dict[str, Answer] = {}
     questions = []
-    Presences(lambda: bool(questions.append("asked")), int, cast(Carrier, Cable("north", services)), frozenset)
-    east = Presences(lambda: True, int, cast(Carrier, Cable("east", services)), lambda: frozenset(validators))
+    PresenceMonitor(
+        lambda: bool(questions.append("asked")), int, cast(PeerMessaging, Cable("north", services)), frozenset
+    )
+    east = PresenceMonitor(
+        lambda: True, int, cast(PeerMessaging, Cable("east", services)), lambda: frozenset(validators)
+    )
 
     with trio.move_on_after(9):
         await east.run()
@@ -82,9 +88,11 @@ async def test_in_a_large_network_only_the_validators_are_asked(
     services: dict[str, Answer] = {}
     questions = []
     for number in range(peers):
-        cable = cast(Carrier, Cable(f"m{number}", services))
-        Presences(lambda: not questions.append("asked"), int, cable, frozenset)
-    east = Presences(lambda: True, int, cast(Carrier, Cable("east", services)), lambda: frozenset({"m0", "m1"}))
+        cable = cast(PeerMessaging, Cable(f"m{number}", services))
+        PresenceMonitor(lambda: not questions.append("asked"), int, cable, frozenset)
+    east = PresenceMonitor(
+        lambda: True, int, cast(PeerMessaging, Cable("east", services)), lambda: frozenset({"m0", "m1"})
+    )
 
     with trio.move_on_after(9):
         await east.run()

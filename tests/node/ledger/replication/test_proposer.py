@@ -9,12 +9,19 @@ from caretrace.protocol.access import RequestReads
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction
-from consensus.engine import Draft
+from consensus.engine import DraftBlock
 from node.ledger.mempool import Mempool
-from node.ledger.replication.chain import Chain
-from node.ledger.replication.driver import BUSY_MS, CROWD_CALLS, CROWD_HOLD_MS_MAX, HOLD_MS, Proposer, decode_bodies
+from node.ledger.replication.chain import Blockchain
+from node.ledger.replication.driver import (
+    BUSY_MS,
+    CROWD_HOLD_MS_MAX,
+    CROWD_TRANSACTIONS,
+    HOLD_MS,
+    BlockProposer,
+    decode_bodies,
+)
 from node.metrics import Metrics
-from tests.support.kept_ledger import KeptLedger
+from tests.support.persistent_ledger import KeptLedger
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
@@ -29,14 +36,14 @@ class Primary:
         self.story = Story(path=folder / "ledger")
         assert isinstance(self.story.ledger, KeptLedger)
         self.ledger = self.story.ledger.ledger
-        self.chain = Chain(self.ledger, self.story.genesis, Metrics())
+        self.chain = Blockchain(self.ledger, self.story.genesis, Metrics())
         self.mempool = Mempool()
         self.wall_ms = self.story.time_ms + 1000
-        self.proposer = Proposer("north", self.chain, self.mempool, lambda: self.wall_ms)
+        self.proposer = BlockProposer("north", self.chain, self.mempool, lambda: self.wall_ms)
 
     @property
-    def wanted(self) -> Draft:
-        return Draft(view=3, height=self.ledger.head.height + 1)
+    def wanted(self) -> DraftBlock:
+        return DraftBlock(view=3, height=self.ledger.head.height + 1)
 
     def add(self, name: str, *, not_after_s: int | None = None) -> Transaction:
         """Let the registration of a new patient wait."""
@@ -82,7 +89,7 @@ def test_a_wish_is_answered_once_and_void_when_the_height_has_committed(primary:
     primary.proposer.want(primary.wanted)
 
     first, second = primary.proposer.draft(1000), primary.proposer.draft(1000)
-    primary.proposer.want(Draft(view=3, height=primary.wanted.height + 1))
+    primary.proposer.want(DraftBlock(view=3, height=primary.wanted.height + 1))
     too_high = primary.proposer.draft(1000)
     primary.proposer.want(primary.wanted)
     primary.proposer.on_commit(1000)
@@ -180,11 +187,11 @@ def test_a_revocation_stands_before_all_that_came_earlier(primary: Primary) -> N
 @pytest.mark.parametrize(
     ("calls", "block_ms", "pressing", "held_ms"),
     [
-        (CROWD_CALLS - 1, 30, "", HOLD_MS),
-        (CROWD_CALLS, 30, "", 60),
-        (CROWD_CALLS, 300, "", CROWD_HOLD_MS_MAX),
-        (CROWD_CALLS, 300, "revocation", HOLD_MS),
-        (CROWD_CALLS, 300, "emergency", HOLD_MS),
+        (CROWD_TRANSACTIONS - 1, 30, "", HOLD_MS),
+        (CROWD_TRANSACTIONS, 30, "", 60),
+        (CROWD_TRANSACTIONS, 300, "", CROWD_HOLD_MS_MAX),
+        (CROWD_TRANSACTIONS, 300, "revocation", HOLD_MS),
+        (CROWD_TRANSACTIONS, 300, "emergency", HOLD_MS),
     ],
 )
 def test_the_calls_of_a_crowd_wait_for_each_other_unless_one_is_pressing(
@@ -211,7 +218,7 @@ def test_the_groups_of_a_chart_are_no_crowd(primary: Primary) -> None:
     primary.add("first")
     primary.proposer.want(primary.wanted)
     primary.proposer.draft(1000)
-    for number in range(CROWD_CALLS):
+    for number in range(CROWD_TRANSACTIONS):
         group = RequestReads((bytes([number]) * 32, b"r" * 32), "TREAT")
         primary.mempool.add(primary.story.sign("access.request/2", group, [Actor("ben")], "north"))
     primary.proposer.on_commit(1300)

@@ -9,11 +9,11 @@ import trio
 
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import verify_receipt
-from storage.database import HistoryError
+from storage.database import HistoryIncompleteError
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
-from tests.support.kept_ledger import KeptLedger
-from tests.support.members import until
+from tests.support.libp2p_members import until
+from tests.support.persistent_ledger import KeptLedger
 from tests.support.small_ledger import Actor
 from tests.support.wired_nodes import WiredNode, are_level, is_registered, registration, running
 
@@ -54,7 +54,7 @@ async def test_what_is_old_goes_and_stays_gone_until_it_is_wanted_again(genesis:
         went = west.pruning.run(ignored)
         assert await west.submit(registration(genesis, 99)) == [""]
         await until(lambda: all(is_registered(node, 99) for node in nodes))
-        with pytest.raises(HistoryError):
+        with pytest.raises(HistoryIncompleteError):
             west.ledger.block(OLD - 1)
         # The newest that is too old stays, and says so.
         assert (sorted(copies), went, west.ledger.history_from) == (sorted(NAMES[:-1]), OLD - 1, OLD)

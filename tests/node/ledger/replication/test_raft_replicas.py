@@ -5,10 +5,10 @@ import trio
 
 from caretrace.protocol.block import VoteType, verify_certificate
 from caretrace.protocol.genesis import Genesis, Parameters
-from node.ledger.replication.driver import hand_over
+from node.ledger.replication.driver import transfer_leadership
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
-from tests.support.members import until
+from tests.support.libp2p_members import until
 from tests.support.wired_nodes import are_level, is_registered, killed_in_the_end, make_genesis, registration, running
 
 pytestmark = pytest.mark.network
@@ -64,7 +64,7 @@ async def test_under_raft_a_leader_that_stops_hands_over_before_anybody_loses_pa
         await until(lambda: all(is_registered(node, 1) for node in nodes))
 
         with trio.fail_after(10):
-            await hand_over(nodes[0].driver, NAMES[0])
+            await transfer_leadership(nodes[0].driver, NAMES[0])
             await until(lambda: len({node.engine.primary for node in nodes}) == 1)
 
     assert nodes[0].engine.primary != NAMES[0]

@@ -4,10 +4,10 @@ import pytest
 
 from caretrace.protocol.epochs import EpochError
 from caretrace.protocol.genesis import Genesis
-from node.ledger.replication.chain import Chain
+from node.ledger.replication.chain import Blockchain
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
-from tests.support.members import until
+from tests.support.libp2p_members import until
 from tests.support.recoveries import new_keys, recovery
 from tests.support.wired_nodes import WiredNode, are_level, is_registered, registration, running
 
@@ -73,7 +73,7 @@ async def test_too_few_signatures_change_nothing_and_a_copy_in_the_home_takes_th
 
     assert nodes[0].ledger.validators.epoch == 0
     sealed = make("north", home_recovery=link)
-    assert isinstance(sealed.chain, Chain)
+    assert isinstance(sealed.chain, Blockchain)
     assert sealed.is_sealed
     async with sealed.run():
         assert not sealed.may_vote

@@ -12,7 +12,7 @@ from node.ledger.replication import driver
 from storage.files import votes_file
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
-from tests.support.members import until
+from tests.support.libp2p_members import until
 from tests.support.small_ledger import of_member
 from tests.support.wired_nodes import (
     WiredNode,

@@ -16,7 +16,7 @@ from caretrace.protocol.transaction import seen_digest
 from node.ledger.network.peers import PeerStatus, RequestRefusedError, RequestTimeoutError
 from node.ledger.replication import snapshot as fetch_module
 from node.ledger.replication import snapshot as snapshots_module
-from node.ledger.replication.snapshot import Snapshots
+from node.ledger.replication.snapshot import SnapshotServer
 from node.ledger.replication.wire import (
     BLOCKS_SERVICE,
     PARTS,
@@ -26,14 +26,14 @@ from node.ledger.replication.wire import (
     SEEN_SERVICE,
     SNAPSHOT_SERVICE,
 )
-from storage.database import HistoryError
-from storage.files import arriving_folder
-from storage.snapshot import Arriving, HeldSnapshot
+from storage.database import HistoryIncompleteError
+from storage.files import incoming_snapshot_folder
+from storage.snapshot import IncomingSnapshot, OutgoingSnapshot
 from storage.vote_log import VoteLogAheadError
 from tests.node.ledger.replication.conftest import Make
-from tests.support.kept_ledger import KeptLedger
-from tests.support.members import until
-from tests.support.state_giver import Giver, Lie
+from tests.support.libp2p_members import until
+from tests.support.persistent_ledger import KeptLedger
+from tests.support.snapshot_server import Giver, Lie
 from tests.support.wired_nodes import WiredNode, are_level, registration, running
 
 pytestmark = pytest.mark.network
@@ -191,11 +191,11 @@ async def test_damage_in_what_was_taken_lets_it_begin_anew_and_the_ledger_alone(
     givers = [Giver(name, genesis, kept) for name in ("east", "north")]
     west, depth = make("west", blocks_behind_max=3), genesis.body.tree_depth
     snapshot = givers[0].snapshot
-    folder = arriving_folder(tmp_path / "west" / "ledger")
-    with closing(Arriving.open(folder, depth)) as arriving:
+    folder = incoming_snapshot_folder(tmp_path / "west" / "ledger")
+    with closing(IncomingSnapshot.open(folder, depth)) as arriving:
         arriving.begin(snapshot.foundation)
-        arriving.add_parts({part: snapshot.part(part) for part in arriving.missing})
-    Arriving.open(folder, depth).close()  # What stood in the log stands in a table now.
+        arriving.add_chunks({part: snapshot.part(part) for part in arriving.missing})
+    IncomingSnapshot.open(folder, depth).close()  # What stood in the log stands in a table now.
     (table,) = folder.glob("*.ldb")
     content = bytearray(table.read_bytes())
     # The last of the digests, which are read only once all parts are there.
@@ -225,7 +225,7 @@ async def test_a_wiped_node_takes_the_state_goes_on_with_the_others_and_gets_all
             await until(first.restart.requested.is_set)
         west = make("west")
         base = west.ledger.history_from
-        with pytest.raises(HistoryError):
+        with pytest.raises(HistoryIncompleteError):
             west.ledger.check_history()
 
         async with west.run():
@@ -246,20 +246,20 @@ async def test_a_part_of_the_state_that_is_too_large_for_an_answer_comes_in_piec
     # Attack: who writes to the ledger tries out names until it all belongs to one part. No node could send it, or join.
     for module in (snapshots_module, fetch_module):
         monkeypatch.setattr(module, "PARTS_BYTES_MAX", 1)
-    give, given = Snapshots._parts, list[int]()
+    give, given = SnapshotServer._parts, list[int]()
 
-    async def noted(snapshots: Snapshots, peer: str, payload: bytes) -> bytes:
+    async def noted(snapshots: SnapshotServer, peer: str, payload: bytes) -> bytes:
         answer = await give(snapshots, peer, payload)
         given.append(sum(map(len, PARTS.decode(answer))))
         return answer
 
-    monkeypatch.setattr(Snapshots, "_parts", noted)
+    monkeypatch.setattr(SnapshotServer, "_parts", noted)
     others = [make(name) for name in ("east", "north", "south")]
     async with running(*others):
         for number in range(4):
             await others[0].submit(registration(genesis, number))
             await until(lambda n=number: are_level(others, n + 1))
-        entries = sum(len(HeldSnapshot(others[0].ledger, 1).part(part)) for part in range(16))
+        entries = sum(len(OutgoingSnapshot(others[0].ledger, 1).part(part)) for part in range(16))
         first = make("west", blocks_behind_max=3)
         async with first.run():
             await until(first.restart.requested.is_set)

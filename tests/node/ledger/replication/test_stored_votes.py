@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.transaction import Transaction
 from node.ledger.replication.driver import StoredVotes
-from storage.ledger import Head, genesis_result, make_head
+from storage.ledger import ChainHead, genesis_result, make_head
 from storage.vote_log import VoteLog, VoteLogAheadError
 from tests.support.chain import make_genesis, make_transaction
 
@@ -17,7 +17,7 @@ OWNER = bytes(range(32))
 
 
 @pytest.fixture
-def head() -> Head:
+def head() -> ChainHead:
     return make_head(GENESIS.header, genesis_result(GENESIS, bytes(32)), None)
 
 
@@ -36,7 +36,7 @@ def some(count: int) -> list[Transaction]:
     return [make_transaction(GENESIS, number) for number in range(count)]
 
 
-def test_records_and_bodies_come_back_apart_and_in_order(vote_log: VoteLog, head: Head, tmp_path: Path) -> None:
+def test_records_and_bodies_come_back_apart_and_in_order(vote_log: VoteLog, head: ChainHead, tmp_path: Path) -> None:
     stored_votes, transactions = StoredVotes(vote_log), some(3)
 
     stored_votes.keep([b"proposal"], transactions[:2])
@@ -50,7 +50,7 @@ def test_records_and_bodies_come_back_apart_and_in_order(vote_log: VoteLog, head
     again.close()
 
 
-def test_the_engine_starts_from_the_head_and_what_the_log_holds(vote_log: VoteLog, head: Head) -> None:
+def test_the_engine_starts_from_the_head_and_what_the_log_holds(vote_log: VoteLog, head: ChainHead) -> None:
     stored = StoredVotes(vote_log).on_disk(head)
 
     assert (stored.header, stored.certificate, stored.result) == (head.header, None, head.result_digest)
@@ -58,7 +58,7 @@ def test_the_engine_starts_from_the_head_and_what_the_log_holds(vote_log: VoteLo
     assert stored.log_whole
 
 
-def test_without_a_log_nothing_is_known_and_nothing_may_be_promised(head: Head) -> None:
+def test_without_a_log_nothing_is_known_and_nothing_may_be_promised(head: ChainHead) -> None:
     stored_votes = StoredVotes(None)
 
     assert not stored_votes.on_disk(head).log_whole
@@ -68,7 +68,7 @@ def test_without_a_log_nothing_is_known_and_nothing_may_be_promised(head: Head) 
         stored_votes.keep([b"prepare"], [])
 
 
-def test_what_is_spent_is_let_go_bodies_too(vote_log: VoteLog, head: Head, tmp_path: Path) -> None:
+def test_what_is_spent_is_let_go_bodies_too(vote_log: VoteLog, head: ChainHead, tmp_path: Path) -> None:
     stored_votes = StoredVotes(vote_log)
     stored_votes.keep([b"prepare of height 1"], some(2))
 
@@ -82,7 +82,7 @@ def test_what_is_spent_is_let_go_bodies_too(vote_log: VoteLog, head: Head, tmp_p
 
 
 def test_a_log_knows_of_the_block_that_ended_an_epoch_though_no_engine_says_so(
-    vote_log: VoteLog, head: Head, tmp_path: Path
+    vote_log: VoteLog, head: ChainHead, tmp_path: Path
 ) -> None:
     stored_votes = StoredVotes(vote_log)
     stored_votes.keep([b"of the epoch that ends"], some(1))
@@ -99,7 +99,7 @@ def test_a_log_knows_of_the_block_that_ended_an_epoch_though_no_engine_says_so(
     again.close()
 
 
-def test_no_engine_votes_while_a_log_that_was_ahead_is_still_closed(vote_log: VoteLog, head: Head) -> None:
+def test_no_engine_votes_while_a_log_that_was_ahead_is_still_closed(vote_log: VoteLog, head: ChainHead) -> None:
     """An epoch can begin between the block that the log waited for and the node's next start."""
     later = make_head(replace(GENESIS.header, height=7), head.result, None)
 

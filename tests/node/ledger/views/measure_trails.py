@@ -14,10 +14,10 @@ from caretrace.protocol.access import ReceiveAccess, RequestAccess, ServeAccess
 from caretrace.protocol.codec import encode
 from caretrace.protocol.trail import TRAIL_HEADS, named_in
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.rule import Overlay
-from node.ledger.execution.transition import Trails
-from node.ledger.views.trail import audit, audit_network
-from storage.ledger import TrailPages
+from node.ledger.contracts.rule import StateOverlay
+from node.ledger.execution.transition import AuditTrailIndexer
+from node.ledger.views.trail import audit_trail, network_audit_trail
+from storage.ledger import TrailProofBuilder
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
@@ -49,12 +49,12 @@ def proof_page(story: Story) -> str:
     """The node's work for the newest 50 readings and their proof, and for the oldest page."""
     ledger, pia = story.ledger.ledger, story.pia.key
     began_s = time.process_time()
-    page = TrailPages(ledger, pia).newest(150)
+    page = TrailProofBuilder(ledger, pia).newest(150)
     size = len(encode(page))
     proved_s = time.process_time()
-    lines = list(audit(ledger, pia, ledger.head.height, after=page.entries[0].height - 1))
+    lines = list(audit_trail(ledger, pia, ledger.head.height, after=page.entries[0].height - 1))
     shown_s = time.process_time()
-    encode(TrailPages(ledger, pia).older(12 << 14, 150))
+    encode(TrailProofBuilder(ledger, pia).older(12 << 14, 150))
     return (
         f"newest 150 of {page.skipped + 150} outcomes ({size} bytes): {1000 * (proved_s - began_s):.1f} ms for the "
         f"proof, {1000 * (shown_s - proved_s):.1f} ms for their {len(lines)} lines; an old page of the proof: "
@@ -72,7 +72,7 @@ def cost_of_heads(story: Story) -> str:
     state, times_s = story.ledger.state, []
     for round_ in range(20):
         began_s = time.process_time()
-        heads = Trails(Overlay(state), story.ledger.head.header)
+        heads = AuditTrailIndexer(StateOverlay(state), story.ledger.head.header)
         for events in outcomes:
             heads.add(*named_in(events), bytes([round_]) * 32)
         prepared = state.prepare(heads.writes())
@@ -89,8 +89,8 @@ def main() -> None:
         story = with_readings(Path(folder))
         head = story.ledger.head.header.height
         walks: dict[str, Callable[[], Iterator[object]]] = {
-            "a patient's trail, readings with their serving": lambda: audit(story.ledger, story.pia.key, head),
-            "the network's, every outcome": lambda: audit_network(story.ledger, head),
+            "a patient's trail, readings with their serving": lambda: audit_trail(story.ledger, story.pia.key, head),
+            "the network's, every outcome": lambda: network_audit_trail(story.ledger, head),
         }
         for name, walk in walks.items():
             began_s = time.process_time()

@@ -6,8 +6,8 @@ from caretrace.protocol.access import ReceiveAccess
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.transaction import derived_id
-from node.ledger.views.rendering import show_time_ms
-from tests.support.glass import Glass
+from node.ledger.views.rendering import format_time_ms
+from tests.support.break_glass_ledger import Glass
 from tests.support.json_views import Accesses, audit, show_access
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
@@ -69,11 +69,11 @@ def test_a_permit_whose_consent_was_revoked_is_not_served(glass: Glass, consent:
 
 def test_of_a_custodian_that_does_not_answer_it_says_since_when_and_never_none(glass: Glass) -> None:
     glass.request()
-    since = show_time_ms(glass.time_ms)
+    since = format_time_ms(glass.time_ms)
     (waits,) = lines(glass, {"north": since})
     glass.wait(601)
     (lapsed,) = lines(glass, {"north": since})
-    (before,) = lines(glass, {"north": show_time_ms(glass.time_ms)})
+    (before,) = lines(glass, {"north": format_time_ms(glass.time_ms)})
 
     assert (waits["state"], waits["unreachable_since"]) == ("permitted", since)
     assert (lapsed["state"], lapsed["unreachable_since"]) == ("not-served", since)

@@ -7,7 +7,7 @@ from caretrace.protocol.access import ReceiveAccess
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.transaction import derived_id
-from tests.support.glass import Glass
+from tests.support.break_glass_ledger import Glass
 from tests.support.json_views import audit
 from tests.support.provisions import provision
 from tests.support.small_ledger import of_member

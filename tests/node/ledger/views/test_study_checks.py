@@ -6,9 +6,9 @@ from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Exclude, Grant
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.transaction import derived_id
-from tests.support.cohorts import Cohorts, rule
 from tests.support.json_views import check_for_study
 from tests.support.provisions import provision
+from tests.support.research_ledger import Cohorts, rule
 from tests.support.small_ledger import Actor
 
 

@@ -5,8 +5,8 @@ from caretrace.protocol.codec import typed_id
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.study import ReturnResults
 from tests.support import json_views as views
-from tests.support.cohorts import GRU, HMB, IRB, Cohorts, rule
 from tests.support.json_views import audit, show_transaction
+from tests.support.research_ledger import GRU, HMB, IRB, Cohorts, rule
 from tests.support.small_ledger import Actor
 
 

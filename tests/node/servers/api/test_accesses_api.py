@@ -9,9 +9,9 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor, service
 
 Get = Callable[..., Awaitable[httpx.Response]]

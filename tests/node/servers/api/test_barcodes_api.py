@@ -8,9 +8,9 @@ import httpx
 import pytest
 
 from caretrace.protocol.members import AssignPrefix
-from tests.support.served import operating, services_of
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import Traders
+from tests.support.api_server import operating, services_of
+from tests.support.product_ledger import GTIN, LOT
+from tests.support.trading_members import Traders
 
 GS, RS, EOT = "\x1d", "\x1e", "\x04"
 SHOWN_SEPARATORS = ("<GS>", "{GS}", "[FNC1]", "\\x1d", "^]", "|", "␝", " ", "\t")

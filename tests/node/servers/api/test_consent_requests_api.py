@@ -15,8 +15,8 @@ from caretrace.protocol.consent import AskForConsent
 from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import derived_id
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, of_member
 from tests.support.story import DAY_S

@@ -8,9 +8,9 @@ import httpx
 import pytest
 import trio
 
-from tests.support.captures import MADE, Partners, units
-from tests.support.partners import CONTEXT, document, object_event, xml_document
-from tests.support.served import operating, services_of
+from tests.support.api_server import operating, services_of
+from tests.support.epcis_captures import MADE, Partners, units
+from tests.support.partner_documents import CONTEXT, document, object_event, xml_document
 
 JSON = {"content-type": "application/json"}
 PROCEED = {"GS1-Capture-Error-Behaviour": "proceed"}

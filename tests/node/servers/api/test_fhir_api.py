@@ -12,11 +12,11 @@ from caretrace.protocol.access import ReceiveAccess, RequestAccess, ServeAccess
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.hospital.services import Services
+from node.hospital.services import NodeServices
+from tests.support.api_server import operating, services_of
 from tests.support.fhir_profiles import claimed, faults
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of
 from tests.support.signing_clients import URL, By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
@@ -29,7 +29,7 @@ class Clinic:
 
     def __init__(self, chain: LiveChain, north: MemberNode, path: Path) -> None:
         chain.time_ms = int(time.time() * 1000) - 10 * MINUTE_MS
-        self.services: Services = services_of(north, chain)
+        self.services: NodeServices = services_of(north, chain)
         self.path = path
         self.pia, self.ben = encode_did(PIA.key), encode_did(BEN.key)
         for patient in (PIA, PAT):

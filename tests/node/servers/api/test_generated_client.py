@@ -14,9 +14,9 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.servers.api.app import create_app
+from tests.support.api_server import served, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.served import served, services_of
 from tests.support.small_ledger import Actor, service
 from tests.support.source_tree import ROOT
 

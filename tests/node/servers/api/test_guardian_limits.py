@@ -17,14 +17,14 @@ from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.classification import filed_by
+from node.hospital.records.classification import classify_with_metadata
 from node.hospital.records.guardian_limits import age_on
 from node.hospital.records.read_messages import KeyRequest
-from node.hospital.records.uploads import About
-from tests.node.servers.api.test_unclaimed_files_api import BEN, Town
+from node.hospital.records.uploads import RecordMetadata
+from tests.node.servers.api.test_unclaimed_charts_api import BEN, Town
+from tests.support.api_server import services_of
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
-from tests.support.served import services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
@@ -49,8 +49,8 @@ class Family(Town):
     async def add(self, resource: dict[str, Any] | bytes, *labels: str, category: str = "condition") -> bytes:
         """Store a record with exactly these tags. Without any, it is filed as earlier releases filed it."""
         content = resource if isinstance(resource, bytes) else json.dumps(resource).encode()
-        about = About(patient=self.child, categories=(category,), sensitivities=labels)
-        return (await self.north.deposits.take(content_of(content), about)).record
+        about = RecordMetadata(patient=self.child, categories=(category,), sensitivities=labels)
+        return (await self.north.deposits.upload(content_of(content), about)).record
 
     async def reads(self, record: bytes, who: Actor = DAD, purpose: str = "FAMRQT") -> bool:
         permit = self.chain.do("access.request", RequestAccess(record, purpose), [who], "south")
@@ -79,7 +79,9 @@ def family(tmp_path: Path) -> Iterator[Family]:
 
 @pytest.mark.parametrize("label", ["NOPAT", "ADOL", "nopat"])
 def test_a_closing_label_of_a_resource_is_filed(label: str) -> None:
-    about, _ = filed_by(diagnosis(label), About(patient=bytes(32), categories=()), 1_800_000_000_000, 4)
+    about, _ = classify_with_metadata(
+        diagnosis(label), RecordMetadata(patient=bytes(32), categories=()), 1_800_000_000_000, 4
+    )
     assert about.sensitivities == (label.upper(),)
 
 

@@ -10,8 +10,8 @@ import pytest
 from caretrace.protocol.people import AppointGuardian, EndGuardianship
 from caretrace.protocol.signatures import verify_signature
 from caretrace.protocol.transaction import encode_body, signing_preimage
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor, service
 
 PIA, DORA = Actor("pia"), Actor("dora")

@@ -18,13 +18,13 @@ from caretrace.protocol.people import ChooseMember, RotateKey
 from caretrace.protocol.signatures import sign
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people import key_backups
-from node.hospital.people.key_backups import BoxList, KeyBox, KeyBoxError
-from node.hospital.records.patient_transfers import Newcomers
+from node.hospital.people.key_backups import KeyBox, KeyBoxError, KeyBoxList
+from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.vault.errors import DiskMissingError, VaultFullError
-from tests.support.council import vote_out
+from tests.support.api_server import services_of
+from tests.support.governance_ledger import vote_out
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.lying_node import flipped
-from tests.support.served import services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
@@ -68,7 +68,7 @@ class Hospitals:
 
     def signed(self, boxes: Sequence[KeyBox], previous_ms: int = 0, by: Actor = PIA, patient: Actor = PIA) -> bytes:
         chain_id = self.chain.genesis.chain_id
-        content = encode(BoxList(chain_id, patient.key, previous_ms + 1, previous_ms, "south", tuple(boxes)))
+        content = encode(KeyBoxList(chain_id, patient.key, previous_ms + 1, previous_ms, "south", tuple(boxes)))
         return encode((content, by.key, sign(by.seed, b"CARETRACE/key-boxes/1" + content)))
 
     async def keep(self, *boxes: KeyBox, by: Actor = PIA, at: str = "north") -> bool:
@@ -322,11 +322,11 @@ async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_wa
     async def run_east(*reached: str, has_block: bool = False) -> MemberNode:
         east = MemberNode("east", tmp_path / "east", chain)
         east.peers.nodes = {name: hospitals.nodes[name] for name in reached}
-        newcomers = Newcomers(east.context, east.data_keys, east.labels, east.key_boxes)
+        newcomers = PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes)
         if has_block:
             newcomers.on_block(CommittedBlock(chain.kept.head.header, [choice], outcomes))
         elif is_disk_late:
-            find = Mock(wraps=east.data_keys.find_known, side_effect=chained([DiskMissingError()], repeat(DEFAULT)))
+            find = Mock(wraps=east.data_keys.get_value, side_effect=chained([DiskMissingError()], repeat(DEFAULT)))
             monkeypatch.setattr(east.data_keys, "get_value", find)
             monkeypatch.setattr(newcomers, "retry_s", 0)
         async with trio.open_nursery() as nursery:
@@ -339,5 +339,5 @@ async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_wa
     east = await run_east("north")
 
     assert await east.key_boxes.find(place("sheet")) == b"sheet"
-    assert east.data_keys.find_known(Newcomers.stored_as) == encode(())
+    assert east.data_keys.get_value(PatientTransferWorker.stored_as) == encode(())
     chain.close()

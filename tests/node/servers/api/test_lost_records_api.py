@@ -14,12 +14,12 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.hospital.records.identity_index import FACTS
-from node.hospital.vault.vault import row_of
+from node.hospital.vault.vault import blob_row_name
 from node.ledger.contracts.record_state import load_versions
-from tests.support.deliveries import Json, Play, hospital
 from tests.support.hospitals import change_record
+from tests.support.ingest_cases import Json, Play, hospital
 from tests.support.provisions import provision
-from tests.support.stored import damage_row
+from tests.support.store_damage import damage_row
 
 DAY = {"effectiveDateTime": "2026-03-01"}
 REPORT = {"resourceType": "DiagnosticReport", "id": "r", "result": [{"reference": "Observation/k"}], **DAY}
@@ -59,7 +59,7 @@ def lost_afterwards(play: Play) -> Iterator[None]:
     backup = dict(store.rows())
     yield
     store.change(dict.fromkeys(dict(store.rows())) | backup)
-    play.node.known.read_again()
+    play.node.known.drop_indexes()
 
 
 def exclude(play: Play, record: bytes) -> None:
@@ -253,7 +253,7 @@ def remove_content(node: Any, record: bytes) -> None:
 
 
 def damage_content_row(node: Any, record: bytes) -> None:
-    damage_row(node.store.place, row_of(node.data_keys.get(record).blob))
+    damage_row(node.store.place, blob_row_name(node.data_keys.get(record).blob))
 
 
 def damage_key_row(node: Any, record: bytes) -> None:
@@ -396,7 +396,7 @@ async def test_an_equal_length_is_no_reason_to_discard_a_version_whose_digest_is
     record = (await add(play, b"HIV positive"))["record"]
     await add(play, b"HIV negative", amends=record)
     remove_content(play.node, first := parse_typed_id("r", record))
-    play.node.data_keys.forget_known(FACTS + first)
+    play.node.data_keys.erase_value(FACTS + first)
 
     findings = play.node.inspection.run(lambda *_: None, discards=True)
 

@@ -8,9 +8,9 @@ import pytest
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.members import Change, Propose, VoteOn
 from caretrace.protocol.transaction import derived_id
-from tests.support.council import card, organisation
+from tests.support.api_server import operating, services_of
+from tests.support.governance_ledger import card, organisation
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 
 Get = Callable[..., Awaitable[httpx.Response]]
 

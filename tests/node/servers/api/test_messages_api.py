@@ -20,23 +20,23 @@ from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.messages import exchange
-from node.hospital.messages.notices import notice
-from node.hospital.messages.store import Details
-from node.hospital.people.patient_index import Cause
-from node.hospital.records.uploads import About
+from node.hospital.messages.notices import build_notice
+from node.hospital.messages.store import MessageDetails
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import show_correction
 from tests.node.hospital.mail.test_mailer import HERS
 from tests.node.hospital.mail.test_mailer import Town as MailTown
 from tests.node.servers.api.test_guardian_limits import DAD, Family
-from tests.node.servers.api.test_unclaimed_files_api import PIA
+from tests.node.servers.api.test_unclaimed_charts_api import PIA
+from tests.support.api_server import operating, services_of
 from tests.support.hospitals import content_of
 from tests.support.live_node import sealing_secret
-from tests.support.served import operating, services_of
+from tests.support.product_ledger import GTIN, LOT
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
-from tests.support.supply import GTIN, LOT
-from tests.support.traders import Traders, packs
+from tests.support.trading_members import Traders, packs
 
 DORA, SAID, HERSELF = Actor("dora"), "Ich kenne diese Pflegerin.\nSie ist meine Nachbarin.", encode_did(PIA.key)
 
@@ -97,7 +97,9 @@ class Office(Family):
 
     async def record(self) -> bytes:
         return (
-            await self.north.deposits.take(content_of(b"made up"), About(patient=PIA.key, categories=("note",)))
+            await self.north.deposits.upload(
+                content_of(b"made up"), RecordMetadata(patient=PIA.key, categories=("note",))
+            )
         ).record
 
 
@@ -258,7 +260,7 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
     await office.add({"resourceType": "Condition"})
     assert await office.send(body, DAD, "south") == ""
     await office.answer(body)
-    await office.north.messages.store.add(office.child, notice("recall", Details(about="The pill"), 1))
+    await office.north.messages.store.add(office.child, build_notice("recall", MessageDetails(about="The pill"), 1))
     await office.announce()
 
     assert {each["kind"] for each in await office.messages(DAD, "south")} == kinds
@@ -266,7 +268,7 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
 
 
 async def test_a_frozen_file_shows_no_notice(office: Office) -> None:
-    await office.north.closures.freeze(PIA.key, Cause(1, "Ruth", "claimed by the wrong person"))
+    await office.north.closures.freeze(PIA.key, ChangeCause(1, "Ruth", "claimed by the wrong person"))
 
     assert (await office.officer("notice", "north", patient=HERSELF, look_time="2026-03-01"))["readers"] == 0
     assert await office.messages() == []
@@ -274,7 +276,7 @@ async def test_a_frozen_file_shows_no_notice(office: Office) -> None:
 
 async def test_a_notice_follows_a_patient_to_her_new_hospital(office: Office) -> None:
     office.chain.followers.append(office.north.messages.announcements)
-    await office.north.messages.tell_of_namesake(PIA.key, "east")
+    await office.north.messages.notify_of_possible_match(PIA.key, "east")
     await office.announce()
 
     assert office.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
@@ -290,7 +292,7 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
     try:
         await town.subscribe()
         messages = town.node.messages
-        await messages.store.add(PIA.key, notice("recall", Details(about="Lithium"), town.time_ms))
+        await messages.store.add(PIA.key, build_notice("recall", MessageDetails(about="Lithium"), town.time_ms))
         for _ in range(2):
             await messages.announcements.step()
             messages.announcements.on_connected("north")
@@ -326,4 +328,4 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
     finally:
         world.close()
 
-    assert (hers.kind, hers.details, others) == ("recall", Details(about=f"GTIN {GTIN}", reference=LOT), [])
+    assert (hers.kind, hers.details, others) == ("recall", MessageDetails(about=f"GTIN {GTIN}", reference=LOT), [])

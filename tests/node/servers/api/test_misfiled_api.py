@@ -10,14 +10,14 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
-from tests.support.arrivals import drop_old_blocks
+from tests.support.api_server import operating, services_of
 from tests.support.hospitals import change_record, content_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor
+from tests.support.snapshot_imports import drop_old_blocks
 
 PIA = Actor("pia")
 PCR = {"resourceType": "Observation", "id": "o-1", "code": {"text": "PCR"}, "effectiveDateTime": "2019-04-03"}
@@ -35,7 +35,11 @@ async def stored(node: MemberNode, resource: dict[str, Any] | bytes, *categories
     content = resource if isinstance(resource, bytes) else json.dumps(resource).encode()
     return typed_id(
         "r",
-        (await node.deposits.take(content_of(content), About(patient=PIA.key, categories=categories, **about))).record,
+        (
+            await node.deposits.upload(
+                content_of(content), RecordMetadata(patient=PIA.key, categories=categories, **about)
+            )
+        ).record,
     )
 
 

@@ -11,16 +11,16 @@ import pytest
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import RECORD_URN
-from node.hospital.records.held_records import load_links
-from node.hospital.records.misfiled import link_old_records
-from node.hospital.records.uploads import About
+from node.hospital.records.held_records import load_part_links
+from node.hospital.records.misfiled import backfill_facts_and_links
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
-from tests.support.arrivals import drop_old_blocks
-from tests.support.deliveries import Json, Play, hospital
+from tests.support.api_server import services_of
 from tests.support.hospitals import content_of
-from tests.support.served import services_of
+from tests.support.ingest_cases import Json, Play, hospital
 from tests.support.small_ledger import Actor
+from tests.support.snapshot_imports import drop_old_blocks
 
 ADA = Actor("ada")
 DAY = (2026_12_01,) * 2
@@ -43,8 +43,8 @@ async def old(play: Play, resource: Json | bytes, *categories: str, amends: str 
     """Store a record as earlier releases did: without facts, and a correction with its own categories alone."""
     content = resource if isinstance(resource, bytes) else json.dumps(resource).encode()
     before = parse_typed_id("r", amends) if amends else None
-    filed = About(patient=ADA.key, categories=categories or ("laboratory",), days=DAY, amends=before, **about)
-    return typed_id("r", (await play.node.deposits.take(content_of(content), filed)).record)
+    filed = RecordMetadata(patient=ADA.key, categories=categories or ("laboratory",), days=DAY, amends=before, **about)
+    return typed_id("r", (await play.node.deposits.upload(content_of(content), filed)).record)
 
 
 async def deliver(play: Play, resource: Json | bytes, **query: Any) -> Json:
@@ -95,11 +95,13 @@ async def test_the_background_pass_keeps_old_records_erased_and_shuts_parts_toge
     result, other = await old(play, potassium(8, 7.9, id="k1")), await old(play, potassium(9, 4))
     report = await old(play, {"resourceType": "DiagnosticReport", "result": [{"reference": RECORD_URN + result}]})
 
-    await link_old_records(services_of(play.node, play.chain).filing)
+    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
     erase(play, other)
 
     assert (await deliver(play, potassium(9, 4)))["code"] == "record.erased"
-    assert load_links(play.node.data_keys, ADA.key).all == {(parse_typed_id("r", report), parse_typed_id("r", result))}
+    assert load_part_links(play.node.data_keys, ADA.key).all == {
+        (parse_typed_id("r", report), parse_typed_id("r", result))
+    }
 
 
 async def test_the_background_pass_runs_again_if_an_earlier_release_may_have_skipped_records(
@@ -109,19 +111,21 @@ async def test_the_background_pass_runs_again_if_an_earlier_release_may_have_ski
     report = await old(play, {"resourceType": "DiagnosticReport", "result": [{"reference": RECORD_URN + result}]})
     await old(play, potassium(9, 4))
     drop_old_blocks(play.chain.kept)
-    play.node.data_keys.keep_known(b"all records have their facts", b"\x01")
+    play.node.data_keys.put_value(b"all records have their facts", b"\x01")
 
-    await link_old_records(services_of(play.node, play.chain).filing)
+    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
     monkeypatch.setattr(play.node.held, "after", lambda _: pytest.fail("the pass runs only once"))
-    await link_old_records(services_of(play.node, play.chain).filing)
+    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
 
-    assert load_links(play.node.data_keys, ADA.key).all == {(parse_typed_id("r", report), parse_typed_id("r", result))}
+    assert load_part_links(play.node.data_keys, ADA.key).all == {
+        (parse_typed_id("r", report), parse_typed_id("r", result))
+    }
 
 
 async def test_a_record_that_an_earlier_release_erased_is_recognised_by_its_name(play: Play) -> None:
     record = await old(play, potassium(8, 7.9, id="k1"))
     stored = msgspec.msgpack.encode([parse_typed_id("r", record), bytes(32), bytes(32), 0, ""])
-    play.node.data_keys.keep_known(b"resource " + ADA.key + b"Observation/k1", stored)
+    play.node.data_keys.put_value(b"resource " + ADA.key + b"Observation/k1", stored)
     erase(play, record)
 
     refused = await deliver(play, potassium(8, 7.9, id="k1"))
@@ -185,7 +189,7 @@ async def test_lost_labels_are_added(play: Play) -> None:
 
 async def test_a_record_that_came_back_after_an_erasure_is_listed(play: Play) -> None:
     first, second = [await old(play, potassium(8, 7.9, id="k1")) for _ in "12"]
-    await link_old_records(services_of(play.node, play.chain).filing)
+    await backfill_facts_and_links(services_of(play.node, play.chain).filing)
     erase(play, first)
 
     assert await reviewed(play, "--correct") == [("erased", second, first, False)]

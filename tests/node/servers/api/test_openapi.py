@@ -8,9 +8,9 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from node.servers.api.app import PARTS, create_app
+from node.servers.api.app import ROUTE_GROUPS, create_app
 from node.servers.api.routes import routes_of
-from node.servers.token_socket.routes import OwnRoutes, create_own_app
+from node.servers.token_socket.routes import TokenSocketRoutes, create_own_app
 from tests.compatibility.answer_fields import ABSENT
 from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, load
 
@@ -122,7 +122,7 @@ def test_no_schema_takes_any_value_or_any_object(document: Document) -> None:
 
 def test_a_route_declares_the_json_body_that_it_reads() -> None:
     wrong, read = [], 0
-    for route, handler in (each for part in (*PARTS, OwnRoutes) for each in routes_of(part)):
+    for route, handler in (each for part in (*ROUTE_GROUPS, TokenSocketRoutes) for each in routes_of(part)):
         found = re.search(r"(?:request|request\.body\(\)), ([A-Z]\w+)[,)]", inspect.getsource(handler))
         if found and route.body.media_type not in ("application/msgpack", "application/octet-stream"):
             read += 1

@@ -6,8 +6,8 @@ import msgpack
 
 from caretrace.keys.did import encode_did
 from node.servers.api.server import CATCHING_UP, KEYS_REPLACED
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor
 
 

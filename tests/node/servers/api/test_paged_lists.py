@@ -14,9 +14,9 @@ from caretrace.protocol.codec import typed_id
 from caretrace.protocol.people import LinkIdentity
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, of_member, service
 

@@ -16,12 +16,12 @@ from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.people import EnrolPractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.formats.fhir.patient_matching import Demographics, birth_dates, demographics_of, distance
-from node.hospital.people.patient_search import NUMBERS_PER_HOUR, Query, SearchError
+from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
+from node.hospital.people.patient_search import NUMBERS_PER_HOUR, PatientQuery, PatientSearchError
 from node.servers.api.record import SUMMARY_COUNTS
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
@@ -101,10 +101,10 @@ def test_names_are_found_as_people_type_them() -> None:
     ]
     misspelt, others = ["Zoe Mülelr", "Anemarie Müller", "Miller"], ["Zoe", "von", "Zoe Meier", "Otto Müller", "", "%"]
 
-    assert [distance(each, person) for each in same + misspelt + others] == [0] * 6 + [1] * 3 + [None] * 6
-    assert distance("Müller", person, needs_given=True) is None
-    assert distance("王小明", Demographics("小明", "王"), needs_given=True) == 0
-    assert distance("Weiss Otto", Demographics("", "Otto Weiß"), needs_given=True) == 0
+    assert [name_edit_distance(each, person) for each in same + misspelt + others] == [0] * 6 + [1] * 3 + [None] * 6
+    assert name_edit_distance("Müller", person, needs_given=True) is None
+    assert name_edit_distance("王小明", Demographics("小明", "王"), needs_given=True) == 0
+    assert name_edit_distance("Weiss Otto", Demographics("", "Otto Weiß"), needs_given=True) == 0
 
 
 def test_birth_dates_are_read_as_people_type_them() -> None:
@@ -120,10 +120,10 @@ def test_birth_dates_are_read_as_people_type_them() -> None:
         "1951/2/9",
     ]
 
-    assert [birth_dates(each, today) for each in same] == [["1951-02-09"]] * len(same)
-    assert birth_dates("2/9/1951", today) == ["1951-09-02", "1951-02-09"]
-    assert birth_dates("1.3.20", today) == ["1920-03-01", "2020-03-01"]
-    assert [birth_dates(each, today) for each in ("30.2.1951", "1951", "1.1.2030", "1.1." + "9" * 50)] == [[]] * 4
+    assert [parse_birth_dates(each, today) for each in same] == [["1951-02-09"]] * len(same)
+    assert parse_birth_dates("2/9/1951", today) == ["1951-09-02", "1951-02-09"]
+    assert parse_birth_dates("1.3.20", today) == ["1920-03-01", "2020-03-01"]
+    assert [parse_birth_dates(each, today) for each in ("30.2.1951", "1951", "1.1.2030", "1.1." + "9" * 50)] == [[]] * 4
 
 
 def test_a_patient_resource_gives_its_current_name_and_an_older_file_does_not_undo_a_marriage() -> None:
@@ -232,11 +232,11 @@ async def test_who_tries_many_numbers_must_add_the_birth_date(hospitals: Hospita
         await desk.type("4712")
     search = hospitals.nodes["north"].patient_search
     for number in range(NUMBERS_PER_HOUR):
-        await search.find(Query(str(number)), ANA.key)
+        await search.find(PatientQuery(str(number)), ANA.key)
 
-    with pytest.raises(SearchError) as refusal:
-        await search.find(Query("4712"), ANA.key)
-    (found,), _ = await search.find(Query("4712", birth_date="9.2.51"), ANA.key)
+    with pytest.raises(PatientSearchError) as refusal:
+        await search.find(PatientQuery("4712"), ANA.key)
+    (found,), _ = await search.find(PatientQuery("4712", birth_date="9.2.51"), ANA.key)
     assert (refusal.value.code, found.did) == ("search.too_many", OTTO.key)
 
 

@@ -18,9 +18,9 @@ from caretrace.protocol.people import RevokePractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.servers.api.signatures import REQUESTS_EACH_MAX
+from tests.support.api_server import services_of, until
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.served import services_of, until
 from tests.support.signing_clients import URL, By, letting_people_in, signature
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S

@@ -10,12 +10,12 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
+from tests.support.api_server import operating, services_of
+from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.provisions import provision
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN, LOT, PREFIX
-from tests.support.traders import SSCC, Traders, packs
+from tests.support.trading_members import SSCC, Traders, packs
 
 SERIALS = [f"{number:04}" for number in range(20)]
 PACK = {"gtin": GTIN, "serial": SERIALS[0]}

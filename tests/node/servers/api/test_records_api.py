@@ -12,14 +12,14 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, op
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.codes import categories_in
 from node.formats.fhir import file_formats
-from node.hospital.records import filing
-from node.hospital.records.held_records import read_details
+from node.hospital.records import ingest
+from node.hospital.records.held_records import read_record_details
 from node.ledger.contracts.entries import RECORDS
 from storage.database import DatabaseCorruptError
+from tests.support.api_server import RECORD_BYTES_MAX, operating, services_of, until
 from tests.support.full_disk import files_no_larger_than
 from tests.support.live_node import LiveChain, MemberNode, sealing_secret
 from tests.support.provisions import provision
-from tests.support.served import RECORD_BYTES_MAX, operating, services_of, until
 from tests.support.small_ledger import Actor
 
 PIA, BEN = Actor("pia"), Actor("ben")
@@ -279,7 +279,7 @@ async def test_a_correction_that_states_no_category_keeps_all_of_its_record(
         record = RECORDS.get(chain.kept.state, parse_typed_id("r", name))
         assert record is not None
         location = open_pointer(north.custodian.encryption_secrets, record.pointer, record.commitment)
-        known.append(read_details(record, location).categories)
+        known.append(read_record_details(record, location).categories)
     assert known == [("genetics", "laboratory")] * 2
 
 
@@ -292,8 +292,8 @@ async def test_a_huge_resource_is_filed_by_what_it_says_beside_its_attachments_o
     monkeypatch: pytest.MonkeyPatch,
     is_once: bool,
 ) -> None:
-    monkeypatch.setattr(filing, "SMALL_BYTES_MAX", 1000)
-    for module in (filing, file_formats):
+    monkeypatch.setattr(ingest, "SMALL_BYTES_MAX", 1000)
+    for module in (ingest, file_formats):
         monkeypatch.setattr(module, "RESOURCE_BYTES_MAX", 200_000)
     resource = {"resourceType": "Observation", "category": [{"coding": [{"code": "GE"}]}]}
     contents = (
@@ -312,7 +312,7 @@ async def test_a_huge_resource_is_filed_by_what_it_says_beside_its_attachments_o
         record = RECORDS.get(chain.kept.state, parse_typed_id("r", each.json()["record"]))
         assert record is not None
         location = open_pointer(north.custodian.encryption_secrets, record.pointer, record.commitment)
-        filed.append((read_details(record, location).categories, len(record.tags)))
+        filed.append((read_record_details(record, location).categories, len(record.tags)))
     assert filed[:2] == [(("genetics", "laboratory"), 0)] * 2
     assert (set(filed[2][0]), filed[2][1]) == (set(categories_in(0)), len(file_formats.UNREADABLE["meta"]["security"]))
     assert filed[3] == (("laboratory",), 0)

@@ -7,9 +7,9 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.people import ConfirmRecovery, SetRecovery, StartRecovery
 from node.ledger.contracts.people import RECOVERY_WAIT_MS
 from node.ledger.contracts.signers import RECOVERY_LIFETIME_MS
-from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.rendering import format_time_ms
+from tests.support.api_server import services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import services_of
 from tests.support.signing_clients import letting_people_in
 from tests.support.small_ledger import Actor
 
@@ -40,8 +40,8 @@ async def test_who_knows_the_new_key_learns_when_it_can_replace_the_lost_one(
         confirmed_ms = chain.kept.head.header.time_ms
         both, other = await told(), await told(OTHER)
 
-    ends = show_time_ms(started_ms + RECOVERY_LIFETIME_MS)
+    ends = format_time_ms(started_ms + RECOVERY_LIFETIME_MS)
     assert without_helpers == NOBODY | {"possible": False}
     assert (before, other) == (NOBODY, NOBODY)
     assert first == NOBODY | {"people": 1, "finishes": None, "ends": ends}
-    assert both == NOBODY | {"people": 2, "finishes": show_time_ms(confirmed_ms + RECOVERY_WAIT_MS), "ends": ends}
+    assert both == NOBODY | {"people": 2, "finishes": format_time_ms(confirmed_ms + RECOVERY_WAIT_MS), "ends": ends}

@@ -9,10 +9,10 @@ from caretrace.protocol.codec import typed_id
 from caretrace.protocol.record import release_preimage
 from caretrace.protocol.signatures import sign
 from node.hospital.records import delayed_release
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
+from tests.support.api_server import operating, services_of
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor
 
 PIA, CARA = Actor("pia"), Actor("cara")
@@ -27,8 +27,9 @@ async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_
     chain.register(PIA)
     chain.enrol(CARA, "north")
     record = (
-        await north.deposits.take(
-            content_of(b"positive"), About(patient=PIA.key, categories=("laboratory",), sensitivities=("TBOO",))
+        await north.deposits.upload(
+            content_of(b"positive"),
+            RecordMetadata(patient=PIA.key, categories=("laboratory",), sensitivities=("TBOO",)),
         )
     ).record
     signature = sign(CARA.seed, release_preimage(chain.genesis.chain_id, record))

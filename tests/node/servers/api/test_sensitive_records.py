@@ -9,13 +9,13 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import EndExclusion
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.servers.api.app import create_app
 from tests.node.hospital.records.test_hospital_label_keys import EVE, Labelling, draft, key_at
+from tests.support.api_server import services_of
 from tests.support.hospitals import PIA, content_of
 from tests.support.live_node import MemberNode
-from tests.support.served import services_of
 
 
 @pytest.fixture
@@ -55,8 +55,8 @@ async def test_an_exclusion_of_everybody_stops_other_hospitals_from_adding_the_t
     ward.exclude(await ward.written(draft("deny", "MH")))
 
     own = await ward.add(ward.north, "PSY")
-    about = About(patient=PIA.key, categories=("note",), sensitivities=("PSY",))
-    refused = (await ward.south.deposits.take(content_of(b"letter"), about)).record
+    about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("PSY",))
+    refused = (await ward.south.deposits.upload(content_of(b"letter"), about)).record
 
     assert RECORDS.get(ward.chain.kept.state, refused) is None
     assert [await ward.reads(EVE, each) for each in (own, await ward.add(ward.south, "HIV"))] == [False, True]
@@ -67,8 +67,8 @@ async def test_the_preview_has_genetic_results_and_the_newest_versions_but_no_re
 ) -> None:
     await ward.add(ward.north, "HIV", "TBOO")
     corrected = await ward.add(ward.north, "HIV", amends=await ward.add(ward.north, "HIV"))
-    about = About(patient=PIA.key, categories=("laboratory", "genetics"))
-    genetic = (await ward.north.deposits.take(content_of(b"BRCA1"), about)).record
+    about = RecordMetadata(patient=PIA.key, categories=("laboratory", "genetics"))
+    genetic = (await ward.north.deposits.upload(content_of(b"BRCA1"), about)).record
 
     shown = await preview(ward, ward.north)
 

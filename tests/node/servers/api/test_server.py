@@ -20,7 +20,7 @@ from starlette.routing import Route
 from node.servers.api.app import create_health_app
 from node.servers.api.responses import StreamedResponse, Write
 from node.servers.api.server import ListenError, address_of, listen_tcp, listen_unix, serve
-from tests.support.served import asking, raw_exchange, served
+from tests.support.api_server import asking, raw_exchange, served
 
 
 async def hello(_: Request) -> Response:

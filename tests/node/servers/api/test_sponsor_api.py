@@ -10,8 +10,8 @@ from caretrace.protocol.people import EnrolPractitioner, RegisterPatient, Revoke
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import encode_body, encode_envelope, sign_body
 from node.ledger.contracts.entries import PEOPLE
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor, service
 
 PIA, BEN = Actor("pia"), Actor("ben")

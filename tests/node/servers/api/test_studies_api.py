@@ -10,9 +10,9 @@ from caretrace.protocol.codec import typed_id
 from caretrace.protocol.people import EnrolPractitioner
 from caretrace.protocol.study import RegisterStudy, SetResearchRule, StudyTerms, WithdrawFromStudy
 from caretrace.protocol.transaction import derived_id
-from tests.support.cohorts import HMB, PROTOCOL, rule
+from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of
+from tests.support.research_ledger import HMB, PROTOCOL, rule
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 

@@ -16,10 +16,10 @@ from starlette.responses import PlainTextResponse
 
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import ConfigError, is_for_people, parse_config
-from node.servers.api.proxies import BehindProxies
+from node.config import ConfigError, parse_config, serves_users_over_tcp
+from node.servers.api.proxies import TrustedProxyMiddleware
 from node.servers.api.server import address_of, listen_tcp, serve
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 
 async def tells_client(scope: Any, receive: Any, send: Any) -> None:
@@ -126,7 +126,7 @@ def test_files_that_cannot_be_used_are_named_with_their_fault(tmp_path: Path) ->
 async def test_only_a_proxy_gets_answers_and_says_who_is_asking(
     peer: str, forwarded: list[str], path: str, told: str
 ) -> None:
-    transport = httpx.ASGITransport(BehindProxies(tells_client, ["10.0.0.1/28", " fd00::1"]), client=(peer, 1))
+    transport = httpx.ASGITransport(TrustedProxyMiddleware(tells_client, ["10.0.0.1/28", " fd00::1"]), client=(peer, 1))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
         answer = await client.get(path, headers=[("x-forwarded-for", each) for each in forwarded])
 
@@ -156,4 +156,4 @@ def test_people_are_served_beyond_loopback_only_with_a_certificate_or_named_prox
         with pytest.raises(ConfigError, match=f": {field}: "):
             parse_config(*given)
     else:
-        assert is_for_people(parse_config(*given))
+        assert serves_users_over_tcp(parse_config(*given))

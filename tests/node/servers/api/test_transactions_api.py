@@ -12,8 +12,8 @@ from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import Transaction, encode_envelope
 from node.ledger.mempool import Mempool
+from tests.support.api_server import operating, services_of, until
 from tests.support.live_node import LiveChain, MemberNode, Refused
-from tests.support.served import operating, services_of, until
 from tests.support.small_ledger import Actor, service
 
 PIA, BEN = Actor("pia"), Actor("ben")

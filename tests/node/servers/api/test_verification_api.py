@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from caretrace.protocol.codec import typed_id
-from node.hospital.records.held_records import Damage, Findings
+from node.hospital.records.held_records import DamagedRecord, IntegrityReport
 from node.hospital.vault.errors import VaultUnreachableError
-from node.runtime.ledger import verify_running
-from storage.integrity import Finding, Report
+from node.runtime.ledger import verify_open_ledger
+from storage.integrity import IntegrityFinding, LedgerIntegrityReport
+from tests.support.api_server import operating, services_of, until
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import operating, services_of, until
 from tests.support.small_ledger import Actor
 
 
@@ -25,7 +25,7 @@ async def test_a_running_nodes_ledger_is_verified_and_progress_is_told(
         chain.register(Actor(f"patient {number}"))
 
     async with operating(
-        services_of(north, chain, verify=partial(verify_running, chain.kept, chain.genesis)), tmp_path / "n.sock"
+        services_of(north, chain, verify=partial(verify_open_ledger, chain.kept, chain.genesis)), tmp_path / "n.sock"
     ) as client:
         answer = await client.post("/v1/ledger/verify")
 
@@ -35,7 +35,7 @@ async def test_a_running_nodes_ledger_is_verified_and_progress_is_told(
 
 
 async def test_what_is_wrong_is_told_with_height_and_area(chain: LiveChain, north: MemberNode, tmp_path: Path) -> None:
-    found = Report(0, 9, 4, Finding(5, "outcomes", "checksum mismatch"))
+    found = LedgerIntegrityReport(0, 9, 4, IntegrityFinding(5, "outcomes", "checksum mismatch"))
 
     async with operating(services_of(north, chain, verify=lambda _: found), tmp_path / "n.sock") as client:
         answer = await client.post("/v1/ledger/verify")
@@ -54,7 +54,7 @@ async def test_one_verification_runs_at_a_time_and_ends_when_its_client_leaves(
 ) -> None:
     path, running, ended = tmp_path / "n.sock", threading.Event(), threading.Event()
 
-    def endless(progress: Callable[[int, int], None]) -> Report:
+    def endless(progress: Callable[[int, int], None]) -> LedgerIntegrityReport:
         running.set()
         try:
             while True:
@@ -76,9 +76,9 @@ async def test_one_verification_runs_at_a_time_and_ends_when_its_client_leaves(
 async def test_all_records_are_verified_and_those_that_are_damaged_named(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    damaged = Findings(7, (Damage(bytes(32), "vault.damaged", "one byte"),))
+    damaged = IntegrityReport(7, (DamagedRecord(bytes(32), "vault.damaged", "one byte"),))
 
-    def unreachable(_progress: Callable[[int, int], None], _backup: Path | None, _discards: bool) -> Findings:
+    def unreachable(_progress: Callable[[int, int], None], _backup: Path | None, _discards: bool) -> IntegrityReport:
         raise VaultUnreachableError("the object store does not answer")
 
     async with operating(services_of(north, chain), tmp_path / "n.sock") as client:

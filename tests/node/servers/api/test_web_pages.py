@@ -5,8 +5,8 @@ import httpx
 import pytest
 
 from node.servers.api.web_pages import FOLDER
+from tests.support.api_server import services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.served import services_of
 from tests.support.signing_clients import letting_people_in
 from tests.support.source_tree import files
 

@@ -6,7 +6,7 @@ import pytest
 from testnet.openid_provider import OpenIdProvider
 from tests.support.fhir_gateways import PIA, Hospital, PresentChain, gateway_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.staff_pcs import Ward
+from tests.support.staff_browsers import Ward
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 
 from caretrace.protocol.consent import Grant
 from testnet.openid_provider import OpenIdProvider
-from tests.support.council import merge
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, PresentChain, code_of, gateway_of, observation
+from tests.support.governance_ledger import merge
 from tests.support.live_node import MemberNode
 from tests.support.provisions import provision
 

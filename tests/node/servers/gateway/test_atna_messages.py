@@ -13,18 +13,18 @@ import pytest
 import trio
 
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import LogSource
+from node.config import LogSourceSettings
 from node.hospital.access_log.entries import Gap
 from node.servers.gateway import atna
-from node.servers.gateway.atna import Spool, Syslog, cut_messages
-from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.atna import AtnaSpool, SyslogReceiver, split_syslog_messages
+from node.servers.gateway.token_socket import TokenSocketClient
 from testnet.openid_provider import OpenIdProvider
+from tests.support.api_server import services_of, until
 from tests.support.ehr_events import MRN, dicom_message, openemr_message
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import letting_logins_in
 from tests.support.patience import PATIENCE_S
-from tests.support.served import services_of, until
-from tests.support.tls_front import make_certificate
+from tests.support.sso_hospital import letting_logins_in
+from tests.support.tls_proxy import make_certificate
 
 EARLIER = "2025-01-01T09:15:00Z"
 
@@ -38,12 +38,12 @@ def test_syslog_messages_are_cut_wherever_the_packets_end() -> None:
     stream = framed(messages[0]) + messages[1] + b"\n" + framed(messages[2]) + framed(messages[3])
 
     for at in range(len(stream)):
-        first, rest = cut_messages(stream[:at])
-        second, rest = cut_messages(rest + stream[at:])
+        first, rest = split_syslog_messages(stream[:at])
+        second, rest = split_syslog_messages(rest + stream[at:])
 
         assert (first + second, rest) == (messages, b"")
     with pytest.raises(ValueError, match="larger"):
-        cut_messages(b"99999999 <85>")
+        split_syslog_messages(b"99999999 <85>")
 
 
 @dataclass
@@ -70,16 +70,19 @@ class Port:
 
 
 @asynccontextmanager
-async def listening(folder: Path, spool: Spool, clients: list[Path]) -> AsyncIterator[Port]:
+async def listening(folder: Path, spool: AtnaSpool, clients: list[Path]) -> AsyncIterator[Port]:
     """Unless the test has stopped the gateway, it is killed at the end."""
     own, trusted = make_certificate(folder, "gateway.example"), folder / "clients.pem"
     trusted.write_bytes(b"".join(path.read_bytes() for path in clients))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = Port(listener.socket.getsockname(), own, trio.Event(), trio.Event())
-    certificate, node = ServerCertificate(own, own.with_suffix(".key"), trusted), TokenSocket(folder / "gateway.sock")
+    certificate, node = (
+        ServerCertificate(own, own.with_suffix(".key"), trusted),
+        TokenSocketClient(folder / "gateway.sock"),
+    )
 
     async def run() -> None:
-        await Syslog(certificate, spool, node, lambda: time.time_ns() // 1_000_000).run(listener, port.stop)
+        await SyslogReceiver(certificate, spool, node, lambda: time.time_ns() // 1_000_000).run(listener, port.stop)
         port.ended.set()
 
     async with trio.open_nursery() as nursery:
@@ -97,23 +100,23 @@ async def test_atna_messages_of_known_clients_are_stored_also_after_an_outage(
     emr, printer = (make_certificate(folder / name, f"{name}.example") for name in ("emr", "printer"))
     forged = make_certificate(folder / "forged", "emr.example")
     mrns = [f"{MRN}|{n}" for n in range(6)]
-    services = services_of(north, chain, log_sources={"emr": LogSource(client="EMR.example", system=MRN)})
+    services = services_of(north, chain, log_sources={"emr": LogSourceSettings(client="EMR.example", system=MRN)})
     monkeypatch.setattr(atna, "RETRY_S", 0.01)
 
-    with closing(Spool(folder / "atna.db")) as spool:
+    with closing(AtnaSpool(folder / "atna.db")) as spool:
         async with listening(folder, spool, [emr, printer]) as send:
             for number, certificate in enumerate((None, forged, printer, emr)):
                 await send(openemr_message(str(number), EARLIER), certificate)
             await until(lambda: len(spool.clients()) == 2)
-    with closing(Spool(folder / "atna.db")) as spool:
+    with closing(AtnaSpool(folder / "atna.db")) as spool:
         async with letting_logins_in(services, provider, folder), listening(folder, spool, [emr]) as send:
             await send(framed(b"<13>no audit") + framed(openemr_message("4", EARLIER)), emr)
-            await until(lambda: len(north.own_log.lines_of(mrns).lines) > 1 and len(spool.clients()) == 1)
+            await until(lambda: len(north.own_log.entries_of(mrns).lines) > 1 and len(spool.clients()) == 1)
         waiting = spool.clients()
         spool.add("printer.example", [openemr_message("5", EARLIER)])
         assert [b"AuditMessage" in path.read_bytes() for path in sorted(folder.glob("atna.db*"))] == [False] * 3
 
-    assert sorted(each.patient for each in north.own_log.lines_of(mrns).lines) == [f"{MRN}|3", f"{MRN}|4"]
+    assert sorted(each.patient for each in north.own_log.entries_of(mrns).lines) == [f"{MRN}|3", f"{MRN}|4"]
     assert (waiting, [(each.name, each.refused) for each in north.own_log.sources()]) == (
         ["printer.example"],
         [("emr", 1)],
@@ -130,20 +133,20 @@ def emr(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def spool(tmp_path: Path) -> Iterator[Spool]:
-    with closing(Spool(tmp_path / "atna.db")) as made:
+def spool(tmp_path: Path) -> Iterator[AtnaSpool]:
+    with closing(AtnaSpool(tmp_path / "atna.db")) as made:
         yield made
 
 
-def stored(spool: Spool) -> list[bytes]:
+def stored(spool: AtnaSpool) -> list[bytes]:
     return spool.oldest("emr.example")[1].messages
 
 
-def gaps(spool: Spool) -> list[tuple[list[str], str]]:
+def gaps(spool: AtnaSpool) -> list[tuple[list[str], str]]:
     return [(each.names, each.gap.cause) for _, each in spool.gaps()]
 
 
-async def connected(port: Port, spool: Spool, certificate: Path) -> trio.SSLStream:
+async def connected(port: Port, spool: AtnaSpool, certificate: Path) -> trio.SSLStream:
     stream = await port.connect(certificate)
     await stream.send_all(framed(b"first"))
     await until(lambda: bool(spool.clients()))
@@ -156,7 +159,7 @@ async def goodbye(stream: trio.SSLStream) -> None:
 
 
 async def test_a_gateway_that_stops_stores_what_waits_for_the_disk_and_what_comes_after_its_goodbye(
-    tmp_path: Path, spool: Spool, emr: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, spool: AtnaSpool, emr: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("QUIET_S", "CLOSING_S"):
         monkeypatch.setattr(atna, name, PATIENCE_S)
@@ -171,13 +174,13 @@ async def test_a_gateway_that_stops_stores_what_waits_for_the_disk_and_what_come
         await stream.aclose()
         disk_works.set()
         await port.ended.wait()
-    spool.note_start(0)
+    spool.mark_started(0)
 
     assert (stored(spool), gaps(spool)) == ([b"first", *sent], [([], "restart")])
 
 
 async def test_the_first_write_of_a_quiet_sender_after_the_stop_fails_so_that_it_can_repeat_it(
-    tmp_path: Path, spool: Spool, emr: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, spool: AtnaSpool, emr: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(atna, "QUIET_S", 0.01)
     async with listening(tmp_path, spool, [emr]) as port, await connected(port, spool, emr) as stream:
@@ -190,7 +193,7 @@ async def test_the_first_write_of_a_quiet_sender_after_the_stop_fails_so_that_it
 
 
 async def test_a_sender_that_goes_on_or_sends_too_much_at_once_gets_a_gap_of_its_own(
-    tmp_path: Path, spool: Spool, emr: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, spool: AtnaSpool, emr: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(atna, "QUIET_S", PATIENCE_S)
     monkeypatch.setattr(atna, "CLOSING_S", -1)
@@ -207,7 +210,7 @@ async def test_a_sender_that_goes_on_or_sends_too_much_at_once_gets_a_gap_of_its
 
 @pytest.mark.parametrize("gets_room", [True, False])
 async def test_a_time_without_room_is_a_gap_and_a_stop_during_it_is_no_clean_one(
-    tmp_path: Path, spool: Spool, emr: Path, monkeypatch: pytest.MonkeyPatch, caplog: Any, gets_room: bool
+    tmp_path: Path, spool: AtnaSpool, emr: Path, monkeypatch: pytest.MonkeyPatch, caplog: Any, gets_room: bool
 ) -> None:
     async with listening(tmp_path, spool, [emr]) as port:
         async with await connected(port, spool, emr) as stream:
@@ -217,18 +220,18 @@ async def test_a_time_without_room_is_a_gap_and_a_stop_during_it_is_no_clean_one
         monkeypatch.setattr(atna, "WAITING_BYTES_MAX", 1 << 20 if gets_room else 0)
         port.stop.set()
         await port.ended.wait()
-    spool.note_start(0)
+    spool.mark_started(0)
 
     assert stored(spool) == [b"first", b"second"][: 1 + gets_room]
     assert gaps(spool) == [(["emr.example"], "full"), ([], "restart" if gets_room else "crash")]
 
 
 async def test_the_node_notes_a_gap_once_for_each_sender_and_for_no_other_source(
-    nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, spool: Spool, emr: Path
+    nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, spool: AtnaSpool, emr: Path
 ) -> None:
-    north, sources = nodes["north"], {name: LogSource(client=f"{name}.example") for name in ("emr", "pacs")}
-    services = services_of(north, chain, log_sources=sources | {"table": LogSource()})
-    spool.note_listening(1000, "restart")
+    north, sources = nodes["north"], {name: LogSourceSettings(client=f"{name}.example") for name in ("emr", "pacs")}
+    services = services_of(north, chain, log_sources=sources | {"table": LogSourceSettings()})
+    spool.mark_listening(1000, "restart")
     for _ in range(2):
         spool.add_gap("pacs.example", Gap(5, 7, "full"))
 

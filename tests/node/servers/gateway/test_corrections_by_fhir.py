@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.servers.gateway import record as record_module
 from tests.support.fhir_gateways import LABORATORY, PIA, Hospital, observation
 from tests.support.hospitals import content_of
@@ -223,10 +223,10 @@ async def test_a_withdrawal_that_the_ledger_refuses_leaves_no_mark_on_the_record
     monkeypatch.setattr(record_module, "_LOOK_S", 1)
     record = await store(north, patient, "final", 7.1)
     withdrawal = observation(patient, identifier=ORDER, status="entered-in-error")
-    letter = About(patient=PIA.key, categories=("laboratory",), amends=parse_typed_id("r", record))
+    letter = RecordMetadata(patient=PIA.key, categories=("laboratory",), amends=parse_typed_id("r", record))
 
     chain.is_holding = True
-    replaced = await nodes["north"].deposits.take(content_of(b"%PDF-1.7"), letter)
+    replaced = await nodes["north"].deposits.upload(content_of(b"%PDF-1.7"), letter)
     await north.ask(LABORATORY, "POST", "/Observation", 504, json=withdrawal)
     chain.is_holding = False
     chain.order_held()

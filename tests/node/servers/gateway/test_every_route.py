@@ -28,23 +28,23 @@ from caretrace.protocol.record import RequestCorrection
 from caretrace.protocol.study import RegisterStudy, SetResearchRule, StudyTerms, WithdrawFromStudy
 from caretrace.protocol.transaction import derived_id
 from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
 from node.servers.api.authorization import researcher_of_study
 from node.servers.api.routes import Reveals, Route, routes_of
-from node.servers.gateway.app import Gateway, interactions
+from node.servers.gateway.app import FhirGateway, declare_fhir_routes
 from node.servers.token_socket.routes import OWN_ROUTES
 from testnet.openid_provider import OFFICES, PAGES_CLIENT, OpenIdProvider
-from tests.support.cohorts import HMB, PROTOCOL, rule
+from tests.support.api_server import asking, services_of
 from tests.support.fhir_gateways import PIA, Hospital, gateway_of, observation
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import ADMISSIONS, AUDIT, FHIR, LABORATORY, URL, bearer
 from tests.support.provisions import provision
-from tests.support.served import asking, services_of
+from tests.support.research_ledger import HMB, PROTOCOL, rule
 from tests.support.signing_clients import URL as PEOPLES_URL
 from tests.support.signing_clients import By
 from tests.support.small_ledger import Actor, service
+from tests.support.sso_hospital import ADMISSIONS, AUDIT, FHIR, LABORATORY, URL, bearer
 
 DID, NUMBER = encode_did(PIA.key), "urn:oid:2.999.1|N-880011"
 CONTENT, FAMILY, STREET = "planted-in-the-record", "Quasten", "Zaunweg"
@@ -180,7 +180,7 @@ class Clinic:
         events = [event for place in places for event in ledger.outcome(*place).events]
         self._served += sum(isinstance(each, AccessServed | ReadsServed) for each in events)
         self._counted = ledger.head.header.height
-        sources = [each.line.source for each in self.node.own_log.lines_of([DID], limit=10_000).lines]
+        sources = [each.line.source for each in self.node.own_log.entries_of([DID], limit=10_000).lines]
         reads = self._served + sources.count(OWN_SOURCE)
         notes = search.notes._folder.glob("*")
         return reads, sources.count(OFFICES_SOURCE), sum(each.stat().st_size for each in notes)
@@ -265,7 +265,7 @@ async def clinic(
     async def caught_up() -> int:
         return 1
 
-    monkeypatch.setattr("tests.support.served.no_catching_up", caught_up)
+    monkeypatch.setattr("tests.support.api_server.no_catching_up", caught_up)
     node, settings = nodes["north"], {"client_id": PAGES_CLIENT, "offices": OFFICES | {"Pflege": "desk"}}
     provider.now_s = lambda: chain.wall_ms() / 1000
     async with (
@@ -346,8 +346,8 @@ class Secret:
 async def hide_a_topic(clinic: Clinic, *relatives: Actor, category: str = "genetics") -> Secret:
     """Add a record about HIV, with a reader, a correction and a study. Then hide the topic from the relatives."""
     chain, node = clinic.chain, clinic.node
-    about = About(patient=PIA.key, categories=(category,), sensitivities=("HIV",))
-    record = (await node.deposits.take(content_of(b"made up"), about)).record
+    about = RecordMetadata(patient=PIA.key, categories=(category,), sensitivities=("HIV",))
+    record = (await node.deposits.upload(content_of(b"made up"), about)).record
     tag = (await node.labels.for_rule(PIA.key, "HIV")).tag
     chain.enrol(CARA, "north")
     granted = provision(practitioners=(CARA.key,), purposes=("TREAT",), tags=(tag,))
@@ -453,7 +453,7 @@ async def test_an_excluded_relative_who_is_a_physician_finds_the_record_in_an_em
 
 
 def gateways_routes() -> list[Route]:
-    return [*(each for each, _ in routes_of(Gateway)), *interactions(MagicMock(), MagicMock())]
+    return [*(each for each, _ in routes_of(FhirGateway)), *declare_fhir_routes(MagicMock(), MagicMock())]
 
 
 async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and_its_trace(clinic: Clinic) -> None:
@@ -479,7 +479,11 @@ async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and
             "desk",
             "POST /v1/patient-names: leaves no line in the patient's",
         ),
-        ("node.hospital.sso.people.People.require_not_revoked", "revoked nurse", "GET /v1/patient-numbers: reveals"),
+        (
+            "node.hospital.sso.users.UserEnrolment.require_not_revoked",
+            "revoked nurse",
+            "GET /v1/patient-numbers: reveals",
+        ),
         (
             "node.servers.token_socket.authentication.TokenAuthenticator._require_permitted",
             "clerk's app",

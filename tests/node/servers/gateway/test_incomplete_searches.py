@@ -6,14 +6,14 @@ from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import Gatekeeper
+from node.hospital.records.key_release import KeyReleaseService
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.incomplete import GAP_EXTENSION, is_left_out
+from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_silently
 from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, result, store
-from tests.support.council import vote_out
+from tests.support.api_server import services_of
 from tests.support.fhir_gateways import DID, PIA
-from tests.support.served import services_of
+from tests.support.governance_ledger import vote_out
 
 ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"text": "Cefazolin"}}
 
@@ -48,7 +48,7 @@ async def test_a_lost_record_makes_a_search_incomplete_and_is_named(north, south
 async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, chain, nodes, monkeypatch):
     kept, refused = await store(north, result(1, "2025-01-01"), result(2, "2025-01-02"))
     chain.grant(PIA, OF_SOUTH)
-    permitted = Gatekeeper._permitted
+    permitted = KeyReleaseService._permitted
 
     def refuse(*arguments, **options):
         held = permitted(*arguments, **options)
@@ -56,7 +56,7 @@ async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, 
             raise WithheldError("record.of_the_future", "a later release refuses it")
         return held
 
-    monkeypatch.setattr(Gatekeeper, "_permitted", refuse)
+    monkeypatch.setattr(KeyReleaseService, "_permitted", refuse)
 
     found, (gap,) = await search(south, "Observation")
     assert (found, gap["cause"], gap["code"], gap["record"]) == ([kept], "unknown", "record.of_the_future", refused)
@@ -80,6 +80,6 @@ async def test_permitted_records_of_a_hospital_that_has_left_the_network_are_a_g
 def test_only_what_is_not_permitted_or_erased_is_left_out_whatever_the_status():
     statuses = {"consent.denied": 403, "record.erased": 410, "access.not_served": 403, "access.not_found": 404}
 
-    silent = [code for code, status in statuses.items() if is_left_out(ProblemError(status, code, ""))]
+    silent = [code for code, status in statuses.items() if may_omit_silently(ProblemError(status, code, ""))]
 
     assert silent == ["consent.denied", "record.erased"]

@@ -6,8 +6,8 @@ from caretrace.protocol.consent import Grant, Period
 from tests.node.servers.gateway.test_searching_by_fhir import LETTER, OF_SOUTH, result, search, store, values
 from tests.support.fhir_gateways import DID, PIA, Hospital, code_of
 from tests.support.live_node import LiveChain
-from tests.support.logged_in import AUDIT
 from tests.support.provisions import provision
+from tests.support.sso_hospital import AUDIT
 
 OF_WINTER = provision(members=("south",), purposes=("TREAT",), days=Period(2025_01_01, 2025_02_28))
 

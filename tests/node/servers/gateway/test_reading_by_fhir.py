@@ -8,13 +8,13 @@ import trio
 import trio.testing
 
 from caretrace.protocol.codec import typed_id
-from node.hospital.member.batching import Batcher
+from node.hospital.member.batching import RequestBatcher
 from node.servers.api.responses import FHIR_MEDIA_TYPE
-from node.servers.gateway.access import document_in
+from node.servers.gateway.access import extract_document
 from tests.support.fhir_gateways import LABORATORY, PIA, Hospital, code_of, observation
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import AUDIT, FHIR, bearer
 from tests.support.provisions import provision
+from tests.support.sso_hospital import AUDIT, FHIR, bearer
 
 OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
 
@@ -111,7 +111,7 @@ async def test_thirty_results_that_an_ehr_opens_at_once_all_come(
 
 
 async def test_what_is_asked_for_at_the_same_moment_is_asked_for_together() -> None:
-    together, asked_for, answers = Batcher[str, str](), list[int](), list[str]()
+    together, asked_for, answers = RequestBatcher[str, str](), list[int](), list[str]()
 
     async def send(names: Sequence[str]) -> dict[str, str]:
         asked_for.append(len(names))
@@ -197,7 +197,7 @@ async def test_a_client_that_accepts_documents_in_xml_gets_them_but_no_fhir_in_x
 def test_a_document_whose_base64_is_damaged_comes_as_its_resource() -> None:
     content = b'{"resourceType": "DocumentReference", "content": [{"attachment": {"data": "JVBER"}}]}'
 
-    assert document_in(content) == (content, FHIR_MEDIA_TYPE)
+    assert extract_document(content) == (content, FHIR_MEDIA_TYPE)
 
 
 async def test_an_emergency_opens_records_after_reason_and_words(
@@ -250,7 +250,7 @@ async def test_a_consent_that_a_clinician_drafts_is_the_one_that_the_patient_sig
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:
     from node.formats.fhir.consent import read_consent
-    from node.formats.fhir.elements import Names
+    from node.formats.fhir.elements import LedgerNameMapper
 
     record = await add(north, await north.create_patient("N-1"))
     patient = await south.create_patient("S-9")
@@ -271,7 +271,7 @@ async def test_a_consent_that_a_clinician_drafts_is_the_one_that_the_patient_sig
     made = await south.ask("ito", "POST", "/Consent", 201, json=draft)
     waiting = resources(await south.ask("ito", "GET", f"/Consent?patient=Patient/{patient}&status=proposed"))
     whole = await south.ask("ito", "GET", f"/Consent/{made['id']}")
-    stated = read_consent(whole, Names(f"urn:caretrace:{chain.genesis.chain_id.hex()}"))
+    stated = read_consent(whole, LedgerNameMapper(f"urn:caretrace:{chain.genesis.chain_id.hex()}"))
     signed = typed_id("c", chain.grant(PIA, stated.call.provision))
     read = await south.ask("ito", "GET", f"/Observation/{record}")
     standing = resources(await south.ask(AUDIT, "GET", f"/Consent?patient=Patient/{patient}&status=active"))

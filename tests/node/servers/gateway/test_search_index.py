@@ -10,7 +10,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.hospital.records import record_search, search_index
 from node.hospital.records.held_records import HeldRecords
-from node.hospital.records.record_search import Catalogue
+from node.hospital.records.record_search import RecordSearchService
 from node.hospital.vault.rows import INDEX
 from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.fhir_gateways import DID, PIA
@@ -104,7 +104,7 @@ async def test_an_index_that_does_not_fit_hides_no_record(records, north, south,
         monkeypatch.setattr(search_index, "_RELEASE", "next")
     elif fault == "newer than the ledger":
         name, row = sorted(stored_pages(node).items())[1]
-        unknown = row.replace(node.catalogue.index.lines_of(PIA.key)[19].record, bytes(32))
+        unknown = row.replace(node.catalogue.index.entries_of(PIA.key)[19].record, bytes(32))
         node.data_keys.rows(INDEX).put(name, unknown)
     else:
         await store(north, result(RESULTS, "2021-01-01"))
@@ -159,7 +159,7 @@ async def test_a_later_page_obeys_what_has_changed_since_the_first(records, nort
 
 async def test_a_cursor_keeps_the_records_that_another_custodian_has_pushed_off_a_page(records, nodes, chain, south):
     catalogue, asked = nodes["north"].catalogue, []
-    own = Catalogue._own
+    own = RecordSearchService._own
     catalogue._own = lambda *given: (asked.append(given), own(catalogue, *given))[1]
     await south.ask("ito", "GET", f"/Observation?patient={DID['value']}&_sort=date&_count=8")
     request, timing = asked[0]

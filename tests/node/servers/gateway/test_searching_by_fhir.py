@@ -14,8 +14,8 @@ from node.ledger.contracts.entries import PEOPLE
 from node.servers.gateway import searches
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, observation
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import AUDIT, FHIR
 from tests.support.provisions import provision
+from tests.support.sso_hospital import AUDIT, FHIR
 
 LOINC, TERMS = "http://loinc.org", "http://terminology.hl7.org/CodeSystem/"
 OF_SOUTH = provision(members=("south",), purposes=("TREAT",))

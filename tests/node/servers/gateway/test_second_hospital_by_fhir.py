@@ -11,11 +11,11 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.emergency import ReviewCase
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
-from tests.support.council import organisation
 from tests.support.fhir_gateways import LABORATORY, PIA, Hospital, PresentChain, code_of, observation
+from tests.support.governance_ledger import organisation
 from tests.support.live_node import LiveChain
-from tests.support.logged_in import ADMISSIONS, AUDIT, FHIR
 from tests.support.small_ledger import service
+from tests.support.sso_hospital import ADMISSIONS, AUDIT, FHIR
 
 
 @pytest.fixture

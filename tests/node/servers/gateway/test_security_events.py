@@ -11,10 +11,10 @@ from caretrace.protocol.people import RevokePractitioner
 from node.servers.api.security_log import PER_CALLER_MAX, PER_EVENT_MAX, SecurityLog
 from tests.support.fhir_gateways import PIA, Hospital
 from tests.support.live_node import LiveChain
-from tests.support.logged_in import FHIR, LABORATORY, URL, bearer, token_form
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
-from tests.support.staff_pcs import Ward, sponsor
+from tests.support.sso_hospital import FHIR, LABORATORY, URL, bearer, token_form
+from tests.support.staff_browsers import Ward, sponsor
 
 
 class Siem:

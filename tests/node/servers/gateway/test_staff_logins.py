@@ -18,17 +18,17 @@ from caretrace.protocol.transaction import encode_envelope
 from node.config import ConfigError
 from node.formats.fhir.patient_matching import Demographics
 from node.home import Home, load_config
-from node.hospital.access_log.login_journal import find_proof, signatures_since
+from node.hospital.access_log.login_journal import find_login_proof, signatures_since
 from node.metrics import Metrics
-from node.servers.gateway.staff_pages import StaffPages
-from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.staff_pages import StaffPagesMiddleware
+from node.servers.gateway.token_socket import TokenSocketClient
 from testnet.openid_provider import OpenIdProvider, new_key
+from tests.support.api_server import asking
 from tests.support.fhir_gateways import PIA, PresentChain
 from tests.support.live_node import MemberNode
-from tests.support.logged_in import FHIR, bearer
-from tests.support.served import asking
 from tests.support.small_ledger import Actor, service
-from tests.support.staff_pcs import MSGPACK, Pc, Ward, sponsor, told
+from tests.support.sso_hospital import FHIR, bearer
+from tests.support.staff_browsers import MSGPACK, Pc, Ward, sponsor, told
 
 EMERGENCY = {"patient": encode_did(PIA.key), "reason": "OVRER", "words": "found unconscious"}
 REVIEW = ReviewCase(bytes(32), "justified")
@@ -87,8 +87,8 @@ async def test_a_client_with_a_secret_sends_it_to_the_provider(ward: Ward) -> No
     ward.provider.client_authorization = f"Basic {b64encode(b'caretrace-pages:s%3A%2B1').decode()}"
     async with ward.running():
         without = await (await ward.pc()).log_in("eva")
-        node = TokenSocket(ward.node.folder / "gateway.sock")
-        pages = StaffPages(Response(status_code=404), node, ward.chain.wall_ms, "s:+1")
+        node = TokenSocketClient(ward.node.folder / "gateway.sock")
+        pages = StaffPagesMiddleware(Response(status_code=404), node, ward.chain.wall_ms, "s:+1")
         with_secret = await Pc(httpx.ASGITransport(pages), ward.provider).log_in("eva")
 
     assert (without, with_secret) == ("/?failed=login.refused", "/")
@@ -292,7 +292,7 @@ async def test_each_signature_needs_a_fresh_login_is_logged_and_counts_against_a
     line = signatures_since(logins, 0, secrets)[0]
     assert not any(word in path.read_text() for path in logins.glob("*.jsonl") for word in ("Eva Lang", "staff-eva"))
     assert (line.name, line.method, line.transaction) == ("Eva Lang", "identity.register_patient", transaction)
-    proof = find_proof(logins, bytes.fromhex(line.login), secrets)
+    proof = find_login_proof(logins, bytes.fromhex(line.login), secrets)
     assert proof is not None
     assert json.loads(proof.said)["sub"] == "staff-eva"
 
@@ -323,7 +323,7 @@ async def test_nothing_is_signed_if_the_journal_cannot_say_for_whom(
 
     async with ward.running():
         desk = await ward.pc("eva")
-        monkeypatch.setattr("node.hospital.sso.people.LoginJournal._write", fail)
+        monkeypatch.setattr("node.hospital.sso.users.LoginJournal._write", fail)
         answer = await sponsor(desk, "desk", ward.registration("max"))
 
     assert (told(answer), "signature" in answer.json()) == ("disk.full", False)

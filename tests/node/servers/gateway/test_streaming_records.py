@@ -13,10 +13,10 @@ from caretrace.keys.encryption import BlobError, BlobSealer
 from caretrace.protocol.ids import IdKind
 from node.hospital.records.held_records import transactions_at
 from node.hospital.records.ingest_request import as_chunks
-from node.hospital.records.uploads import About
+from node.hospital.records.uploads import RecordMetadata
 from node.servers.api.responses import ProblemError
 from node.servers.gateway import large_records
-from node.servers.gateway.large_records import LargeRecord, LargeRecords
+from node.servers.gateway.large_records import LargeRecord, LargeRecordSpool
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.provisions import provision
 
@@ -43,7 +43,7 @@ def report(*data: str) -> bytes:
     return json.dumps(resource | {"presentedForm": forms}).encode()
 
 
-async def opened(large: LargeRecords, content: bytes, piece_bytes: int = 70_001, *, changed_at: int | None = None):
+async def opened(large: LargeRecordSpool, content: bytes, piece_bytes: int = 70_001, *, changed_at: int | None = None):
     sealer = BlobSealer(KEY)
     sealed = bytearray(sealer.update(content) + sealer.finish())
     if changed_at is not None:
@@ -58,7 +58,7 @@ async def opened(large: LargeRecords, content: bytes, piece_bytes: int = 70_001,
 
 @pytest.fixture
 def large(tmp_path: Path):
-    records = LargeRecords(tmp_path)
+    records = LargeRecordSpool(tmp_path)
     yield records
     records.close()
 
@@ -68,7 +68,9 @@ def store(nodes, chain):
     chain.grant(PIA, provision(members=("south",), purposes=("TREAT",)))
 
     async def add(content: bytes, category: str = "document") -> str:
-        made = await nodes["north"].deposits.take(as_chunks(content), About(patient=PIA.key, categories=(category,)))
+        made = await nodes["north"].deposits.upload(
+            as_chunks(content), RecordMetadata(patient=PIA.key, categories=(category,))
+        )
         return IdKind.RECORD.id(made.record)
 
     return add
@@ -168,7 +170,7 @@ async def test_a_changed_ciphertext_is_refused(large, place) -> None:
 
 async def test_a_folder_that_takes_no_file_is_named(tmp_path: Path) -> None:
     with pytest.raises(ProblemError) as refused:
-        await opened(LargeRecords(tmp_path / "missing"), PDF)
+        await opened(LargeRecordSpool(tmp_path / "missing"), PDF)
 
     assert (refused.value.status, refused.value.code) == (503, "disk.failed")
 

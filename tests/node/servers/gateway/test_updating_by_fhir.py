@@ -16,7 +16,7 @@ from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT,
 from tests.support.fhir_gateways import LABORATORY, PIA, PROGRAMS, Hospital, code_of
 from tests.support.fhir_profiles import faults
 from tests.support.live_node import LiveChain, all_is_done
-from tests.support.logged_in import TOKEN_URL, token_form
+from tests.support.sso_hospital import TOKEN_URL, token_form
 
 AT_EIGHT, AT_NOON = "2025-12-01T08:00:00Z", "2025-12-01T12:00:00Z"
 CONDITION = "?identifier=urn:oid:2.999.2|K-1"

@@ -27,9 +27,9 @@ from tests.support.fhir_gateways import (
     observation,
 )
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.logged_in import URL
 from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
+from tests.support.sso_hospital import URL
 
 OWN = {"system": "urn:oid:2.999.1", "value": "N-1"}
 PDF = {"resourceType": "Binary", "contentType": "application/pdf", "data": b64encode(b"%PDF-").decode()}
@@ -273,7 +273,7 @@ async def test_a_patient_is_known_by_any_of_their_identifiers(north: Hospital) -
         (record_module, "_drafted"),
         (record_module, "_with_parts"),
         (record_module, "_referred_first"),
-        (record_module, "with_references"),
+        (record_module, "replace_references"),
     ],
 )
 async def test_others_are_answered_while_a_large_transaction_is_read(

@@ -7,14 +7,14 @@ import pytest
 from msgspec.structs import replace
 
 from cli.commands.patient import export
-from node.hospital.ehr import ehr
-from node.hospital.ehr.coverage import Coverage
-from node.hospital.ehr.merges import Merges
+from node.hospital.ehr import client
+from node.hospital.ehr.coverage import CoverageReporter
+from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.people import unclaimed
-from node.hospital.people.linked_charts import OtherFiles, PersonsFiles
+from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
 from node.hospital.people.tombstone_exchange import TombstoneExchange
-from node.hospital.records.chart_holds import Closures
-from node.hospital.records.release_policy import Clearance
+from node.hospital.records.chart_holds import ChartHolds
+from node.hospital.records.release_policy import ReleasePolicy
 from node.ledger.contracts.signers import is_unclaimed
 from node.servers.gateway import incomplete
 
@@ -45,43 +45,43 @@ def _answering(answer: object) -> Callable:
 def unmerged(patch: pytest.MonkeyPatch) -> None:
     """A file is filled from all patients whom its numbers find, and an undone merge changes nothing."""
 
-    async def identify(_self: Merges, _patient: bytes, found: object) -> tuple:
+    async def identify(_self: MergeReconciler, _patient: bytes, found: object) -> tuple:
         return found, []
 
-    patch.setattr(Merges, "identify", identify)
-    patch.setattr(Merges, "separate", _answering(False))
+    patch.setattr(MergeReconciler, "identify", identify)
+    patch.setattr(MergeReconciler, "separate", _answering(False))
 
 
 @_bug
 def suppressed(patch: pytest.MonkeyPatch) -> None:
     """An EHR's warning that it has withheld entries is ignored."""
-    patch.setattr(ehr, "may_withhold", lambda _: False)
+    patch.setattr(client, "may_have_missing_results", lambda _: False)
 
 
 @_bug
 def stale(patch: pytest.MonkeyPatch) -> None:
     """Allergies come from an old copy, and the answer does not say so."""
-    real = Coverage.of
+    real = CoverageReporter.of
 
     async def of(*arguments: object) -> object:
         found = await real(*arguments)
         return replace(found, read_ms=tuple(each for each in found.read_ms if each[0] != "AllergyIntolerance"))
 
-    patch.setattr(Coverage, "_to_reread", lambda *_: [])
-    patch.setattr(Coverage, "of", of)
+    patch.setattr(CoverageReporter, "_to_reread", lambda *_: [])
+    patch.setattr(CoverageReporter, "of", of)
 
 
 @_bug
 def second_file(patch: pytest.MonkeyPatch) -> None:
     """Exclusions do not apply to the same person's other files."""
-    patch.setattr(OtherFiles, "related_charts", lambda *_: PersonsFiles())
+    patch.setattr(ChartRelationStore, "related_charts", lambda *_: RelatedCharts())
 
 
 @_bug
 def wrong_claim(patch: pytest.MonkeyPatch) -> None:
     """Records that have moved to the right patient still open in the wrong file."""
-    patch.setattr(Closures, "is_misfiled", lambda *_: False)
-    patch.setattr(Clearance, "_has_moved", lambda *_: False)
+    patch.setattr(ChartHolds, "is_misfiled", lambda *_: False)
+    patch.setattr(ReleasePolicy, "_has_moved", lambda *_: False)
 
 
 @_bug
@@ -93,8 +93,10 @@ def objection(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def own_file(patch: pytest.MonkeyPatch) -> None:
     """A patient's own look copies nothing from the EHR, and is not told."""
-    real = Coverage.of
-    patch.setattr(Coverage, "of", lambda own, patient, question: real(own, patient, replace(question, is_own=False)))
+    real = CoverageReporter.of
+    patch.setattr(
+        CoverageReporter, "of", lambda own, patient, question: real(own, patient, replace(question, is_own=False))
+    )
 
 
 @_bug

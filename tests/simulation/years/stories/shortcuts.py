@@ -112,10 +112,10 @@ def _believe_requests(patch: pytest.MonkeyPatch) -> None:
 
 def _remember_rows(patch: pytest.MonkeyPatch) -> None:
     """Read a row once after each start and each write of it. Stories damage only the files of a stopped node."""
-    read, commit = store.Store._row, store._commit
+    read, commit = store.CustodyStore._row, store._commit
     copies_of = lru_cache(1 << 14)(lambda _name: {})
 
-    def read_once(own: store.Store, name: str) -> bytes | None:
+    def read_once(own: store.CustodyStore, name: str) -> bytes | None:
         copies = copies_of(name)
         if own not in copies:
             copies[own] = read(own, name)
@@ -126,7 +126,7 @@ def _remember_rows(patch: pytest.MonkeyPatch) -> None:
             copies_of(name).clear()
         commit(database, keys, changes, **more)
 
-    patch.setattr(store.Store, "_row", read_once)
+    patch.setattr(store.CustodyStore, "_row", read_once)
     patch.setattr(store, "_commit", write)
 
 

@@ -16,11 +16,11 @@ import pytest
 import trio
 
 from caretrace.client import many_reads
-from caretrace.client.http import Connection, DistantConnection, UnixConnection
+from caretrace.client.http import Connection, TcpConnection, UnixConnection
 from node import http_client
 from node.runtime import process
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.token_socket import Answer, Connections
+from node.servers.gateway.token_socket import ConnectionPool, NodeResponse
 from tests.simulation.years.stories.turns import Turns
 from tests.support.mock_ehr import Response
 
@@ -28,7 +28,7 @@ T = TypeVar("T")
 PATIENCE_S = 90
 
 
-async def call(app: Any, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> Answer:
+async def call(app: Any, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> NodeResponse:
     """Send a request to an ASGI application, and return its whole response."""
     path, _, query = target.partition("?")
     scope = {
@@ -56,7 +56,7 @@ async def call(app: Any, method: str, target: str, headers: Mapping[str, str], b
         await app(scope, receive, send)
     start, *pieces = sent
     fields = {name.decode().lower(): value.decode("latin-1") for name, value in start["headers"]}
-    return Answer(start["status"], fields, b"".join(each.get("body", b"") for each in pieces))
+    return NodeResponse(start["status"], fields, b"".join(each.get("body", b"") for each in pieces))
 
 
 class Sockets:
@@ -83,8 +83,10 @@ class Sockets:
             patch.setattr(process, "listen_tcp", lambda _host, port: _Listener(port))
             patch.setattr(process, "serve", self._serve)
             patch.setattr(UnixConnection, "connect", lambda self: connect(self, self._path))
-            patch.setattr(DistantConnection, "connect", lambda self: connect(self, self.port))
-            patch.setattr(Connections, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named))
+            patch.setattr(TcpConnection, "connect", lambda self: connect(self, self.port))
+            patch.setattr(
+                ConnectionPool, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named)
+            )
             patch.setattr("http.client.parse_headers", _read_headers)
             patch.setattr(http_client, "send", self._send_out)
             patch.setattr(time, "sleep", lambda seconds: self._turns.wait_for(partial(trio.sleep, seconds)))
@@ -103,12 +105,12 @@ class Sockets:
         address = urlsplit(url)
         status, fields, content = self.servers[address.port](method, url.partition(address.netloc)[2], headers, body)
         content = content if isinstance(content, bytes) else json.dumps(content).encode()
-        answer = Answer(status, {"content-type": "application/json"} | fields, content)
+        answer = NodeResponse(status, {"content-type": "application/json"} | fields, content)
         response = HTTPResponse(SimpleNamespace(makefile=lambda _: _on_the_wire(answer)))
         response.begin()
         return response
 
-    async def _pass_on(self, path, method: str, target: str, headers, body: bytes = b"", sink=None) -> Answer:
+    async def _pass_on(self, path, method: str, target: str, headers, body: bytes = b"", sink=None) -> NodeResponse:
         """Carry a gateway's request to its node."""
         if str(path) not in self._apps:
             raise ProblemError(503, "node.not_reachable", "the hospital's node is not running")
@@ -153,7 +155,7 @@ def _read_headers(wire: BytesIO) -> HTTPMessage:
     return headers
 
 
-def _on_the_wire(answer: Answer) -> BytesIO:
+def _on_the_wire(answer: NodeResponse) -> BytesIO:
     fields = {"content-length": len(answer.body), **answer.headers}
     head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
     return BytesIO(f"HTTP/1.1 {answer.status} -\r\n{head}\r\n".encode("latin-1") + answer.body)

@@ -8,11 +8,11 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.supply_chain.stock import Pack
-from tests.support.captures import CASE, SOUTH, Partners, made, packed, units
+from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
-from tests.support.partners import object_event
+from tests.support.partner_documents import object_event
+from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor
-from tests.support.supply import GTIN
 
 NORTHS_PLACE = {"readPoint": {"id": "urn:epc:id:sgln:0614141.00777.0"}}
 LOT = [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]

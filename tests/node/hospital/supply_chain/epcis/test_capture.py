@@ -7,13 +7,13 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.supply_chain.epcis.document import read_document
-from node.hospital.supply_chain.epcis.store import read_query
+from node.hospital.supply_chain.epcis.store import parse_event_query
 from node.hospital.supply_chain.stock import Pack
-from tests.support.captures import CASE, PALLET, SOUTH, Partners, made, packed, units
+from tests.support.epcis_captures import CASE, PALLET, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
-from tests.support.partners import GS1_DOCUMENTS, document, object_event, xml_document
+from tests.support.partner_documents import GS1_DOCUMENTS, document, object_event, xml_document
+from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor
-from tests.support.supply import GTIN
 
 PIA = encode_did(Actor("pia").key)
 CARETRACE = {"caretrace": "urn:caretrace:"}
@@ -82,7 +82,7 @@ def test_a_makers_file_in_xml_puts_its_packs_on_the_ledger(partners: Partners) -
 
     async def story() -> str:
         content = read_document(xml_document(event, version="1.2"))
-        (told,) = await partners.captures["north"].take(content, {})
+        (told,) = await partners.captures["north"].capture_document(content, {})
         assert (told["status"], len(told["transactions"])) == ("captured", 1)
         return str((as_json(await partners.houses["west"].verification.judge(Pack(GTIN, "0000", "A-17"))))["verdict"])
 
@@ -137,7 +137,7 @@ def test_a_document_that_uncovers_a_fault_of_the_node_does_not_end_it(
     partners: Partners, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     capture = partners.captures["north"]
-    take, faults = capture.take, [LookupError("nobody has thought of this")]
+    take, faults = capture.capture_document, [LookupError("nobody has thought of this")]
 
     async def fail_once(*given: Any, **options: Any) -> Any:
         if faults:
@@ -145,7 +145,7 @@ def test_a_document_that_uncovers_a_fault_of_the_node_does_not_end_it(
         return await take(*given, **options)
 
     async def story() -> list[str]:
-        monkeypatch.setattr(capture, "take", fail_once)
+        monkeypatch.setattr(capture, "capture_document", fail_once)
         jobs = [capture.start(read_document(document(made(range(5)))), "proceed") for _ in range(2)]
         capture._send.close()
         await capture.run()
@@ -264,7 +264,9 @@ def test_a_quantity_that_is_no_number_refuses_only_its_event(partners: Partners,
         </quantityElement></quantityList></extension></ObjectEvent>"""
 
     async def story() -> str:
-        (told,) = await partners.captures["north"].take(read_document(xml_document(event, version="1.2")), {})
+        (told,) = await partners.captures["north"].capture_document(
+            read_document(xml_document(event, version="1.2")), {}
+        )
         return str(told["code"])
 
     assert partners.run(story) == "epcis.invalid"
@@ -309,7 +311,7 @@ def test_an_event_that_was_wrong_is_marked_and_stays(partners: Partners) -> None
 
 
 def found(partners: Partners, *parameters: tuple[str, str]) -> list[str]:
-    query = read_query(parameters)
+    query = parse_event_query(parameters)
     events = partners.captures["north"].store.select(query.condition, query.values, query.order, query.per_page)
     return [event.content["bizStep"] for event in events]
 
@@ -346,7 +348,7 @@ def test_gs1s_documents_are_captured_completely(partners: Partners, member: str)
         refused, paths = {}, sorted([*GS1_DOCUMENTS.rglob("*.jsonld"), *GS1_DOCUMENTS.rglob("*.xml")])
         assert len(paths) == 61
         for path in paths:
-            for result in await partners.captures[member].take(read_document(path.read_bytes()), {}):
+            for result in await partners.captures[member].capture_document(read_document(path.read_bytes()), {}):
                 if result["status"] == "refused":
                     refused[path.stem] = result["code"]
         return refused

@@ -7,11 +7,11 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.supply_chain.stock import Pack
-from tests.support.captures import CASE, PALLET, SOUTH, Partners, made, packed, units
+from tests.support.epcis_captures import CASE, PALLET, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
-from tests.support.partners import object_event
+from tests.support.partner_documents import object_event
+from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor
-from tests.support.supply import GTIN
 
 PIA = encode_did(Actor("pia").key)
 HELD = {"bizStep": "holding", "disposition": "recalled"}

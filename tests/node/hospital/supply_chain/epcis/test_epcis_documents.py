@@ -5,7 +5,7 @@ import pytest
 
 from node.hospital.supply_chain.epcis.document import EpcisError, read_document, read_event, read_single_event
 from node.hospital.supply_chain.epcis.model import ObjectEvent
-from tests.support.partners import CONTEXT, GS1_DOCUMENTS, document, object_event
+from tests.support.partner_documents import CONTEXT, GS1_DOCUMENTS, document, object_event
 
 PACK = "urn:epc:id:sgtin:9506000.013435.1"
 LOT = {"epcClass": "urn:epc:class:lgtin:9506000.013435.A", "quantity": 2}

@@ -6,7 +6,7 @@ import pytest
 
 from node.hospital.supply_chain.epcis.document import read_document
 from node.hospital.supply_chain.epcis.model import event_id
-from tests.support.partners import GS1_DOCUMENTS, document, object_event
+from tests.support.partner_documents import GS1_DOCUMENTS, document, object_event
 
 REFERENCE = json.loads((Path(__file__).parent / "gs1_event_ids.json").read_text())
 """What epcis-event-hash-generator 1.9.3 answers for GS1's documents; of three of them it can say nothing."""

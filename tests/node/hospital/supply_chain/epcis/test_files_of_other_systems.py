@@ -12,13 +12,13 @@ import pytest
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.supply_chain.epcis.document import EpcisError, read_document, read_event
-from node.hospital.supply_chain.epcis.model import event_id, plain_id
+from node.hospital.supply_chain.epcis.model import event_id, normalised_event_id
 from node.hospital.supply_chain.epcis.store import EventStore, NewEvent
 from storage.sqlite import FileDamagedError
-from tests.support.captures import CASE, ITEM, Partners, made, packed, units
+from tests.support.epcis_captures import CASE, ITEM, Partners, made, packed, units
 from tests.support.json_views import as_json
-from tests.support.partners import CONTEXT, document, object_event, xml_document
-from tests.support.supply import GTIN
+from tests.support.partner_documents import CONTEXT, document, object_event, xml_document
+from tests.support.product_ledger import GTIN
 
 US = 'xmlns:us="http://epcis.gs1us.org/hc/ns"'
 MDA = 'xmlns:m="urn:epcglobal:cbv:mda"'
@@ -62,7 +62,7 @@ def new_event(data: bytes) -> NewEvent:
 
 def plain(data: bytes) -> str:
     new = new_event(data)
-    return plain_id(new.content, read_document(data).prefixes, new.id)
+    return normalised_event_id(new.content, read_document(data).prefixes, new.id)
 
 
 def test_lot_and_expiry_are_found_where_older_systems_write_them(partners: Partners) -> None:
@@ -74,7 +74,7 @@ def test_lot_and_expiry_are_found_where_older_systems_write_them(partners: Partn
 
     async def story() -> None:
         for status in ("captured", "known"):
-            results = await partners.captures["north"].take(file, {})
+            results = await partners.captures["north"].capture_document(file, {})
             assert [(each["status"], each.get("detail")) for each in results] == [(status, None)] * len(events)
 
     partners.run(story)
@@ -182,7 +182,7 @@ def test_an_event_counts_once_in_any_spelling_and_can_be_declared_wrong_in_anoth
 
     async def story() -> None:
         results = await partners.take("west", object_event(**SHORT), object_event())
-        results += await partners.captures["west"].take(read_document(xml_document(in_xml())), {})
+        results += await partners.captures["west"].capture_document(read_document(xml_document(in_xml())), {})
         results += await partners.take("west", object_event(**wrong))
         assert [each["status"] for each in results] == ["captured", "known", "known", "captured"]
         assert {each["hash"] for each in results} == {new_event(document(object_event(**SHORT))).id}

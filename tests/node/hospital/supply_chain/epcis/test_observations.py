@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from node.hospital.supply_chain.epcis.store import read_query
+from node.hospital.supply_chain.epcis.store import parse_event_query
 from node.hospital.supply_chain.stock import Pack
-from tests.support.captures import PALLET, SOUTH, Partners, made, packed, units
+from tests.support.epcis_captures import PALLET, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
-from tests.support.partners import object_event
-from tests.support.supply import GTIN
+from tests.support.partner_documents import object_event
+from tests.support.product_ledger import GTIN
 
 CASES = [f"urn:epc:id:sgtin:0614141.112345.C{number}" for number in range(3)]
 FOREIGN = ["urn:epc:id:sgtin:9506000.013435.1", "urn:epc:id:sgtin:9506000.013435.2"]
@@ -162,7 +162,7 @@ def test_events_keep_the_names_that_their_senders_give_them(partners: Partners) 
     partners.run(story)
 
     store = partners.captures["north"].store
-    query = read_query([("EQ_eventID", name)])
+    query = parse_event_query([("EQ_eventID", name)])
     (found,) = store.select(query.condition, query.values, query.order, 10)
     assert store.find(found.id) == store.find(name) == found
     assert found.content["eventID"] == name

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from node.hospital.supply_chain.operations import Agreement
+from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import Pack
-from tests.support.captures import CASE, MADE, PALLET, SOUTH, Partners, made, packed, units
+from tests.support.epcis_captures import CASE, MADE, PALLET, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
-from tests.support.partners import object_event
+from tests.support.partner_documents import object_event
+from tests.support.product_ledger import GTIN
 from tests.support.story import DAY_S
-from tests.support.supply import GTIN
-from tests.support.traders import OTHER_SSCC, SSCC
+from tests.support.trading_members import OTHER_SSCC, SSCC
 
 NORTH = [{"type": "owning_party", "source": "urn:epc:id:pgln:0614141.00001"}]
 RECEIVED = {"bizStep": "receiving", "disposition": "in_progress"}
@@ -74,7 +74,7 @@ def test_what_was_done_by_commands_is_known_when_the_file_comes(partners: Partne
         await partners.captured("north", events[0])
         await partners.settled(partners.houses["north"].desk.pack(packs, [], SSCC))
         assert await statuses(partners, "north", [events[1]]) == ["known"]
-        agreed = Agreement((), "", partners.chain.time_s + DAY_S)
+        agreed = ShippingAgreement((), "", partners.chain.time_s + DAY_S)
         await partners.settled(partners.houses["north"].desk.ship([], [SSCC], "south", agreed))
         shipped = object_event(epcList=[CASE], destinationList=SOUTH)
         assert await statuses(partners, "north", [shipped]) == ["known"]

@@ -9,12 +9,12 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
-from node.hospital.supply_chain.epcis.store import read_query
-from tests.support.captures import CASE, SOUTH, Partners, made, packed
-from tests.support.partners import object_event
-from tests.support.served import until
+from node.hospital.supply_chain.epcis.store import parse_event_query
+from tests.support.api_server import until
+from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed
+from tests.support.partner_documents import object_event
+from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor
-from tests.support.supply import GTIN
 
 PIA = encode_did(Actor("pia").key)
 FOR_PIA = {"urn:caretrace:patient": PIA}
@@ -68,7 +68,7 @@ def test_a_lot_is_made_packed_shipped_received_in_parts_given_out_and_recalled(p
     async def story() -> None:
         assert await outcomes(partners, "north", *norths) == ["captured"] * 3
         assert await outcomes(partners, "north", *norths) == ["known"] * 3
-        query = read_query([("MATCH_epcClass", screws(1)[0]["epcClass"]), ("EQ_bizStep", "shipping")])
+        query = parse_event_query([("MATCH_epcClass", screws(1)[0]["epcClass"]), ("EQ_bizStep", "shipping")])
         (found,) = partners.captures["north"].store.select(query.condition, query.values, query.order, query.per_page)
         assert (found.content["quantityList"], len(found.transactions)) == (screws(13), 2)
         assert stock(partners, "north") == 7, "13 in all: the case has 8 of them"
@@ -104,7 +104,7 @@ def test_a_receiving_event_takes_only_the_shipment_that_its_documents_name(partn
     async def story() -> None:
         sent = [event("shipping", 3, destinationList=SOUTH, **order(number)) for number in (1, 2)]
         await partners.captured("north", new(9), *sent)
-        await until(lambda: len(partners.houses["south"].arrivals.on_their_way()) == 2)
+        await until(lambda: len(partners.houses["south"].arrivals.shipments_in_transit()) == 2)
 
         await partners.captured("south", event("receiving", 3, **order(2)))
 

@@ -8,7 +8,7 @@ import pytest
 
 from node.hospital.supply_chain.epcis.document import XML_DEPTH_MAX, EpcisError, read_document, read_event
 from node.hospital.supply_chain.epcis.model import event_id
-from tests.support.partners import GS1_DOCUMENTS, document, object_event, xml_document
+from tests.support.partner_documents import GS1_DOCUMENTS, document, object_event, xml_document
 
 PACK = "urn:epc:id:sgtin:9506000.013435.1"
 SHIPPED = f"""<ObjectEvent><eventTime>2026-12-17T10:00:00.000+01:00</eventTime>

@@ -1,0 +1,65 @@
+"""Prompts and status messages of interactive commands. All of it goes to standard error."""
+
+import sys
+from collections.abc import Callable
+from typing import TypeVar
+
+import click
+
+from caretrace.client.errors import CareTraceError, usage_error
+from cli.layout import format_for_stderr, printable, terminal_width, wrap_to_width
+
+T = TypeVar("T")
+_LINE_MAX = 1 << 16
+
+
+def print_status(text: str) -> None:
+    """Print what is happening."""
+    click.echo(format_for_stderr(text, "  " * text.startswith(("✓", "✗", "!"))), err=True)
+
+
+def prompt_user(question: str, option: str, default: str | None = None, *, is_secret: bool = False) -> str:
+    """Return the answer to a question. An empty line chooses the default; without one, the question is repeated.
+
+    Raises:
+        CareTraceError: the input has ended, and there is no default. The error names ``option``.
+    """
+    if is_secret and sys.stdin.isatty():
+        return str(click.prompt(question, default, hide_input=True, show_default=False, err=True)).strip()
+    while True:
+        shown = f" [{default}]" if default and not is_secret else ""
+        click.echo(printable(f"{question}{shown}: "), nl=False, err=True)
+        line = sys.stdin.readline(_LINE_MAX)
+        if not (line and sys.stdin.isatty()):
+            click.echo(err=True)
+        if not line and sys.stdin.isatty():
+            raise click.Abort
+        if line.strip() or default is not None:
+            return line.strip() or default or ""
+        if not line:
+            raise usage_error(f"there is no answer to: {question}", f"give {option}")
+
+
+def ask_until_valid(question: str, option: str, read: Callable[[str], T], default: str | None = None) -> T:
+    """Return what ``read`` makes of the answer. In a terminal, a wrong answer is explained and asked for again."""
+    while True:
+        answer = prompt_user(question, option, default)
+        try:
+            return read(answer)
+        except (CareTraceError, click.BadParameter) as error:
+            if not sys.stdin.isatty():
+                raise
+            print_status(f"  {error.message}")
+
+
+def confirm(question: str) -> bool:
+    """Ask once, with no as the default. A terminal gets the question wrapped, with room for the answer."""
+    room = terminal_width() if sys.stderr.isatty() else 0
+    return click.confirm(wrap_to_width(printable(question), room and max(room - len(" [y/N]: yes"), 1)), err=True)
+
+
+def ask_yes_or_no(question: str, option: str) -> bool:
+    """Ask until the answer is yes or no."""
+    while (answer := prompt_user(f"{question} (yes or no)", option).lower()) not in ("y", "yes", "n", "no"):
+        pass
+    return answer.startswith("y")

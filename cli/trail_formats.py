@@ -1,0 +1,267 @@
+"""Has the options for an audit trail's period and format, and writes a trail as a table, JSON, CSV or FHIR."""
+
+import csv
+import io
+import json
+import re
+import sys
+from codecs import BOM_UTF16_LE
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+
+import click
+import msgspec
+
+from caretrace.answers.trail import TrailLine
+from caretrace.client.errors import usage_error
+from caretrace.client.http import Json, convert_response, response_field
+from caretrace.client.session import Session
+from caretrace.client.trail_lines import NEWER
+from caretrace.client.wallet import Wallet
+from caretrace.protocol.study import EXPORT_ACTION, name_export
+from cli.command import CommandResult, wants_json
+from cli.layout import format_code, format_purpose, format_refusal, format_table, is_brief, printable, short_id
+from cli.local_time import Zone, format_time_cell, hospital_zone, with_local_times, zone_title
+from cli.lookup import format_entry_actor, format_hospital_contacts
+from cli.options import with_options
+from cli.summary import Summary
+from cli.times import SINCE, UP_TO
+from node.formats.fhir.audit_event import audit_event_bundle
+
+
+class AnnotatedTrailEntry(TrailLine, kw_only=True):
+    """A trail entry with what a command adds: an audit's ``finding``, and what is ``newer`` than this release."""
+
+    finding: str | None = None
+    newer: tuple[str, ...] = ()
+
+
+_UNSTATED = dict.fromkeys(("patient", "record", "category", "custodian", "purpose", "consent")) | {
+    "member": "",
+    "code": "",
+}
+
+
+def parse_trail_entry(fields: Json) -> AnnotatedTrailEntry:
+    """Parse a trail entry. One that a command has derived from a proof or from an emergency lacks some fields."""
+    return convert_response(
+        _UNSTATED | {name: value for name, value in fields.items() if value is not None}, AnnotatedTrailEntry
+    )
+
+
+def period_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command ``--from`` and ``--until``, as ``from_s`` and ``until_s``."""
+    return with_options(
+        function,
+        click.option("--from", "from_s", type=SINCE, help="From this block time on; 7d is a week ago."),
+        click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end."),
+    )
+
+
+FIELDS = (
+    *("time", "height", "transaction", "actor", "member", "action", "record", "category", "purpose", "consent"),
+    *("outcome", "code", "served", "emergency", "reason"),
+)
+"""The first columns of every CSV of a trail; other fields follow."""
+NAMED = ("actor_name", "actor_role", "hospital", "ask")
+"""The fields for the person who acted, their hospital and its contact; older nodes omit them."""
+GROUNDS = {"treatment": " in a declared treatment", "legal-claim": " for a legal claim"}
+_OTHER_MEMBER = {
+    "take-back": "taken back from",
+    "release-labels": "key given to",
+    "choose-hospital": "in place of",
+    "follow": "may continue at",
+}
+# A spreadsheet would run a cell that begins like this as a formula.
+_FORMULA = ("=", "+", "-", "@", "\n", "\uff1d", "\uff0b", "\uff0d", "\uff20")
+_NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
+_COLUMNS: dict[str, Callable[[Session, AnnotatedTrailEntry], object]] = {
+    "WHAT": lambda _, line: format_code(line.finding or ""),
+    "TIME": lambda session, line: format_time_cell(line.time, hospital_zone(session)),
+    "ACTOR": lambda session, line: format_entry_actor(session.wallet, line),
+    "MEMBER": lambda _, line: line.hospital or line.member,
+    "ACTION": lambda _, line: format_code(line.action),
+    "PATIENT": lambda session, line: line.patient and session.wallet.shown(line.patient),
+    "RECORD": lambda _, line: short_id(line.record),
+    "CATEGORY": lambda _, line: line.category,
+    "PURPOSE": lambda _, line: format_purpose(line.purpose or ""),
+    "ABOUT": lambda _, line: short_id(line.case or line.record),
+    "CONSENT": lambda _, line: short_id(line.consent),
+    "OUTCOME": lambda session, line: (
+        _delegation(session.wallet, line) or _agreement(session, line) or format_outcome(line, hospital_zone(session))
+    ),
+    "TX": lambda _, line: short_id(line.transaction),
+}
+_BRIEF = {
+    "WHAT": "[{}]",
+    "ACTION": "{}",
+    "CATEGORY": "{}",
+    "RECORD": "{}",
+    "ABOUT": "{}",
+    "PATIENT": "of {}",
+    "PURPOSE": "for {}",
+    "CONSENT": "({})",
+}
+_ACTION_WORDS = {
+    "answer": "answer a request for consent",
+    "ask": "ask for consent",
+    "emergency": "open emergency",
+    "exclude": "set exclusion",
+    "grant": "grant consent",
+    "receive": "confirm receipt",
+    "review": "review emergency",
+    "revoke": "revoke consent",
+}
+"""For actions whose names do not say what they are about."""
+OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
+OF_PRACTITIONER = ("TIME", "ACTION", "PATIENT", "RECORD", "CATEGORY", "PURPOSE", "OUTCOME", "TX")
+OF_FINDINGS = ("WHAT", "TIME", "ACTOR", "MEMBER", "ACTION", "PATIENT", "ABOUT", "PURPOSE", "OUTCOME", "TX")
+
+format_option = click.option(
+    "--format",
+    "form",
+    type=click.Choice(["table", "json", "csv", "excel", "fhir"]),
+    default="table",
+    show_default=True,
+    help="Output: csv for programs, excel for spreadsheets, fhir for a Bundle of R4 AuditEvents after IHE BALP.",
+)
+
+
+def trail_result(
+    session: Session, fields: Json, form: str, columns: Sequence[str], *, empty: str = "the trail is empty"
+) -> CommandResult:
+    """Return the ``entries`` of ``fields`` as a command's result in the chosen format."""
+    lines, zone = response_field(fields, "entries", list[Json]), hospital_zone(session)
+    select_output_format(form)
+    if form == "csv":
+        return CommandResult(fields, as_csv(with_local_times(lines, zone), FIELDS))
+    if form == "excel":
+        return CommandResult(fields, data=as_spreadsheet(with_local_times(lines, zone), FIELDS))
+    if form == "fhir":
+        return CommandResult(fields, json.dumps(audit_event_bundle(lines, session.genesis, session.members())))
+    rows = [[_COLUMNS[column](session, line) for column in columns] for line in map(parse_trail_entry, lines)]
+    titles = [f"TIME ({zone_title(zone)})" if each == "TIME" else each for each in columns]
+
+    def summary() -> Summary:
+        brief = [_brief_row(dict(zip(columns, row, strict=True))) for row in rows]
+        return Summary(body=format_table([f"TIME ({zone_title(zone)})", "WHO", "WHAT", "TX"], brief, empty))
+
+    listed = CommandResult(fields, format_table(titles, rows, empty)).with_summary(summary)
+    return replace(listed, text=listed.text + format_hospital_contacts(lines))
+
+
+def _brief_row(cells: dict[str, object]) -> list[object]:
+    """Put all cells of an entry into four columns, which fit a terminal."""
+    said = {name: str(value) for name, value in cells.items() if value not in (None, "", "-")}
+    who = dict.fromkeys(said[name] for name in ("ACTOR", "MEMBER") if name in said)
+    action = said.get("ACTION", "")
+    forms = _BRIEF | {"ACTION": _ACTION_WORDS.get(action, "{}")}
+    if not said.keys() & {"RECORD", "ABOUT"}:
+        forms["PATIENT"] = "{}" if action == "register patient" else "(patient {})"
+    what = " ".join(form.format(said[name]) for name, form in forms.items() if name in said)
+    result = said.get("OUTCOME", "ok")
+    what += "" if result in ("ok", action) else f": {result}"
+    return [said.get("TIME", "")[:16], ", ".join(who), what, cells.get("TX")]
+
+
+def select_output_format(form: str) -> None:
+    """Combine ``--format`` and ``--json``: a FHIR Bundle is one JSON object too.
+
+    Raises:
+        CareTraceError: they contradict each other.
+    """
+    if form in ("csv", "excel") and wants_json():
+        raise usage_error("the output cannot be both CSV and JSON", f"--format {form}, or --json")
+    if form == "excel" and sys.stdout.isatty():
+        raise usage_error("--format excel is for a file", "--format excel > trail.csv")
+    click.get_current_context().meta["as_json"] = form == "json" or (form == "table" and wants_json())
+
+
+def as_csv(lines: Iterable[Json], first: Sequence[str]) -> str:
+    """Write rows as CSV with all their fields, those in ``first`` first; no cell is a formula."""
+    return _delimited(lines, first, ",", "\n", _cell).rstrip("\n")
+
+
+def as_spreadsheet(lines: Iterable[Json], first: Sequence[str]) -> bytes:
+    """Write rows in a form that Excel opens with a click in every country.
+
+    Excel accepts commas as separators only in some countries, and misreads UTF-8 without a mark. It reads UTF-16 with a
+    mark, and tabs between the cells, everywhere.
+    """
+    return BOM_UTF16_LE + _delimited(lines, first, "\t", "\r\n", _cell_of_spreadsheet).encode("utf-16-le")
+
+
+def _delimited(
+    lines: Iterable[Json], first: Sequence[str], delimiter: str, end: str, cell: Callable[[Any], object]
+) -> str:
+    known = list(lines)
+    names = dict.fromkeys([*first, *(name for line in known for name in line)])
+    text = io.StringIO()
+    writer = csv.DictWriter(text, names, restval="", delimiter=delimiter, lineterminator=end)
+    writer.writeheader()
+    writer.writerows({name: cell(value) for name, value in line.items()} for line in known)
+    return text.getvalue()
+
+
+def _cell(value: Any) -> object:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, list | dict):
+        return json.dumps(value)
+    # Attack: a text on the ledger runs as a formula in the privacy officer's spreadsheet.
+    text = printable(value) if isinstance(value, str) else ""
+    return f"'{text}" if text.startswith(_FORMULA) else text or value
+
+
+def _cell_of_spreadsheet(value: Any) -> object:
+    cell = _cell(value)
+    if not isinstance(value, str):
+        return cell
+    text = str(cell).replace("\n", " ")
+    # Otherwise a serial number such as 007 or 12E5 would change.
+    return f"'{text}" if _NUMBER.fullmatch(text) else text
+
+
+def _delegation(wallet: Wallet, line: AnnotatedTrailEntry) -> str:
+    """Describe the delegation in an entry, and who attested it; empty for other entries."""
+    if not line.scopes:
+        return ""
+    said = f"{wallet.shown(str(line.delegate))} may {', '.join(line.scopes)} until {str(line.until)[:10]}"
+    return f"{said}, attested by {' and '.join(dict.fromkeys(line.attested_by))}" if line.attested_by else said
+
+
+def _agreement(session: Session, line: AnnotatedTrailEntry) -> str:
+    """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other entries."""
+    shown = session.wallet.shown
+    if line.action == "vouch" and line.outcome == "ok":
+        return f"agreed to an emergency of {shown(str(line.practitioner))}"
+    return f"{shown(line.second)} agreed; {format_outcome(line, hospital_zone(session))}" if line.second else ""
+
+
+def format_outcome(line: AnnotatedTrailEntry, zone: Zone = None) -> str:
+    """Describe the outcome of an entry's action. If ``is_brief``, a time in it is in the ``zone`` of its table."""
+    if line.newer and line.outcome == "ok":
+        return NEWER
+    if line.outcome != "ok":
+        often = f" ({line.refused_so_far} so far; not all are shown)" if line.refused_so_far else ""
+        return f"refused: {format_refusal(line.code)}{often}"
+    if line.repeats:
+        return f"added again after the erasure of {short_id(line.repeats)}"
+    if line.action == "read":
+        ground = GROUNDS.get(str(line.ground), "")
+        return f"read{ground}" if line.served else f"permitted{ground}, not served"
+    if line.action == "declare-treatment":
+        return f"may read from {str(line.start)[:10]} to {str(line.until)[:10]}"
+    if line.review_by and not line.reviewed:
+        in_utc = f"{str(line.review_by)[:16].replace('T', ' ')} UTC"
+        return f"review by {format_time_cell(line.review_by, zone)[:16] if is_brief() else in_utc}"
+    if line.other_member and line.action in _OTHER_MEMBER:
+        return f"{_OTHER_MEMBER[line.action]} {line.other_member}"
+    if name_export(msgspec.to_builtins(line)).get("action") == EXPORT_ACTION:
+        return "export without name or numbers"
+    if line.without_key:
+        return "by the hospital, without a key" if line.action == "register-patient" else "claimed at the desk"
+    if line.labels_removed:
+        return "ok, with fewer labels"
+    return str(line.verdict or line.equivocator or line.detail or "ok")

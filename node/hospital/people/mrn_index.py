@@ -1,0 +1,472 @@
+"""Maps this hospital's medical record numbers (MRNs) to patients' DIDs. The ledger has no MRNs.
+
+An MRN (``number`` in fields) is written as ``system|value``. The id of a Patient resource counts as an MRN without a
+system. MRNs are encrypted and stored with the data keys, so every backup has them.
+
+The index also stores which records arrived under each MRN. So the node can check that a delivered file belongs to the
+given patient, and correct a wrong link. For this, it compares names and birth dates as keyed digests.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import reduce
+from itertools import count
+from secrets import token_hex
+from threading import RLock
+from typing import Literal, NamedTuple, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_identifier
+from node.hospital.member.threads import in_thread
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError
+
+T = TypeVar("T")
+
+
+def load_patient_value(data_keys: DataKeyStore, name: bytes, form: type[T]) -> T | None:
+    """Decode the value that is stored under a name; None if there is none."""
+    content = data_keys.get_value(name)
+    try:
+        return None if content is None else msgspec.msgpack.decode(content, type=form)
+    except msgspec.DecodeError as error:
+        raise DataKeyDamagedError(f"a patient's stored MRN or name is malformed: {error}") from None
+
+
+MrnMatch = Literal["known", "first", "unfamiliar", "another"]
+
+DESK_SYSTEM = "urn:caretrace:patient-number"
+"""The system of an MRN that somebody has typed, if the settings name none."""
+
+_CONFIRMED, _ID, _ID_OF = b"confirmed ", b"patient by id ", b"id of patient "
+_ABOUT, _DELIVERY, _MOVE = b"about ", b"delivery of ", b"move of "
+_NO_TRAITS = IdentityTraits()
+
+
+class IndexedPatient(NamedTuple):
+    """A patient of this hospital, with the hospital's MRNs and the id on its FHIR server.
+
+    The id is random, because a digest of the DID would be the same at all hospitals.
+    """
+
+    did: bytes
+    numbers: tuple[str, ...]
+    id: str
+
+
+class ChangeCause(msgspec.Struct, frozen=True):
+    """When a link was confirmed or corrected, by whom, and why."""
+
+    time_ms: int
+    by: str
+    reason: str
+
+
+class MrnMove(msgspec.Struct, frozen=True):
+    """The end of a wrong link: whose MRN it was, and whose it became."""
+
+    source: bytes
+    target: bytes
+    cause: ChangeCause
+
+
+class MovedMrn(NamedTuple):
+    """A move of an MRN, as its tombstone has it."""
+
+    time_ms: int
+    number: str
+    source: bytes
+    target: bytes
+    by: str
+
+
+class RecordMove(msgspec.Struct, frozen=True):
+    """The version of a record that moves to another patient, and the new record once the move is complete."""
+
+    version: bytes
+    result: bytes = b""
+
+
+class _MrnInfo(msgspec.Struct, frozen=True):
+    """What is known of an MRN beside its patient. Earlier releases stored none of it.
+
+    ``came_with`` are the other MRNs in the file that first had this one. ``is_shared``: it came for two patients.
+    ``replaces`` is the MRN that the EHR had for this patient before. The chart got this one only because the EHR has
+    ``merged_into`` another.
+    """
+
+    came_with: tuple[str, ...] = ()
+    traits: IdentityTraits = _NO_TRAITS
+    moves: tuple[MrnMove, ...] = ()
+    is_shared: bool = False
+    replaces: str = ""
+    merged_into: str = ""
+
+
+class _Delivery(msgspec.Struct, frozen=True):
+    """Records that came together, and the digests of the MRNs by which their patient was named."""
+
+    records: tuple[bytes, ...]
+    numbers: frozenset[str]
+
+
+class MrnIndex:
+    """Finds patients by the hospital's MRNs.
+
+    Attributes:
+        on_move: called after a confirmation has taken an MRN from another patient.
+    """
+
+    def __init__(self, data_keys: DataKeyStore, own_system: str = "", systems: Collection[str] = ()) -> None:
+        """Store everything with the data keys, so that every backup has it.
+
+        ``own_system`` is that of the hospital's MRNs. If ``systems`` are given, no others identify a patient.
+        """
+        self._data_keys = data_keys
+        self.named_systems = frozenset(filter(None, (own_system, *systems)))
+        self._is_strict = bool(systems)
+        self._changing = RLock()
+        self._moved = data_keys.rows("moved")
+        self._move_count = 0
+        self.on_move: Callable[[], None] = lambda: None
+
+    def may_identify(self, number: str) -> bool:
+        """Tell whether an MRN can identify a patient. Ids and the MRNs that people have typed always can."""
+        if _is_local(number):
+            return True
+        return not is_placeholder_identifier(number) and (not self._is_strict or self._is_named(number))
+
+    def identifying(self, numbers: Sequence[str]) -> list[str]:
+        """Return those of a person's MRNs that say who it is. Beside one of a named system, others do not."""
+        usable = [*filter(self.may_identify, numbers)]
+        has_named = any(map(self._is_named, usable))
+        return [each for each in usable if not has_named or self._is_named(each) or _is_local(each)]
+
+    def _is_named(self, number: str) -> bool:
+        return number.rpartition("|")[0] in self.named_systems
+
+    async def compare(self, patient: bytes, numbers: Sequence[str], *, is_confirmed: bool = False) -> MrnMatch:
+        """Tell whether MRNs from a file belong to a patient (a DID).
+
+        Returns ``first`` if no MRN of the patient is known yet, and ``unfamiliar`` if only other MRNs are known.
+        With ``is_confirmed``, somebody has confirmed whose MRNs these are. Then only confirmed MRNs count.
+        """
+        return await in_thread(self._compare, patient, numbers, is_confirmed)
+
+    async def differences(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> list[str]:
+        """Return which traits in a file contradict those that came with the patient's MRNs before."""
+        if traits == _NO_TRAITS:
+            return []
+        return await in_thread(lambda: self._traits(patient, numbers).differences(self._hidden(traits)))
+
+    async def link(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None = None) -> None:
+        """Store that these MRNs belong to a patient, one after the other.
+
+        Only a confirmation takes an MRN from another patient. The old link then stays as a trace.
+        """
+        with self._reporting_moves():
+            await in_thread(self._link, patient, numbers, confirmation)
+
+    async def remember(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
+        """Link the MRNs in a delivered file. If one that did not count is another patient's, it becomes nobody's."""
+        with self._reporting_moves():
+            await in_thread(self._remember, patient, numbers, confirmation)
+
+    @contextmanager
+    def _reporting_moves(self) -> Iterator[None]:
+        before = self._move_count
+        try:
+            yield
+        finally:
+            if self._move_count != before:
+                self.on_move()
+
+    async def learn(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
+        """Store the traits of a patient with those of the MRNs that are theirs."""
+        await in_thread(self._learn, patient, numbers, traits)
+
+    async def find_patient(self, *, number: str = "", patient_id: str = "", did: bytes = b"") -> IndexedPatient | None:
+        """Return a patient by MRN, id or DID; None if no MRN of the patient is known here.
+
+        MRNs that an earlier release has stored also find their patient, but are not in the list of numbers.
+        """
+        return await in_thread(self._find_patient, number, patient_id, did)
+
+    async def record_delivery(self, records: Sequence[bytes], numbers: Sequence[str]) -> None:
+        """Store by which MRNs the patient of new records was named."""
+        if numbers:
+            await in_thread(self.keep_delivery, records, numbers)
+
+    # The methods below block on the disk.
+
+    def keep_delivery(self, records: Sequence[bytes], numbers: Sequence[str]) -> None:
+        """Do what ``record_delivery`` does, as a part of this thread's transaction."""
+        if records and numbers:
+            self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(numbers)))
+
+    def owner(self, number: str) -> bytes | None:
+        """Return the patient that an MRN belongs to."""
+        return self._data_keys.get_value(_number(number))
+
+    def mrns_of(self, patient: bytes) -> list[str]:
+        """Return the MRNs that belong to a patient now, the oldest first."""
+        return [each for each in self._listed(patient) if self.owner(each) == patient]
+
+    def void_mrns(self, patient: bytes) -> list[str]:
+        """Return the MRNs that were linked to a patient, but identify nobody."""
+        return [each for each in self._listed(patient) if not self.may_identify(each) or self._about(each).is_shared]
+
+    def moves(self, number: str) -> tuple[MrnMove, ...]:
+        """Return how an MRN was moved between patients, the oldest move first."""
+        return self._about(number).moves
+
+    def former_charts(self, patient: bytes) -> list[tuple[str, bytes]]:
+        """Return a patient's MRNs that other charts had before, with each of these charts."""
+        moves = ((number, each.source) for number in self.mrns_of(patient) for each in self.moves(number))
+        return [(number, source) for number, source in moves if source != patient]
+
+    def merge_moves(self, told: Iterable[MovedMrn]) -> list[MovedMrn]:
+        """Repeat the moves that this store has missed, each once. Return the stored moves that are not among them."""
+        with self._changing:
+            given, stored = {*told}, {msgspec.msgpack.decode(row, type=MovedMrn) for _, row in self._moved.items()}
+            newest_ms = {each.number: each.time_ms for each in sorted(stored)}
+            for move in sorted(given - stored):
+                if move.time_ms >= newest_ms.get(move.number, 0) and self.owner(move.number) == move.source:
+                    self._link(
+                        move.target, [move.number], ChangeCause(move.time_ms, move.by, "repeated after a restoration")
+                    )
+                else:
+                    self._note_move(move)
+        return sorted(stored - given)
+
+    def _note_move(self, move: MovedMrn) -> None:
+        row = msgspec.msgpack.encode(move)
+        self._moved.put(bytes.fromhex(self._data_keys.digest(row.hex())), row)
+        self._move_count += 1
+
+    def digests(self, numbers: Collection[str]) -> frozenset[str]:
+        """Return MRNs in the form in which ``deliveries`` has them."""
+        return frozenset(map(self._data_keys.digest, numbers))
+
+    def deliveries(self, records: Collection[bytes]) -> dict[bytes, frozenset[str]]:
+        """Return the digests of the MRNs that each record came by, if known. Give all records of a patient."""
+        found = (load_patient_value(self._data_keys, _DELIVERY + record, _Delivery) for record in records)
+        return {record: each.numbers for each in found if each for record in each.records}
+
+    def adopt(self, old: "MrnIndex", patient: bytes, number: str, renamed: str, traits: IdentityTraits) -> None:
+        """Link a predecessor's ``number`` of a patient with some traits, under the name that it has here."""
+        with self._changing:
+            self._link(patient, [renamed], None)
+            self._learn(patient, [renamed], traits)
+            if renamed == number and (former := old._about(number).replaces):
+                self.record_renumbering(former, number)
+            if renamed == number and (survivor := old._about(number).merged_into):
+                self.record_merge(number, survivor)
+            if old._is_confirmed(number) and self.owner(renamed) == patient and not self._is_confirmed(renamed):
+                self._data_keys.put_value(_CONFIRMED + _number(renamed), b"\x01")
+
+    def record_renumbering(self, old: str, new: str) -> None:
+        """Store that the EHR has given a patient a new MRN."""
+        with self._changing:
+            self._keep(_ABOUT + _number(new), msgspec.structs.replace(self._about(new), replaces=old))
+
+    def record_merge(self, duplicate: str, survivor: str) -> None:
+        """Store that a chart has an MRN only because the EHR has merged it into another."""
+        with self._changing:
+            self._keep(_ABOUT + _number(duplicate), replace(self._about(duplicate), merged_into=survivor))
+
+    def renumberings(self, numbers: Collection[str], patient: bytes) -> list[str]:
+        """Return a patient's other MRNs that have replaced these or were replaced by them, directly or not.
+
+        A duplicate follows its survivor, but not the other way round: moving it may undo a wrong merge.
+        """
+        own, found = self.mrns_of(patient), [*numbers]
+        about = {each: self._about(each) for each in (*own, *numbers)}
+
+        def follows(one: str, other: str) -> bool:
+            pairs = (about[one].replaces, other), (about[other].replaces, one), (about[one].merged_into, other)
+            return any(number in (named, f"{DESK_SYSTEM}|{named.rpartition('|')[2]}") for named, number in pairs)
+
+        for number in found:
+            found += [each for each in own if each not in found and follows(each, number)]
+        return found[len(numbers) :]
+
+    def unlink(self, number: str) -> None:
+        """Remove an MRN that was typed by mistake, so that its real patient can get it."""
+        with self._changing:
+            for prefix in (_CONFIRMED, _ABOUT, b""):
+                self._data_keys.erase_value(prefix + _number(number))
+
+    def forget_traits(self, number: str) -> None:
+        """Remove the digests of the names and birth dates that came with an MRN."""
+        with self._changing:
+            if (about := self._about(number)).traits != _NO_TRAITS:
+                self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, traits=_NO_TRAITS))
+
+    def record_move(self, record: bytes) -> RecordMove | None:
+        """Return how far a record has moved with an MRN; None if it has not. Give its first version."""
+        return load_patient_value(self._data_keys, _MOVE + record, RecordMove)
+
+    def keep_record_move(self, record: bytes, move: RecordMove) -> None:
+        """Store how far a record has moved."""
+        self._keep(_MOVE + record, move)
+
+    def companions(self, numbers: Sequence[str], *, only_ids: bool) -> list[str]:
+        """Return the other MRNs of the same patient that came with these, and that the patient did not have before.
+
+        Another MRN of the same system is left out, because it may be another person's.
+        """
+        found = []
+        for number in numbers:
+            owner, (system, _, value) = self.owner(number), number.rpartition("|")
+            for other in self.mrns_of(owner) if owner else ():
+                other_system = other.rpartition("|")[0]
+                is_wanted = not other_system or (other_system != system and not only_ids)
+                if is_wanted and (number in self._about(other).came_with or other == f"|{value}"):
+                    found.append(other)
+        return [each for each in dict.fromkeys(found) if each not in numbers]
+
+    def _compare(self, patient: bytes, numbers: Sequence[str], is_confirmed: bool) -> MrnMatch:
+        owners = set(self._owners(numbers, is_confirmed).values())
+        if owners - {patient}:
+            return "another"
+        if owners or self._typed(patient, numbers):
+            return "known"
+        # A patient whose only number was moved away has none.
+        has_others = self.mrns_of(patient) or (self._is_linked(patient) and not any(self._listed(patient)))
+        return "unfamiliar" if has_others else "first"
+
+    def _typed(self, patient: bytes, numbers: Sequence[str]) -> list[str]:
+        """Return the numbers that the desk has typed for a patient without a system, and that are among these."""
+        typed = (
+            f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in self.identifying(numbers) if not each.startswith("|")
+        )
+        return [each for each in typed if self.owner(each) == patient]
+
+    def _owners(self, numbers: Sequence[str], is_confirmed: bool) -> dict[str, bytes]:
+        """Return the patients of the known numbers."""
+
+        def owners(asked: Sequence[str]) -> dict[str, bytes]:
+            counting = [each for each in asked if not is_confirmed or self._is_confirmed(each)]
+            return {each: owner for each in counting if (owner := self.owner(each))}
+
+        numbers = self.identifying(numbers)
+        of_systems = [number for number in numbers if not number.startswith("|")]
+        found = owners(of_systems)
+        # Two systems may use the same id for different patients. So use ids only if no number with a system is known.
+        return found if found or (is_confirmed and of_systems) else owners(numbers)
+
+    def _traits(self, patient: bytes, numbers: Sequence[str]) -> IdentityTraits:
+        own = [each for each, owner in self._owners(numbers, is_confirmed=False).items() if owner == patient]
+        own = own or self._typed(patient, numbers)
+        return reduce(IdentityTraits.joined, (self._about(each).traits for each in own), _NO_TRAITS)
+
+    def _hidden(self, traits: IdentityTraits) -> IdentityTraits:
+        return traits.blinded(self._data_keys.digest)
+
+    def _learn(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
+        with self._changing:
+            known = self._traits(patient, numbers).joined(self._hidden(traits))
+            for number in numbers:
+                about = self._about(number)
+                if self.owner(number) == patient and (joined := about.traits.joined(known)) != about.traits:
+                    self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, traits=joined))
+
+    def _remember(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
+        with self._changing:
+            deciding, own = self.identifying(numbers), list[str]()
+            for number in filter(self.may_identify, numbers):
+                about, owner = self._about(number), self.owner(number)
+                if number not in deciding and owner not in (None, patient):
+                    self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, is_shared=True))
+                    for prefix in (_CONFIRMED, b""):
+                        self._data_keys.erase_value(prefix + _number(number))
+                elif not about.is_shared:
+                    own.append(number)
+            if own:
+                self._link(patient, own, confirmation)
+
+    def _link(self, patient: bytes, numbers: Sequence[str], confirmation: ChangeCause | None) -> None:
+        with self._changing:
+            self._list(patient, numbers)
+            for number in numbers:
+                if self.owner(number) is None:
+                    others = tuple(each for each in numbers if each != number)
+                    self._keep(_ABOUT + _number(number), _MrnInfo(others))
+                    self._data_keys.put_value(_number(number), patient)
+                if confirmation:
+                    self._confirm(number, patient, confirmation)
+
+    def _confirm(self, number: str, patient: bytes, cause: ChangeCause) -> None:
+        owner = self.owner(number)
+        if owner and owner != patient:
+            about = self._about(number)
+            # After a crash, the trace may have this move although it did not happen.
+            before = about.moves[:-1] if about.moves and about.moves[-1].target != owner else about.moves
+            moves = (*before, MrnMove(owner, patient, cause))
+            self._keep(_ABOUT + _number(number), msgspec.structs.replace(about, moves=moves))
+        if not self._is_confirmed(number):
+            self._data_keys.put_value(_CONFIRMED + _number(number), b"\x01")
+        if owner != patient:
+            self._data_keys.put_value(_number(number), patient)
+            if owner:
+                self._note_move(MovedMrn(cause.time_ms, number, owner, patient, cause.by))
+
+    def _list(self, patient: bytes, numbers: Sequence[str]) -> None:
+        if not self._is_linked(patient):
+            self._data_keys.put_value(b"patient " + patient, b"\x01")
+        listed = list(self._listed(patient))
+        for place, number in enumerate((each for each in dict.fromkeys(numbers) if each not in listed), len(listed)):
+            self._data_keys.put_value(_place(patient, place), number.encode())
+
+    def _listed(self, patient: bytes) -> Iterator[str]:
+        """Yield all numbers that were ever stored for a patient, the oldest first."""
+        for place in count():
+            number = self._data_keys.get_value(_place(patient, place))
+            if number is None:
+                return
+            yield number.decode()
+
+    def _is_linked(self, patient: bytes) -> bool:
+        return self._data_keys.get_value(b"patient " + patient) is not None
+
+    def _is_confirmed(self, number: str) -> bool:
+        return self._data_keys.get_value(_CONFIRMED + _number(number)) is not None
+
+    def _find_patient(self, number: str, patient_id: str, did: bytes) -> IndexedPatient | None:
+        find = self._data_keys.get_value
+        if number and not self.may_identify(number):
+            return None
+        found = self.owner(number) if number else find(_ID + patient_id.encode()) if patient_id else did
+        if not found or not self._is_linked(found):
+            return None
+        numbers = self.mrns_of(found)
+        if number and number not in numbers:
+            numbers.append(number)
+        with self._changing:
+            known_id = find(_ID_OF + found)
+            if known_id is None:
+                known_id = token_hex(16).encode()
+                self._data_keys.put_value(_ID + known_id, found)
+                self._data_keys.put_value(_ID_OF + found, known_id)
+        return IndexedPatient(found, tuple(numbers), known_id.decode())
+
+    def _about(self, number: str) -> _MrnInfo:
+        return load_patient_value(self._data_keys, _ABOUT + _number(number), _MrnInfo) or _MrnInfo()
+
+    def _keep(self, name: bytes, value: msgspec.Struct) -> None:
+        self._data_keys.put_value(name, msgspec.msgpack.encode(value))
+
+
+def _is_local(number: str) -> bool:
+    return number.startswith(("|", DESK_SYSTEM))
+
+
+def _number(number: str) -> bytes:
+    return b"number " + number.encode()
+
+
+def _place(patient: bytes, place: int) -> bytes:
+    return b"number of " + patient + place.to_bytes(2)

@@ -1,0 +1,686 @@
+"""Ingests delivered contents as records. Imports, the gateway and single uploads all take this path.
+
+``ingest_planner`` decides what happens to each content, and ``ingest_executor`` executes the plan.
+"""
+
+import logging
+from collections.abc import AsyncGenerator, AsyncIterable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import trio
+from msgspec.structs import replace as changed
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import TAGS_MAX
+from node.formats.analysis.classification import NOT_COMPARED, UNREAD, has_no_embedded_content
+from node.formats.analysis.contents import embedded_documents_in
+from node.formats.analysis.identity_keys import (
+    NO_IDENTITY_KEYS,
+    IdentityKeys,
+    ResourceOrigin,
+    identity_keys_of,
+    identity_keys_of_content,
+)
+from node.formats.fhir.elements import URI_SYSTEM
+from node.formats.fhir.file_formats import (
+    BEGINNING_BYTES,
+    RESOURCE_BYTES_MAX,
+    LargeFileOutline,
+    is_classifiable,
+    read_file_as_resource,
+)
+from node.formats.fhir.patient_matching import (
+    IdentityTraits,
+    identifier_pairs_of,
+    patient_identifiers_in,
+    patients_in,
+    traits_of,
+)
+from node.hospital.member.threads import in_thread
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.classification import ReviewedRecord, classify_with_metadata
+from node.hospital.records.ingest_executor import IngestExecutor
+from node.hospital.records.ingest_planner import (
+    ADDING,
+    CORRECTING,
+    DeliveredContent,
+    DuplicateRecords,
+    IngestError,
+    IngestErrorKind,
+    IngestPlan,
+    IngestPlanner,
+    IngestStep,
+    find_duplicates,
+    plan_label_propagation,
+    with_labels,
+)
+from node.hospital.records.ingest_request import (
+    NO_WISHES,
+    PIECE_BYTES,
+    IngestComponents,
+    IngestEntry,
+    IngestOptions,
+    IngestResult,
+    as_chunks,
+)
+from node.hospital.records.lost_records import matching_lost_versions
+from node.hospital.records.medicines import find_referenced_medication, read_record_json, with_inlined_medication
+from node.hospital.records.patient_check import find_patient_mismatch, has_unverifiable_patient
+from node.hospital.records.record_identity import SEVERAL, DeliveryOptions, lasting_id
+from node.hospital.records.uploads import RecordMetadata, UploadedRecord
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.protocol import version_in_force
+
+log = logging.getLogger("caretrace.custody")
+
+QUICK_BYTES_MAX = 4096
+SMALL_BYTES_MAX = 4 << 20
+"""Larger resources are read one at a time, because each needs many times its size in memory."""
+
+
+class IngestService:
+    """Ingests contents: checks the patient, classifies and deduplicates them, and stores them as records."""
+
+    def __init__(self, parts: IngestComponents) -> None:
+        """Store records for a node's member."""
+        self._parts = parts
+        self._storing = IngestExecutor(parts)
+        self._large = trio.CapacityLimiter(1)
+        self._refiling = trio.CapacityLimiter(1)
+        self._outlines = trio.CapacityLimiter(1)
+        self._turns = parts.turns
+
+    async def ingest(self, entries: Sequence[IngestEntry], wishes: IngestOptions = NO_WISHES) -> list[IngestResult]:
+        """Add or correct records of one patient. The node decides about all entries before it stores any.
+
+        From protocol version 2 on, one transaction registers all new ones, unless they have too many labels. Each
+        correction has its own transaction. References to the patient's records are replaced by links to them.
+
+        Raises:
+            IngestError: an entry is unclear, erased, or about another patient.
+            FhirError: different programs could read a resource differently.
+            DeliveryError, DepositError, LabelError, LabelKeyError, VaultFullError: an entry is refused.
+        """
+        largest = max(len(entry.delivery.content) for entry in entries)
+        # Always take the limit for large contents before the lock. Otherwise two requests could wait for each other.
+        async with self._reading(largest), self._turns.wait(entries[0].delivery.about.patient):
+            return await self._deliver(entries, wishes)
+
+    async def ingest_stream(
+        self, content: AsyncIterable[bytes], entry: IngestEntry, wishes: IngestOptions, *, once: bool
+    ) -> IngestResult:
+        """Store a content of any length. Without ``once`` it is a new record, or the correction that ``amends`` says.
+
+        Raises the same errors as ``ingest``.
+        """
+        once = (once or bool(wishes.again)) and entry.delivery.about.amends is None
+        replay = _BufferedBody(content)
+        beginning = await replay.read(SMALL_BYTES_MAX)
+        async with self._large if replay.is_cut() else nullcontext():
+            beginning = await replay.read(RESOURCE_BYTES_MAX) if replay.is_cut() else beginning
+            if replay.is_whole:
+                whole = entry._replace(delivery=changed(entry.delivery, content=beginning))
+                if not once:
+                    return await self._noted(await self._add(await self._read(whole)), wishes)
+                async with self._turns.wait(entry.delivery.about.patient):
+                    return (await self._deliver([whole], wishes))[0]
+        # ``replay`` has it too, and a second copy would stay in memory until everything is encrypted.
+        beginning = beginning[:BEGINNING_BYTES]
+        outline = LargeFileOutline() if is_classifiable(beginning) else None
+        return await self._noted(await self._take_stream(replay, entry, wishes, outline, once=once), wishes)
+
+    async def move(self, record: bytes, patient: bytes, content: bytes) -> IngestResult:
+        """Add a record's content to another patient's chart with the same classification, and withdraw the record.
+
+        It is safe to call this again after an interruption. Raises the same errors as ``ingest``.
+        """
+        known, entry = self._parts.known, RECORDS.get(self._parts.ledger.state, record)
+        assert entry is not None, "the caller has found the record"
+        await in_thread(known.index_of, entry.patient, len(content))
+        async with self._reading(len(content)), self._turns.wait(patient):
+            return await self.reingest(
+                patient, record, content, DeliveryOptions(record=IdKind.RECORD.id(record), is_checked=True)
+            )
+
+    async def reclassify(
+        self, record: bytes, unstated: tuple[str, ...], not_about: tuple[str, ...], by: str
+    ) -> IngestResult:
+        """Replace a record by one with the same content and the right classification, unless that is already right.
+
+        The categories ``unstated`` are not kept. The person ``by`` says that the record is ``not_about`` some topics.
+        Raises the same errors as ``ingest``.
+        """
+        entry, first = RECORDS.get(self._parts.ledger.state, record), self._parts.known.first_of(record)
+        assert entry is not None, "the caller has found the record"
+        number, done = self._storing.version_number(first, record), None
+        async with self._refiling, self._turns.wait(entry.patient):
+            reviewed = await in_thread(self._parts.misfiled.review, record, unstated, not_about)
+            if not_about:
+                await self._deny(record, reviewed, not_about)
+            log_reclassification(by, IdKind.RECORD.id(record), not_about, ["category"] if unstated else [])
+            if reviewed and reviewed.wrong:
+                file = await in_thread(ChartView, self._parts.known, entry.patient)
+                # A version that is still pending may have another content. Then the review is outdated.
+                if file.ids(first)[-1] == record:
+                    done = await self._storing.register_again(file, first, reviewed.corrected(record))
+        if reviewed is None or done is None:
+            same = UploadedRecord(record, None, reviewed.size_bytes if reviewed else 0)
+            return IngestResult(deposited=same, answer="same", first=first, version=number)
+        return IngestResult(
+            deposited=done[0], answer="same", first=first, version=number + 1, amends=record, guesses=reviewed.guesses
+        )
+
+    async def _noted(self, made: IngestResult, wishes: IngestOptions) -> IngestResult:
+        """Store the MRNs under which a new version arrived, unless the executor has already stored them."""
+        if made.deposited and made.answer in ADDING | CORRECTING:
+            await self._parts.patient_numbers.record_delivery([made.deposited.record], wishes.named_by)
+        return made
+
+    async def _deny(self, record: bytes, reviewed: ReviewedRecord | None, topics: tuple[str, ...]) -> None:
+        """Store that a record is not about some topics.
+
+        Raises:
+            IngestError: the record itself states one of them, or nothing about the record was guessed.
+        """
+        if reviewed is None:
+            detail = "this record has no inferred labels: it was corrected since, or the node cannot read it"
+            raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail, field="not_about")
+        _require_guessed(topics, reviewed.right)
+        await in_thread(self._parts.misfiled.denied.keep, record, reviewed.right.not_about)
+
+    def _reading(self, size_bytes: int) -> AbstractAsyncContextManager[object]:
+        return self._large if size_bytes > SMALL_BYTES_MAX else nullcontext()
+
+    async def _read(self, entry: IngestEntry) -> DeliveredContent:
+        delivery = await in_thread(_parsed, entry)
+        return changed(delivery, warnings=await self._require_own(delivery.about.patient, delivery.resource))
+
+    async def _require_own(self, patient: bytes, resource: dict[str, Any] | None) -> tuple[str, ...]:
+        """Refuse a resource that cannot be read, or that is about another patient. Return the warnings about it."""
+        if resource is None:
+            return ()
+        return await _require_documents(
+            self._parts, patient, [resource, *await in_thread(embedded_documents_in, resource)]
+        )
+
+    async def _deliver(self, entries: Sequence[IngestEntry], wishes: IngestOptions) -> list[IngestResult]:
+        deliveries, checked = list[DeliveredContent](), set[str]()
+        for each, documents in await _with_documents(entries):
+            # An import has checked its whole file. Two systems may use one id for different patients.
+            if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
+                checked.add(_naming(each.resource))
+                await _require_patient(self._parts, each.about.patient, each.resource)
+            warnings = await _require_documents(self._parts, each.about.patient, documents)
+            deliveries.append(changed(each, warnings=warnings))
+        if any(each.facts.medicine for each in deliveries):
+            deliveries = await in_thread(self._with_medicines, entries, deliveries)
+        plan = await self._plan(deliveries, wishes)
+        if wishes.is_dry:
+            return self._storing.dry_run(plan)
+        filed = await self._storing.execute(plan)
+        for made, step in zip(filed, plan.steps, strict=True):
+            if step.delivery.facts.type == "Medication" and made.answer in ADDING:
+                await self._name_in_prescriptions(plan.file.patient, made.first)
+        return filed
+
+    def _with_medicines(
+        self, entries: Sequence[IngestEntry], deliveries: Sequence[DeliveredContent]
+    ) -> list[DeliveredContent]:
+        """Insert the Medications that came before into the resources that refer to them."""
+        parts, found = self._parts, list[DeliveredContent]()
+        file = ChartView(parts.known, deliveries[0].about.patient)
+        for entry, each in zip(entries, deliveries, strict=True):
+            content = with_inlined_medication(parts.ledger, parts.held, file, each.content, each.facts)
+            found.append(_parsed(entry._replace(delivery=changed(each, content=content))) if content else each)
+        return found
+
+    async def _name_in_prescriptions(self, patient: bytes, medicine: str) -> None:
+        """Insert a new Medication into the records that came before it."""
+        file = await in_thread(ChartView, self._parts.known, patient)
+        for record in await in_thread(
+            lambda: [each for each in file.followers(medicine) if find_referenced_medication(file, each)]
+        ):
+            await self._storing.newest(file, medicine)
+            await self._storing.newest(file, record)
+            await self.inline_medication(patient, record)
+
+    async def inline_medication(self, patient: bytes, record: str) -> bool:
+        """Correct a record by inserting the Medication that it refers to. The caller must hold the patient's lock."""
+        file = await in_thread(ChartView, self._parts.known, patient)
+        content = await in_thread(self.content_with_medicine, file, record)
+        if content:
+            await self.reingest(
+                patient, [*file.versions(record)][-1], content, DeliveryOptions(record=record, is_checked=True)
+            )
+        return bool(content)
+
+    def content_with_medicine(self, file: ChartView, record: str) -> bytes | None:
+        """Return a record with the Medication that it only refers to; None if there is none. This blocks."""
+        parts = self._parts
+        if not find_referenced_medication(file, record):
+            return None
+        *_, (version, known) = file.versions(record).items()
+        content = read_record_json(parts.ledger, parts.held, version)
+        if content is None or known.facts is None:
+            return None
+        facts = identity_keys_of_content(content, read_file_as_resource(content), known.facts.address.system)
+        return with_inlined_medication(parts.ledger, parts.held, file, content, facts)
+
+    async def reingest(self, patient: bytes, version: bytes, content: bytes, how: DeliveryOptions) -> IngestResult:
+        """Ingest a content for a patient, with the classification and the address of a stored version.
+
+        The caller must hold the patient's lock. Raises the same errors as ``ingest``.
+        """
+        entry, before = RECORDS.get(self._parts.ledger.state, version), await in_thread(self._parts.known.find, version)
+        assert entry is not None, "the caller has found the record"
+        address = before.facts.address if before and before.facts else ResourceOrigin()
+        about = self._parts.deposits.complete_metadata(
+            RecordMetadata(patient=entry.patient, categories=(), amends=version)
+        )
+        about = replace(about, patient=patient, amends=None)
+        stated = DeliveredContent(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
+        read = await in_thread(_parsed, IngestEntry(stated, address.system))
+        facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
+        return (await self._storing.execute(await self._plan([changed(read, facts=facts)], NO_WISHES)))[0]
+
+    async def _plan(
+        self, deliveries: Sequence[DeliveredContent], wishes: IngestOptions, size_bytes: int = 0
+    ) -> IngestPlan:
+        known, patient = self._parts.known, deliveries[0].about.patient
+
+        def make() -> IngestPlan:
+            file = ChartView(known, patient, size_bytes or max(len(each.content) for each in deliveries))
+            return IngestPlanner(known, file, self._parts.wall_ms(), wishes.again).plan(
+                [*map(self._classified, deliveries)]
+            )
+
+        plan = await in_thread(make)
+        plan.named_by = wishes.named_by
+        for place, step in enumerate(plan.steps):
+            if not wishes.goes_on and (error := _error_of(step, place)):
+                raise error
+            _require_few_labels(step.about)
+        for step in () if wishes.is_dry else plan.steps:
+            if step.about.repeats:
+                erased = step.decision.record
+                log.warning(
+                    "%s adds the erased record %s again, because of %s",
+                    format_operator_name(wishes.by),
+                    erased,
+                    wishes.basis,
+                )
+        return plan
+
+    def _classified(self, delivery: DeliveredContent) -> DeliveredContent:
+        """Return a delivery as if its sender had classified it. This blocks.
+
+        Raises:
+            IngestError: the sender has not, and the content says nothing about itself.
+        """
+        if not delivery.is_unclassified:
+            return delivery
+        if delivery.resource is None:
+            detail = "the node cannot read this content, so give its category"
+            raise IngestError(IngestErrorKind.INVALID, "category.unknown", detail, field="category")
+        version = version_in_force(self._parts.ledger.state)
+        about, found = classify_with_metadata(delivery.resource, delivery.about, self._parts.wall_ms(), version)
+        about = replace(about, guessed=(*about.guessed, *found.guessed_labels))
+        return changed(delivery, about=about, classification=found)
+
+    async def _add(self, delivery: DeliveredContent) -> IngestResult:
+        """Store a content as a new record, or as the correction that its sender names."""
+        twins = await self._twins(delivery, len(delivery.content))
+        about, guesses = await self._filed(delivery, twins)
+        delivery, about = await in_thread(self._filling, delivery, about, twins, len(delivery.content))
+        remember = partial(self._remember, delivery, twins)
+        made = await self._parts.deposits.upload(as_chunks(delivery.content), about, remember=remember)
+        return await self._added(made, about, guesses)
+
+    def _filling(
+        self, delivery: DeliveredContent, about: RecordMetadata, twins: DuplicateRecords, size_bytes: int
+    ) -> tuple[DeliveredContent, RecordMetadata]:
+        """Make a new content the next version of the lost record that it is, if there is one. This blocks.
+
+        Raises:
+            IngestError: the patient has erased that record.
+        """
+        known = self._parts.known
+        if about.amends:
+            return delivery, about
+        if not (
+            lost := known.lost.filter_unreadable(twins.equal)
+            | known.lost.for_patient(about.patient, known.index_of(about.patient))
+        ):
+            return delivery, about
+        file = ChartView(known, about.patient)
+        found = matching_lost_versions(
+            lost, self._parts.deposits.complete_metadata(about), {size_bytes}, delivery.facts.moment
+        )
+        found = [each for each in found if file.ids(known.first_of(each))[-1] == each]
+        for erased in map(known.first_of, filter(known.is_erased, found)):
+            raise _error_of_erasure(erased, f"the patient has erased a record of this kind, day and length ({erased})")
+        found = [
+            each for each in found if each in twins.equal or not known.lost.had_other_id(lost[each], delivery.facts)
+        ]
+        if not found:
+            return delivery, about
+        return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(about, amends=found[0])
+
+    async def _twins(self, delivery: DeliveredContent, size_bytes: int) -> DuplicateRecords:
+        """Find the records that a new one repeats.
+
+        Raises:
+            IngestError: the patient has erased this content.
+        """
+        known, about = self._parts.known, delivery.about
+        if about.amends:
+            return DuplicateRecords()
+        twins = await in_thread(lambda: find_duplicates(ChartView(known, about.patient, size_bytes), delivery.facts))
+        if twins.erased:
+            raise _error_of_erasure(twins.erased, f"the patient has erased this content ({twins.erased})")
+        return twins
+
+    async def _remember(self, delivery: DeliveredContent, twins: DuplicateRecords, record: bytes) -> None:
+        """Store the facts and the links of a content under the id that it gets."""
+        known, about = self._parts.known, delivery.about
+        first = known.first_of(about.amends or record)
+        facts = changed(delivery.facts, arrival="amended") if about.amends else delivery.facts
+        await in_thread(known.keep_content, record, about.patient, first, facts, delivery.resource)
+        if twins.shut:
+            await self._parts.wholes.link(about.patient, {IdKind.RECORD.parse(each): [record] for each in twins.shut})
+
+    async def _added(self, made: UploadedRecord, about: RecordMetadata, guesses: tuple[str, ...]) -> IngestResult:
+        known = self._parts.known
+        first = known.first_of(about.amends or made.record)
+        if about.amends:
+            denied = {*about.not_about} - {*about.categories, *about.sensitivities}
+            await in_thread(self._parts.misfiled.denied.keep, about.amends, denied)
+            async with self._turns.wait(about.patient):
+                await self._storing.execute(
+                    await in_thread(lambda: plan_label_propagation(ChartView(known, about.patient), first))
+                )
+        answer = "different" if about.amends is None else "withdrawn" if about.withdraws else "corrected"
+        return IngestResult(
+            deposited=made,
+            answer=answer,
+            first=first,
+            version=self._storing.version_number(first, made.record),
+            amends=about.amends,
+            guesses=guesses,
+        )
+
+    async def _take_stream(
+        self,
+        content: AsyncIterable[bytes],
+        entry: IngestEntry,
+        wishes: IngestOptions,
+        outline: LargeFileOutline | None,
+        *,
+        once: bool,
+    ) -> IngestResult:
+        """Store a streamed content. A huge resource is classified without its attachments."""
+        delivery, about, guesses = entry.delivery, entry.delivery.about, tuple[str, ...]()
+        plans, twins, turn = list[IngestPlan](), DuplicateRecords(), AsyncExitStack()
+
+        async def listen() -> AsyncGenerator[bytes, None]:
+            async for piece in content:
+                if outline and outline.wants_more:
+                    await in_thread(outline.add, piece)
+                yield piece
+
+        async def decide(digest: str, size_bytes: int) -> RecordMetadata | UploadedRecord:
+            nonlocal delivery, about, guesses, twins
+            delivery = await self._outlined(entry, outline, digest)
+            if not once:
+                twins = await self._twins(delivery, size_bytes)
+                about, guesses = await self._filed(delivery, twins)
+                delivery, about = await in_thread(self._filling, delivery, about, twins, size_bytes)
+                return about
+            # Wait for the lock only now, so that nobody waits for a client that sends slowly.
+            await turn.enter_async_context(self._turns.wait(about.patient))
+            plans.append(await self._plan([delivery], wishes, size_bytes))
+            (step,) = plans[0].steps
+            if step.decision.answer not in ADDING | CORRECTING:
+                return UploadedRecord(b"", None, size_bytes)
+            return await self._storing.prepare(plans[0], step)
+
+        async def remember(record: bytes) -> None:
+            if once:
+                await self._storing.store_facts(plans[0], plans[0].steps[0], {}, record)
+            else:
+                await self._remember(delivery, twins, record)
+
+        async with turn, aclosing(listen()) as pieces:
+            made = await self._parts.deposits.upload(pieces, about, decide=decide, remember=remember)
+            if once:
+                return (await self._storing.execute(plans[0], made))[0]
+        return await self._added(made, about, guesses)
+
+    async def _outlined(self, entry: IngestEntry, outline: LargeFileOutline | None, digest: str) -> DeliveredContent:
+        async with self._outlines:
+            resource = await in_thread(outline.resource) if outline else None
+        facts = IdentityKeys(content=digest, address=ResourceOrigin(system=entry.system))
+        warnings = await self._require_own(entry.delivery.about.patient, resource)
+        if resource is not None and not isinstance(resource.get("data"), bytes):
+            # The outline lacks the attachments, so only the digest of all bytes can tell two contents apart.
+            facts = changed(
+                await in_thread(identity_keys_of, resource, entry.system, entry.url), content=digest, value=digest
+            )
+        return changed(entry.delivery, resource=resource, facts=_with_source(facts, entry.delivery), warnings=warnings)
+
+    async def _filed(
+        self, delivery: DeliveredContent, twins: DuplicateRecords
+    ) -> tuple[RecordMetadata, tuple[str, ...]]:
+        """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
+        resource, about = delivery.resource, delivery.about
+        if twins.topics:
+            about = with_labels(about, twins.topics)
+            _require_few_labels(about)
+        denied = about.not_about
+        if about.amends:
+            about = await in_thread(self._parts.misfiled.denied.applied, about.amends, about)
+        if resource is None:
+            return about, (UNREAD,)
+        if about.amends and not about.categories:
+            about = replace(about, categories=self._parts.deposits.complete_metadata(about).categories)
+        version = version_in_force(self._parts.ledger.state)
+        filed, found = await in_thread(classify_with_metadata, resource, about, self._parts.wall_ms(), version)
+        if found.is_withdrawn and about.amends is None:
+            raise _error_of_withdrawal()
+        _require_few_labels(filed)
+        _require_guessed(denied, filed, found.guessed_labels)
+        filed = replace(filed, withdraws=found.is_withdrawn, resource_id=lasting_id(delivery.facts))
+        return filed, (*found.guesses, *delivery.warnings)
+
+
+async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[DeliveredContent, list[dict[str, Any]]]]:
+    """Parse entries, and return each with the documents in it."""
+    content = entries[0].delivery.content
+    # For a single result, the change of thread would cost more than the work.
+    if len(entries) == 1 and len(content) <= QUICK_BYTES_MAX and content.startswith(b"{"):
+        delivery = _parsed(entries[0])
+        if delivery.resource and has_no_embedded_content(delivery.resource):
+            return [(delivery, [])]
+    parsed = map(_parsed, entries)
+    return await in_thread(
+        lambda: [(each, embedded_documents_in(each.resource) if each.resource else []) for each in parsed]
+    )
+
+
+def _parsed(entry: IngestEntry) -> DeliveredContent:
+    delivery = entry.delivery
+    resource = read_file_as_resource(delivery.content)
+    facts = identity_keys_of_content(delivery.content, resource, entry.system, entry.url)
+    return changed(delivery, resource=resource, facts=_with_source(facts, delivery))
+
+
+def _with_source(facts: IdentityKeys, delivery: DeliveredContent) -> IdentityKeys:
+    return changed(facts, names=facts.names | {delivery.source}) if delivery.source else facts
+
+
+def _require_few_labels(about: RecordMetadata) -> None:
+    if len(about.sensitivities) > TAGS_MAX:
+        raise IngestError(
+            IngestErrorKind.INVALID, "request.invalid", f"more than {TAGS_MAX} sensitivities", field="sensitivity"
+        )
+
+
+def _require_guessed(denied: Collection[str], filed: RecordMetadata, guessed: Collection[str] = ()) -> None:
+    """Refuse a request to deny something that the record itself states.
+
+    Raises:
+        IngestError: names the label or category.
+    """
+    for topic in denied:
+        if topic in {*filed.sensitivities, *filed.categories} - {*guessed}:
+            hint = "correct the file, and amend the record with it"
+            raise IngestError(
+                IngestErrorKind.INVALID,
+                "request.invalid",
+                f"the file itself says {topic}",
+                field="not_about",
+                hint=hint,
+            )
+
+
+def _error_of(step: IngestStep, place: int) -> IngestError | None:
+    """Return the refusal of a delivery that is unclear, erased, or withdraws nothing; None for any other."""
+    decision, facts = step.decision, step.delivery.facts
+    if decision.answer == "nothing":
+        return _error_of_withdrawal()
+    records = decision.options or ((decision.record,) if decision.record else ())
+    name = facts.address.name or min(facts.numbers, default=facts.type or "the content")
+    detail = f"{name[:200]}: {decision.why}" + (f" ({', '.join(records)})" if records else "")
+    if decision.answer == "erased":
+        return _error_of_erasure(decision.record, detail, place)
+    if decision.answer != "ask":
+        return None
+    more = {"candidates": records, "entry": place}
+    hint = "send it again with the record that it belongs to, or say that it is new; nothing was stored"
+    if decision.why == SEVERAL:
+        return IngestError(
+            IngestErrorKind.AMBIGUOUS, "record.ambiguous", detail, hint="name the record by its id", facts=more
+        )
+    return IngestError(IngestErrorKind.CONFLICT, "record.unclear", detail, hint=hint, facts=more)
+
+
+def _error_of_erasure(record: str, detail: str, place: int = 0) -> IngestError:
+    """Return the refusal of a content that the patient has erased."""
+    hint = f"if a law requires it, a person can add or import it with --again {record} --basis LAW"
+    return IngestError(
+        IngestErrorKind.CONFLICT, "record.erased", detail, hint=hint, facts={"candidates": (record,), "entry": place}
+    )
+
+
+def _error_of_withdrawal() -> IngestError:
+    """Return the refusal of a resource that was entered in error, and has no record."""
+    detail = "the resource is marked as entered in error, and matches no existing record"
+    return IngestError(
+        IngestErrorKind.INVALID, "record.withdrawn", detail, hint="to withdraw a record, amend it with this file"
+    )
+
+
+def _naming(resource: dict[str, Any]) -> str:
+    """Return how a resource names its patient. Resources that do so alike need one check."""
+    return repr((patient_identifiers_in(resource), *patients_in(resource)))
+
+
+async def _require_patient(parts: IngestComponents, patient: bytes, resource: dict[str, Any]) -> None:
+    """Refuse a resource that is about somebody other than this patient.
+
+    Raises:
+        IngestError: this member knows another patient by an MRN in the resource, or another name or birth date.
+    """
+    numbers = patient_identifiers_in(resource)
+    is_by_did = numbers == (f"{URI_SYSTEM}|{encode_did(patient)}",)
+    if numbers and not is_by_did and await parts.patient_numbers.compare(patient, numbers) == "another":
+        detail = "the MRN in the resource belongs to another patient at this member"
+        hint = "check that the file is about this patient; nothing was added"
+        raise IngestError(IngestErrorKind.INVALID, "patient.another", detail, field="patient", hint=hint)
+    for each in patients_in(resource):
+        own = [f"{system}|{value}" for system, value in identifier_pairs_of(each)]
+        await require_same_person(parts, patient, own, traits_of([each]))
+
+
+async def _require_documents(
+    parts: IngestComponents, patient: bytes, documents: Sequence[dict[str, Any]]
+) -> tuple[str, ...]:
+    """Refuse a record that embeds a document about another patient. Return a warning if that cannot be checked.
+
+    Raises:
+        IngestError: names the mismatch.
+    """
+    for each in {_naming(each): each for each in documents}.values():
+        await _require_patient(parts, patient, each)
+    if why := await find_patient_mismatch(parts.patient_numbers, patient, documents):
+        hint = (
+            "check that the file is about this patient; if they also have the name in it, store that name: "
+            "caretrace patient name NUMBER --given NAME --confirm"
+        )
+        raise IngestError(IngestErrorKind.INVALID, "patient.another", why, field="patient", hint=hint)
+    return (NOT_COMPARED,) if await has_unverifiable_patient(parts.patient_numbers, patient, documents) else ()
+
+
+async def require_same_person(
+    parts: IngestComponents, patient: bytes, numbers: Sequence[str], traits: IdentityTraits
+) -> None:
+    """Refuse a name or birth date that differs from the one stored for these MRNs.
+
+    Raises:
+        IngestError: says what differs.
+    """
+    if differences := await parts.patient_numbers.differences(patient, numbers, traits):
+        detail = f"this hospital knows the MRN with another {' and '.join(differences)}"
+        hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm"
+        raise IngestError(IngestErrorKind.CONFLICT, "patient.unconfirmed", detail, field="patient", hint=hint)
+
+
+def log_reclassification(by: str, record: str, denied: Sequence[str], replaced: Sequence[str] = ()) -> None:
+    """Log who has removed labels from a record, or replaced its category or date. The log never names a label."""
+    if what := [*(["labels"] if denied else []), *replaced]:
+        log.warning("%s changes the classification of %s: %s", format_operator_name(by), record, ", ".join(what))
+
+
+def format_operator_name(by: str) -> str:
+    """Return a person's name for the log. It is quoted, so that it cannot forge a line."""
+    return repr(by) if by else "an operator who gave no name"
+
+
+class _BufferedBody:
+    """A body whose beginning was read already, and is repeated when the whole body is read."""
+
+    def __init__(self, content: AsyncIterable[bytes]) -> None:
+        """Start without data."""
+        self._rest = aiter(content)
+        self._read = bytearray()
+        self.is_whole = False
+        """Whether the body was read to its end."""
+
+    def is_cut(self) -> bool:
+        """Return whether the body may describe its own classification, and is longer than what was read."""
+        beginning = bytes(self._read[:BEGINNING_BYTES])
+        return not self.is_whole and (len(beginning) < BEGINNING_BYTES or is_classifiable(beginning))
+
+    async def read(self, bytes_max: int) -> bytes:
+        """Read up to a size, as long as the body may describe its own classification; return what was read so far."""
+        while not self.is_whole and len(self._read) <= bytes_max and self.is_cut():
+            part = await anext(self._rest, None)
+            self.is_whole = part is None
+            self._read += part or b""
+        return bytes(self._read)
+
+    def __aiter__(self) -> "_BufferedBody":
+        """Read all of it, from its beginning."""
+        return self
+
+    async def __anext__(self) -> bytes:
+        """Return the next chunk."""
+        if self._read:
+            piece = bytes(self._read[:PIECE_BYTES])
+            del self._read[:PIECE_BYTES]
+            return piece
+        return await anext(self._rest)

@@ -1,0 +1,163 @@
+"""A custodian's role in an export: it builds the extracts of its records, a few patients at a time."""
+
+import logging
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.protocol.declaring import StateReader
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.member.context import MemberContext
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
+from node.hospital.records.release_policy import DAMAGED
+from node.hospital.research.criteria import age_band, eligibility_facts, meets_criterion
+from node.hospital.research.deidentify import UNIT_PREFIX, Deidentifier, Resource
+from node.hospital.research.encrypted_extracts import (
+    EncryptedExtracts,
+    ExportChunk,
+    PatientExtracts,
+    encode_gap_counts,
+    encrypt_extracts,
+)
+from node.hospital.research.study_records import StudyRecordReader, utc_date
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, StudyEntry, acts_for, current_member_name
+from node.ledger.contracts.record_state import load_versions
+from node.ledger.contracts.signers import is_removed
+from node.ledger.contracts.study import hospital_of, plan_of
+from node.ledger.contracts.study_export import EXPORT_VALID_MS, export_logged_ms
+from node.ledger.views.rendering import walk_linked_list
+
+log = logging.getLogger("caretrace.custody")
+
+PART_RECORDS_MAX = 5000
+PART_BYTES_MAX = 512 * 1024
+PART_MS_MAX = 8000
+"""A chunk takes no further patient after this time, because an object store may be slow."""
+PATIENT_VIEWS_MAX = 10_000
+_DAMAGED = "damaged records"
+NAMES_MAX = 1000
+SHARING_MIN = 5
+"""A hospital's name for a code passes only if so many patients have it. Then it does not name one of them."""
+
+
+class ExportedPatient(NamedTuple):
+    """A patient with their secret for the study, the hospital that has given it, and their chart's gaps here."""
+
+    pseudonym: str
+    did: bytes
+    secret: bytes
+    hospital: str
+    gaps: Sequence[RecordGap] = ()
+
+
+class ExportChunkBuilder:
+    """Builds the chunks of exports. All methods block on the disk."""
+
+    def __init__(self, context: MemberContext, records: StudyRecordReader) -> None:
+        """Use one member's records."""
+        self._context = context
+        self._records = records
+
+    def build_chunk(
+        self,
+        state: StateReader,
+        study_id: bytes,
+        study: StudyEntry,
+        patients: Sequence[ExportedPatient],
+        after: str,
+        nonce: bytes,
+    ) -> ExportChunk:
+        """Return the extracts of the next patients after a pseudonym. ``patients`` are sorted.
+
+        Raises:
+            VaultUnreachableError, WithheldError: the records or the hospital's table of codes cannot be read now.
+        """
+        locked, names, until_ms = (
+            list[EncryptedExtracts](),
+            Counter[tuple[str, str]](),
+            self._context.wall_ms() + PART_MS_MAX,
+        )
+        records, size_bytes, gaps = 0, 0, list[Sequence[RecordGap]]()
+        for patient in islice(patients, bisect_right(patients, after, key=lambda each: each.pseudonym), None):
+            is_full = records >= PART_RECORDS_MAX or size_bytes >= PART_BYTES_MAX or self._context.wall_ms() > until_ms
+            if locked and is_full:
+                return ExportChunk(
+                    nonce, after, locked[-1].pseudonym, tuple(locked), _shared(names) + encode_gap_counts(gaps)
+                )
+            if self.is_released(state, study_id, study, patient):
+                cause = self._records.gap_cause(patient.did)
+                one, deidentifier, count = self._locked(state, study_id, study, patient, is_closed=bool(cause))
+                locked.append(one)
+                cause = cause or ("lost" if deidentifier.left_out[_DAMAGED] else "")
+                own = RecordGap(member=self._context.member, cause=cause, types=[])
+                gaps.append([*patient.gaps, own] if cause else patient.gaps)
+                names.update(deidentifier.names)
+                records, size_bytes = records + 1 + count, size_bytes + 512 + len(one.locked)
+        return ExportChunk(nonce, after, None, tuple(locked), _shared(names) + encode_gap_counts(gaps))
+
+    def is_released(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient) -> bool:
+        """Tell whether a patient's trail has a valid export entry. This node's ledger decides, not their hospital."""
+        since_ms = self._context.now_s() * 1000 - EXPORT_VALID_MS
+        has_line = export_logged_ms(state, study_id, study, patient.did, since_ms) > 0
+        return has_line and hospital_of(state, patient.did) == patient.hospital
+
+    def _locked(
+        self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient, *, is_closed: bool
+    ) -> tuple[EncryptedExtracts, Deidentifier, int]:
+        plan = plan_of(state, study_id, study)
+        deidentifier, person = self._records.deidentifier(patient.did, patient.secret, plan.dates)
+        # The wrong person may have claimed the chart, so age and sex may be those of somebody who has agreed to
+        # nothing.
+        person = Demographics() if is_closed else person
+        views = self._views(state, study_id, study, patient, deidentifier)
+        band = age_band(person.birth_date, utc_date(study.time_ms // 1000).year)
+        facts = eligibility_facts(person.sex, views) if plan.include else set()
+        met = [meets_criterion(criterion, band, facts) for criterion in plan.include]
+        if more := len(views[PATIENT_VIEWS_MAX:]):
+            deidentifier.left_out[f"records before a patient's newest {PATIENT_VIEWS_MAX:,} at one hospital"] = more
+        # The order of registration would link each extract to a record on the ledger.
+        kept = sorted(views[:PATIENT_VIEWS_MAX], key=lambda view: str(view["id"]))
+        locked = encrypt_extracts(
+            patient.secret, study.version, PatientExtracts.of(band, person.sex, kept, deidentifier.left_out), met
+        )
+        return locked, deidentifier, len(views) + deidentifier.left_out.total()
+
+    def _views(
+        self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient, by: Deidentifier
+    ) -> list[Resource]:
+        """Return the extracts of this member's records, the newest first. Copies are skipped, to avoid duplicates."""
+        person, member, views = PEOPLE.get(state, patient.did), self._context.member, list[Resource]()
+        assert isinstance(person, Patient), "only patients take part"
+        for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+            is_own = acts_for(member, entry.custodian, state)
+            is_orphan = member == patient.hospital and is_removed(current_member_name(entry.custodian, state), state)
+            if not (is_own or is_orphan) or entry.category not in study.terms.categories:
+                continue
+            kept = self._records.kept(record)
+            # Excluded records are not counted: the study must not learn of an exclusion.
+            refusal = self._records.refusal(state, study_id, record, entry, kept)
+            if refusal not in ("", DAMAGED):
+                continue
+            source = self._records.source(state, study_id, record, entry, kept) if is_own and not refusal else None
+            if source and self._records.may_be_private(state, study_id, record, entry, source):
+                continue
+            if source is None:
+                by.left_out[_DAMAGED if is_own else "records of a hospital that has left the network"] += 1
+            elif source.get("resourceType") != "Medication" and (
+                view := by.view(load_versions(state, record)[0], source)
+            ):
+                views.append(view)
+        return views
+
+
+def _shared(names: Counter[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
+    """Return the names that enough patients share. Only this hospital's log gets all units that did not pass."""
+    if units := sorted(name.removeprefix(UNIT_PREFIX) for name, _ in names if name.startswith(UNIT_PREFIX)):
+        log.warning(
+            "study exports omit values in these unknown units; configure the EHR to send UCUM: %r", units[:NAMES_MAX]
+        )
+    return tuple(sorted(name for name, count in names.most_common(NAMES_MAX) if count >= SHARING_MIN))

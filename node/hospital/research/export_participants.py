@@ -1,0 +1,197 @@
+"""The role of the patients' hospital in an export: it writes their audit entries, and lists who still takes part.
+
+It also derives each patient's secret for the study. All of it follows from the ledger and the member's keys.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+
+import trio
+
+from caretrace.protocol.codec import Value, encode
+from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED, StateReader
+from caretrace.protocol.study import PORTION, AdmitToExport, Applicant, PullCohort
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, WithheldError, wait_for_refusal
+from node.hospital.member.threads import in_thread
+from node.hospital.research.deidentify import pseudonym_of
+from node.hospital.research.encrypted_extracts import ExportAuditProgress, ParticipantRoster, RosterEntry
+from node.hospital.research.study import StudyMatcher
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import CUSTODIANS, StudyEntry, current_member_name, former_hospitals
+from node.ledger.contracts.signers import is_removed
+from node.ledger.contracts.study import (
+    CHOICES,
+    COHORTS,
+    RESEARCH_RULES,
+    SEALED_RULES,
+    hospital_of,
+    is_public_participant,
+    is_valid_ticket,
+    needs_ticket,
+    rule_permits,
+    sealed_rules_by_member,
+    withdrawn_ms,
+)
+from node.ledger.contracts.study_export import EXPORT_LENGTHS, EXPORT_LIST, EXPORT_VALID_MS, EXPORTS, export_logged_ms
+
+LINES_TOGETHER = 512
+PLACES_TOGETHER = 4096
+
+
+def participating_hospitals(state: StateReader, study_id: bytes, study: StudyEntry) -> list[str]:
+    """Return the members whose patients may take part in a study, or were exported."""
+    patients = chain(_cohort(state, study_id, study), _listed(state, study_id, 0, EXPORT_LENGTHS.get(state, study_id)))
+    names = {hospital_of(state, patient) for patient in patients} | sealed_rules_by_member(state).keys()
+    return sorted(name for name in names if not is_removed(name, state))
+
+
+def _cohort(state: StateReader, study_id: bytes, study: StudyEntry, start: int = 0) -> Iterator[bytes]:
+    numbers = range(start // PORTION, -(-study.lines // PORTION))
+    pages = (COHORTS.get(state, study_id, study.version, page) for page in numbers)
+    return islice(chain.from_iterable(pages), start % PORTION, None)
+
+
+def _listed(state: StateReader, study_id: bytes, start: int, end: int) -> Iterator[bytes]:
+    return filter(None, (EXPORT_LIST.get(state, study_id, place) for place in range(start, end)))
+
+
+def _custodians_of(state: StateReader, patient: bytes) -> set[str]:
+    """Return the members that have a patient's records, and their hospital, which knows their age and sex.
+
+    A former hospital may have records only in its EHR, and then names that gap.
+    """
+    others = (*CUSTODIANS.get(state, patient), *former_hospitals(state, patient))
+    names = {hospital_of(state, patient), *(current_member_name(name, state) for name in others)}
+    return {name for name in names if not is_removed(name, state)}
+
+
+def _changed_ms(state: StateReader, study_id: bytes, patient: bytes) -> int:
+    """Return when a patient last set or ended a rule, or withdrew from this study or in encrypted form."""
+    public, sealed = RESEARCH_RULES.get(state, patient), SEALED_RULES.get(state, patient)
+    times = [each.ended_ms or each.time_ms for each in (public, sealed) if each]
+    newest = CHOICES.get(state, patient, sealed.withdrawals) if sealed else None
+    return max([withdrawn_ms(state, study_id, patient), *times, newest.time_ms if newest else 0])
+
+
+class ExportParticipants:
+    """Acts for this member's patients. Methods that are not ``async`` block on the disk."""
+
+    def __init__(self, context: MemberContext, matching: StudyMatcher, data_keys: DataKeyStore) -> None:
+        """``matching`` decrypts the patients' encrypted rules."""
+        self._context = context
+        self._matching = matching
+        self._data_keys = data_keys
+        self._writing = trio.Lock()
+
+    async def write_audit_entries(
+        self, study_id: bytes, study: StudyEntry, start: int, nonce: bytes
+    ) -> ExportAuditProgress:
+        """Write an audit entry for the next participants, unless theirs has half of its validity left.
+
+        Raises:
+            WithheldError: the ledger has refused, or has not committed in time.
+        """
+        async with self._writing:
+            count = study.lines + sealed_rules_by_member(self._context.state).get(self._context.member, 0)
+            due = await in_thread(self._due, study_id, study, start, reads_only=True)
+            state = self._context.state
+            new = [each for each in due if each.ticket or EXPORTS.get(state, study_id, each.patient) is None]
+            await self._commit([AdmitToExport(study_id, some) for some in _in_calls(new)])
+            entries = (EXPORTS.get(self._context.state, study_id, each.patient) for each in due)
+            await self._commit([PullCohort(study_id, entry.place) for entry in entries if entry])
+        end = start + LINES_TOGETHER
+        return ExportAuditProgress(nonce, start, end if end < count else None, count)
+
+    def _due(self, study_id: bytes, study: StudyEntry, start: int) -> list[Applicant]:
+        state, since_ms = self._context.state, self._context.now_s() * 1000 - EXPORT_VALID_MS // 2
+        public = _cohort(state, study_id, study, start)
+        candidates = chain(public, self._matching.candidates(state, max(0, start - study.lines)))
+        own = (each for each in dict.fromkeys(islice(candidates, LINES_TOGETHER)) if self._is_own(state, each))
+        due = (each for each in own if not export_logged_ms(state, study_id, study, each, since_ms))
+        return [found for each in due if (found := self._participant(state, study_id, study, each))]
+
+    def _is_own(self, state: StateReader, patient: bytes) -> bool:
+        return hospital_of(state, patient) == self._context.member
+
+    def _participant(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Applicant | None:
+        """Return a patient with the ticket that the ledger lacks; None if they do not take part."""
+        about = (study_id, study, patient)
+        # The ledger no longer follows a public rule after the study's end.
+        if is_public_participant(state, *about) and rule_permits(state, *about):
+            return Applicant(patient, None)
+        if not self._matching.takes_part(state, *about):
+            return None
+        if not needs_ticket(state, *about):
+            return Applicant(patient, None)
+        ticket = self._matching.own_ticket(state, *about)
+        # Attack: a patient encrypts a rule that permits the study with a lock that does not, so that no export
+        # finishes.
+        is_valid = ticket is not None and is_valid_ticket(ticket, state, self._context.custodian.chain_id, *about)
+        return Applicant(patient, ticket) if is_valid else None
+
+    async def _commit(self, calls: Sequence[Value]) -> None:
+        context = self._context
+        not_after_s = context.now_s() + int(COMMIT_TIMEOUT_S)
+        envelopes = [context.custodian.sign(not_after_s, DECLARED[type(call)].name, call)[1] for call in calls]
+        for answer in await context.submit(envelopes) if envelopes else ():
+            if not isinstance(answer, bytes):
+                raise WithheldError(answer.code, answer.detail)
+            refused = await wait_for_refusal(context.ledger, context.commits, answer)
+            # A patient who has just withdrawn is left out. After any other refusal, participants would be missing.
+            if refused and refused[0] != "study.not_participant":
+                raise WithheldError(*refused)
+
+    def roster(
+        self, state: StateReader, study_id: bytes, study: StudyEntry, start: int, nonce: bytes
+    ) -> ParticipantRoster:
+        """List the patients who had an audit entry and have not left, also after the study's end.
+
+        Setting a rule again ends a patient's ticket. That must not look like a withdrawal.
+        """
+        patients, following = self._exported(state, study_id, start)
+        since_ms, lines, custodians = self._context.now_s() * 1000 - EXPORT_VALID_MS, list[RosterEntry](), set[str]()
+        for patient, exported_ms in patients:
+            pseudonym = pseudonym_of(self._data_keys.study_secret(study_id, patient))
+            if self._participant(state, study_id, study, patient):
+                lines.append(RosterEntry(pseudonym, export_logged_ms(state, study_id, study, patient, since_ms)))
+                custodians |= _custodians_of(state, patient)
+            elif _changed_ms(state, study_id, patient) < exported_ms:
+                lines.append(RosterEntry(pseudonym, None))
+        # The order of the list is that of the audit entries on the ledger, which would tell each pseudonym's DID.
+        lines.sort(key=lambda line: line.pseudonym)
+        return ParticipantRoster(nonce, start, following, tuple(lines), tuple(sorted(custodians)))
+
+    def secrets(
+        self, state: StateReader, study_id: bytes, study: StudyEntry, start: int, custodian: str
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the next patients with a valid audit entry and with records at a custodian, each with their secret."""
+        patients, _ = self._exported(state, study_id, start)
+        since_ms = self._context.now_s() * 1000 - EXPORT_VALID_MS
+        valid = (each for each, _ in patients if export_logged_ms(state, study_id, study, each, since_ms))
+        its = (each for each in valid if custodian in _custodians_of(state, each))
+        return [(each, self._data_keys.study_secret(study_id, each)) for each in its]
+
+    def _exported(self, state: StateReader, study_id: bytes, start: int) -> tuple[list[tuple[bytes, int]], int | None]:
+        """Return this member's next patients in the export list, with their entry's time, and the next position."""
+        length = EXPORT_LENGTHS.get(state, study_id)
+        end = min(length, start + PLACES_TOGETHER)
+        own = (each for each in _listed(state, study_id, start, end) if self._is_own(state, each))
+        entries = ((each, EXPORTS.get(state, study_id, each)) for each in own)
+        return [
+            (each, entry.time_ms) for each, entry in entries if entry and entry.version
+        ], end if end < length else None
+
+
+def _in_calls(applicants: Sequence[Applicant]) -> Iterator[tuple[Applicant, ...]]:
+    """Group applicants so that each group fits into one transaction. A ticket is longer after many withdrawals."""
+    group, size_bytes = list[Applicant](), 0
+    for each in applicants:
+        length = len(encode(each))
+        if len(group) == PORTION or size_bytes + length > ARGUMENTS_BYTES_MAX - 64:
+            yield tuple(group)
+            group, size_bytes = [], 0
+        group.append(each)
+        size_bytes += length
+    if group:
+        yield tuple(group)

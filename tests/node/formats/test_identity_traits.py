@@ -1,0 +1,103 @@
+"""Which names and birth dates can be the same person's."""
+
+from typing import Any
+
+import pytest
+
+from node.formats.fhir.file_formats import xml_to_resource
+from node.formats.fhir.patient_matching import demographics_of, trait_elements, traits_of
+from node.formats.hl7v2.parser import Hl7Message
+
+
+def named(given: str, family: str = "Berg") -> Any:
+    return {"name": [{"given": given.split(), "family": family}]}
+
+
+def differences(one: Any, other: Any) -> list[str]:
+    known, new = (traits_of([each]).blinded(lambda text: text.encode().hex()) for each in (one, other))
+    assert known.differences(new) == new.differences(known)
+    return known.differences(new)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        (named("Nora"), named("NORA", "BERG")),
+        (named("José"), named("Jose\u0301")),
+        (named("José"), named("Jose")),
+        (named("Jürgen"), named("JUERGEN")),
+        (named("Søren"), named("Soeren")),
+        (named("Håkon"), named("Haakon")),
+        (named("Łukasz"), named("Lukasz")),
+        (named("İpek Iş\u0131l"), named("IPEK ISIL")),
+        (named("Anna Maria"), named("Maria Anna")),
+        (named("Anna Maria"), named("Maria")),
+        (named("Anna M."), named("Anna Maria")),
+        (named("Anne-Marie"), named("Annemarie")),
+        (named("D'Arcy"), named("Darcy")),
+        (named("Nora"), named("Berg", "Nora")),
+        (named("Nora"), {"name": [{"text": "Dr. Berg, Nora"}]}),
+        (named("Nora"), {"name": [{"family": "Lund"}]}),
+        (named("Nora"), named("Baby Girl")),
+        (named("William"), {"name": [{"given": ["Bill"]}, {"given": ["William"]}]}),
+        (named("Nora"), {"name": {"given": "Nora"}}),
+        (named("Nora"), {"name": [None, 5, {"given": [None]}], "birthDate": 7}),
+        ({"birthDate": "1950-02-03"}, {"birthDate": "1950"}),
+        ({"birthDate": "1950-02-03"}, {"birthDate": "1950-02"}),
+        ({"birthDate": "1950-02-03"}, {"birthDate": "1950-00-00"}),
+        ({"birthDate": "1950-02-03"}, {"birthDate": "19500203"}),
+        ({"birthDate": "1950-02-03"}, {"birthDate": "1950-02-03T00:00:00+01:00"}),
+    ],
+)
+def test_another_way_to_write_the_same_person_raises_no_question(one: Any, other: Any) -> None:
+    assert differences(one, other) == []
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "trait"),
+    [
+        (named("Nora"), named("Lena"), "name"),
+        (named("Anna Maria"), named("Lena Maria"), "name"),
+        (named("伟", "王"), named("芳", "王"), "name"),
+        (named("Nora"), {"name": [{"text": "Lena Berg"}]}, "name"),
+        ({"name": [{"text": "Nora Berg"}]}, {"name": [{"text": "Lena Berg"}]}, "name"),
+        ({"birthDate": "1950-02-03"}, {"birthDate": "1950-03"}, "birth date"),
+        ({"birthDate": "1950"}, {"birthDate": "1951-02-03"}, "birth date"),
+    ],
+)
+def test_another_given_name_or_birth_date_is_noticed(one: Any, other: Any, trait: str) -> None:
+    assert differences(one, other) == [trait]
+
+
+def test_twins_without_given_names_differ_by_their_order_of_birth() -> None:
+    first, second = ({"birthDate": "2026-12-01", "multipleBirthInteger": order} for order in (1, 2))
+
+    assert traits_of([trait_elements(first)]).differences(traits_of([trait_elements(second)])) == ["birth order"]
+    assert traits_of([first]).differences(traits_of([{"birthDate": "2026-12-01"}])) == []
+
+
+def in_message(death: str) -> Any:
+    return Hl7Message(f"MSH|^~\\&|EHR|N|CT|N|20261201||ADT^A03|1|P|2.5\rPID|1||4711{'|' * 26}{death}").patients()[0]
+
+
+def in_letter(death: str) -> Any:
+    spaces = 'xmlns="urn:hl7-org:v3" xmlns:sdtc="urn:hl7-org:sdtc"'
+    target = f"<recordTarget><patientRole><patient>{death}</patient></patientRole></recordTarget>"
+    return xml_to_resource(f"<ClinicalDocument {spaces}>{target}</ClinicalDocument>".encode())["contained"][0]
+
+
+@pytest.mark.parametrize(
+    ("person", "death"),
+    [
+        ({"deceasedDateTime": "2026-03-04T05:00:00Z"}, "2026-03-04"),
+        ({"deceasedBoolean": True}, "yes"),
+        (in_message("202603040500|Y"), "2026-03-04"),
+        (in_message("|y"), "yes"),
+        (in_message("|N"), ""),
+        (in_letter('<sdtc:deceasedInd value="true"/><sdtc:deceasedTime value="20260304"/>'), "2026-03-04"),
+        (in_letter('<sdtc:deceasedInd value="true"/>'), "yes"),
+        (in_letter('<sdtc:deceasedInd value="false"/>'), ""),
+    ],
+)
+def test_a_death_in_a_file_is_among_what_the_node_is_told(person: Any, death: str) -> None:
+    assert demographics_of([trait_elements(person)]).death == death

@@ -1,0 +1,449 @@
+"""Every follower does the work that its node has missed, and does it once.
+
+A case calls ``trial.begin`` to choose a member's followers, causes work that they do not hear of, and returns a
+function that counts the effects. All members share one ledger, so the test shows a node what it would see: blocks again
+after a restore, no old blocks after a snapshot, and only a ``rescan`` after an adoption.
+"""
+
+import re
+from contextlib import ExitStack
+
+import pytest
+
+import node.runtime.process  # noqa: F401 - loads all followers
+from caretrace.keys.encryption import Same, make_link
+from caretrace.protocol.emergency import OpenEmergency, ReviewCase
+from caretrace.protocol.people import ChooseMember, LinkIdentity
+from caretrace.protocol.product import lot_id
+from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.transaction import decode_transaction
+from node.home import Home
+from node.hospital.access_log.expiry import LogRetentionWorker
+from node.hospital.backup.sets import restore_marker_file
+from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.workers import CommittedBlock, Worker
+from node.hospital.messages.notices import build_notice
+from node.hospital.messages.store import MessageDetails
+from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.records.held_records import load_part_links
+from node.hospital.records.label_keys import LANDING_S
+from node.hospital.records.patient_transfers import PatientTransferWorker
+from node.hospital.records.scrubbing import Scrubber
+from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.research.study import ParticipantCountWorker
+from node.hospital.sso.users import ConfirmationOutbox
+from node.hospital.supply_chain.operations import ShippingAgreement
+from node.hospital.supply_chain.stock import Pack
+from node.ledger.contracts.entries import RECORDS
+from tests.node.hospital.access_log.test_log_entry_store import look
+from tests.node.hospital.mail.test_mailer import Town
+from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after
+from tests.node.hospital.records.test_release_policy import deposit
+from tests.node.hospital.research.test_encrypted_rules import Sealing
+from tests.node.servers.api import test_key_boxes_api as boxes
+from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, erasures_of
+from tests.support.json_views import as_json
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.product_ledger import GTIN, LOT
+from tests.support.research_ledger import rule
+from tests.support.small_ledger import Actor, service
+from tests.support.source_tree import python_files
+from tests.support.story import DAY_S
+from tests.support.trading_members import Traders
+
+CASES = {}
+OWN_TESTS = {
+    # This one owes no work that a node could miss.
+    "last_hour": "test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started",
+    # This one needs an emergency's search.
+    "namesakes": "test_sensitive_records_stay_closed_until_every_hospital_has_answered_once",
+    # This one needs a long file.
+    "search_index": "test_a_home_without_an_index_gets_it_in_the_background_once",
+    # These need an EHR.
+    "source_files": "test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed",
+    "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",
+    "source_refresh": "test_a_file_is_kept_in_step_until_nobody_may_read_it",
+    "source_reread": "test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_next_one_the_answer",
+    "source_problems": "test_a_merge_of_two_files_waits_for_a_person",
+    # These need a whole home with its backups.
+    "adoptions": "test_an_adoption_goes_on_after_each_interruption",
+    "forgetting": "test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_background",
+    "tombstones": "test_a_restored_node_shows_no_name_until_it_has_its_tombstones_from_the_others",
+    "encryption_at_rest": "test_a_file_is_not_called_encrypted_while_a_reader_holds_its_plain_pages",
+}
+
+
+def case(world, *names):
+    def declare(function):
+        CASES[names or (function.__name__,)] = (world, function)
+        return function
+
+    return declare
+
+
+class Trial:
+    pause_s = 0
+    before_adoption = None
+
+    def __init__(self, world, closing):
+        self.chain, self.closing = getattr(world, "chain", world), closing
+
+    async def begin(self, member, followers_of):
+        """Let the followers run once, before there is work."""
+        self.node, self._followers_of = member, followers_of
+        self.start()
+        await self.settle()
+        self.first_height = self.chain.kept.head.height + 1
+
+    def start(self):
+        """Start the node again from its files. No follower hears of blocks."""
+        if old := self.node:
+            self.node = MemberNode(old.name, old.folder, self.chain)
+            self.node.peers.nodes = old.peers.nodes
+        self.followers = self._followers_of(self.node)
+        self.chain.followers.clear()
+        if old and "trade" in vars(self.node):
+            self.closing.callback(self.node.trade.close)
+
+    async def settle(self):
+        for follower in self.followers * 3:
+            await follower.step()
+            self.chain.wait(self.pause_s)
+
+    async def restart(self):
+        self.start()
+        await self.settle()
+
+    async def restore(self):
+        """The node executes the blocks again, although it has done their work."""
+        await self.restart()
+        self.start()
+        ledger = self.chain.kept
+        for height in range(self.first_height, ledger.head.height + 1):
+            transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]
+            for follower in self.followers:
+                follower.on_block(CommittedBlock(ledger.header(height), transactions, ledger.outcomes(height)))
+        await self.settle()
+
+    async def snapshot(self):
+        """The node starts without the blocks, and is restarted before they arrive."""
+        ledger, lowest = self.chain.kept, self.chain.kept.history_from
+        ledger.history_from = ledger.head.height + 1
+        await self.restart()
+        await self.restart()
+        ledger.history_from = lowest
+        for follower in self.followers:
+            follower.rescan()
+        await self.settle()
+
+    async def adoption(self):
+        """The work appears while the node runs. An adoption also names the patients of the backup."""
+        if self.before_adoption:
+            await self.before_adoption()
+        for follower in self.followers:
+            if isinstance(follower, PatientWorker):
+                follower.enqueue(PIA.key)
+            follower.rescan()
+        await self.settle()
+
+
+def hospitals(folder):
+    return Hospitals(folder, version=3)
+
+
+def hospitals_with_pages(folder):
+    return boxes.Hospitals(LiveChain(folder, version=3), folder)
+
+
+def traders(folder):
+    return Traders(folder, version=3)
+
+
+def calls(chain, method):
+    blocks = (chain.kept.block(height) for height in range(1, chain.kept.head.height + 1))
+    return sum(decode_transaction(each).method.name.startswith(method) for block in blocks for each in block.envelopes)
+
+
+@case(hospitals)
+async def staff_lists(world, trial):
+    await trial.begin(world.north, lambda node: [node.staff])
+    await world.south.staff.change(None, None, {BEN.key: "Ben"})
+    return lambda: len(trial.node.staff.of("south").names)
+
+
+@case(hospitals_with_pages)
+async def key_boxes(world, trial):
+    await world.connect()
+    await trial.begin(world.nodes["south"], lambda node: [node.key_boxes])
+    world.nodes["north"].peers.nodes = {}
+    await world.keep(boxes.box("sheet"))
+    return lambda: bool(KeyBoxStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet")))
+
+
+@case(hospitals_with_pages)
+async def new_patients(world, trial):
+    await world.connect()
+    await world.keep(boxes.box("sheet"))
+    await trial.begin(
+        world.nodes["east"], lambda it: [PatientTransferWorker(it.context, it.data_keys, it.labels, it.key_boxes)]
+    )
+    world.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("east")], "east")
+    return lambda: bool(KeyBoxStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet")))
+
+
+@case(hospitals)
+async def record_links(world, trial):
+    await copied(world, world.east)
+    await trial.begin(world.east, lambda node: [node.wholes])
+    await world.north.wholes.link(PIA.key, {await deposit(world, "laboratory"): [world.record]})
+    return lambda: len(load_part_links(trial.node.data_keys, PIA.key).all)
+
+
+@case(hospitals)
+async def closures(world, trial):
+    world.north.peers.nodes, world.east.peers.nodes = {}, {}
+    await trial.begin(world.east, lambda node: [node.closures])
+    await world.north.closures.freeze(PIA.key, ChangeCause(0, "Carla", "doubt"))
+    trial.node.peers.nodes["north"] = world.north
+    return lambda: len(trial.node.closures.freezes(PIA.key))
+
+
+@case(hospitals)
+async def link_notices(world, trial):
+    other = Actor("pia at east")
+    world.chain.register(other, "east")
+    await trial.begin(world.north, lambda node: [node.link_notices])
+    same, readers = Same(world.chain.genesis.chain_id, PIA.key, other.key), [world.north.custodian.encryption_key]
+    world.chain.do("identity.link", LinkIdentity(make_link(same, other.seed, other.key, readers)), [PIA])
+    return lambda: len(trial.node.clearance.other_files.relations(other.key).links)
+
+
+@case(hospitals)
+async def label_keys(world, trial):
+    about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("PSY",))
+    record = (await world.north.deposits.upload(content_of(b"note"), about)).record
+    await trial.begin(world.north, lambda node: [node.label_keys])
+    world.chain.do("record.request_erasure", RequestErasure(record), [PIA])
+    trial.pause_s = LANDING_S + 1  # After a start, a label may be pending for so long.
+    return lambda: trial.node.label_keys.peek(PIA.key) is None
+
+
+@case(hospitals)
+async def erasures(world, trial):
+    await trial.begin(world.north, lambda node: [node.deposits.registrations, erasures_of(world.chain, node)])
+    world.chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
+    return lambda: calls(world.chain, "record.destroyed")
+
+
+@case(hospitals)
+async def registrations(world, trial):
+    await trial.begin(world.north, lambda node: [node.deposits.registrations])
+    record = await accept_without_quorum(
+        world.chain, world.north, b"note", RecordMetadata(patient=PIA.key, categories=("note",))
+    )
+    return lambda: (RECORDS.get(world.chain.kept.state, record) is not None) * (calls(world.chain, "record.reg") - 1)
+
+
+@case(hospitals)
+async def stale_keys(world, trial):
+    await trial.begin(
+        world.north, lambda node: [StaleKeyCleaner(node.context, node.vault, node.data_keys, lambda: None)]
+    )
+    key = trial.node.data_keys.get(world.record)
+    world.chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
+    await erasures_of(world.chain, trial.node).step()
+    trial.node.data_keys.keep(world.record, key)
+    trial.before_adoption = trial.followers[0].check_all_keys
+    return lambda: not trial.node.data_keys.has(world.record)
+
+
+@case(hospitals)
+async def sampling(world, trial):
+    def followers_of(node):
+        home = Home(node.folder)
+        return [Scrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)]
+
+    await trial.begin(world.north, followers_of)
+    trial.node.data_keys.destroy(await deposit(world, "laboratory"))
+    return lambda: len(trial.followers[0].missing)
+
+
+@case(hospitals)
+async def store_migration(world, trial):
+    await trial.begin(world.north, lambda node: [StoreMigration(node.context, node.vault, node.data_keys)])
+    # An adopted backup of an earlier release brings its ciphertexts as files.
+    (trial.node.folder / "vault" / ("ab" * 16)).write_bytes(b"ciphertext")
+    return lambda: trial.node.vault.is_row(b"\xab" * 16)
+
+
+@case(hospitals)
+async def log_seals(world, trial):
+    await trial.begin(world.north, lambda node: [node.sealer])
+    trial.node.own_log.prepare(0, world.chain.time_ms)  # The node ends before it sends the seal.
+    return lambda: calls(world.chain, "log.seal")
+
+
+@case(hospitals)
+async def log_expiry(world, trial):
+    await trial.begin(world.north, lambda node: [LogRetentionWorker(node.context, node.own_log, 1)])
+    trial.node.own_log.ingest([look(world.chain.time_ms)], world.chain.time_ms)
+    first_block_after(world.chain, 500 * DAY_S)
+    return lambda: not trial.node.own_log.entries_of(["mrn|1"]).lines
+
+
+class Research(Sealing):
+    def __init__(self, folder):
+        super().__init__(folder)
+        self.kept, self.followers, self.close = self.ledger.ledger, [], self.ledger.ledger.close
+
+
+@case(Research)
+async def study_counts(world, trial):
+    world.approved()
+    north = world.hospitals["north"]
+    await trial.begin(None, lambda _: [ParticipantCountWorker(north._context, north, 3)])
+    for patient in world.patients(3):
+        world.seal(rule(), patient)
+    return lambda: calls(world, "study.count")
+
+
+@case(Town, "mail_news", "mail_messages")
+async def mail(world, trial):
+    def followers_of(node):
+        world.node = node
+        world.restart()
+        return world.mailer.followers
+
+    trial.closing.callback(world.smtp.stop)
+    await world.subscribe()
+    await trial.begin(world.node, followers_of)
+    world.smtp.take()
+    world.break_glass()
+    return lambda: len(world.smtp.received)
+
+
+@case(traders)
+async def serial_lists(world, trial):
+    await world.commission(["1"])
+    await world.houses["south"].lists.fetch_missing(GTIN)
+    await trial.begin(world.nodes["south"], lambda node: [node.trade.lists])
+    await world.commission(["2"], "B-1")
+    return lambda: len(trial.node.trade.serials.find(GTIN, "2"))
+
+
+@case(traders)
+async def deliveries(world, trial):
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.trade.deliveries])
+    agreed = ShippingAgreement((), "", world.chain.time_s + 3600)
+    shipment = (await trial.node.trade.desk.ship([Pack(GTIN, "1")], [], "west", agreed)).holding
+    return lambda: world.houses["west"].book.terms_of(shipment) is not None
+
+
+@case(traders)
+async def recall_reports(world, trial):
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.trade.reports, node.trade.deliveries])
+    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    return lambda: sum(
+        each["held"] for each in as_json(world.houses["east"].inventory.of_lot(lot_id(GTIN, LOT)))["holders"]
+    )
+
+
+@case(traders)
+async def recall_notices(world, trial):
+    world.chain.register(PIA)
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.messages.recall_notices])
+    await trial.node.trade.counter.dispense(Pack(GTIN, "1"), PIA.key)
+    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"recall")
+
+
+@case(Hospitals)
+async def verdict_notices(world, trial):
+    await trial.begin(world.north, lambda node: [node.messages.verdict_notices])
+    for verdict in ("justified", "unjustified"):
+        opened = world.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [BEN], "south")
+        world.chain.do("access.review", ReviewCase(opened.events[0].case, verdict), [service("north")], "north")
+    return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"unjustified")
+
+
+@case(hospitals)
+async def message_announcements(world, trial):
+    await trial.begin(world.south, lambda node: [node.messages.announcements])
+    await trial.node.messages.store.add(PIA.key, build_notice("recall", MessageDetails(), 1))
+    return lambda: (world.north.data_keys.rows("senders").get(PIA.key) or b"").count(b"south")
+
+
+@case(traders)
+async def recall_answers(world, trial):
+    answered = []
+
+    async def answer(event):
+        answered.append(event)
+
+    def followers_of(node):
+        node.trade.recalls.listeners.append(answer)
+        return [node.trade.recalls]
+
+    await world.commission(["1", "2"])
+    await trial.begin(world.nodes["north"], followers_of)
+    world.chain.wait(1)
+    await trial.node.trade.counter.recall(GTIN, LOT, [Pack(GTIN, "1")], 1)
+    return lambda: len(answered)
+
+
+@case(traders, "owed_calls", ConfirmationOutbox.name)
+async def owed_calls(world, trial):
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.trade.owed])
+    world.chain.is_holding = True
+    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    world.chain.is_holding, world.chain.held = False, []
+    trial.followers[0].pending.clear()
+    world.chain.wait(DAY_S)
+    return lambda: calls(world.chain, "product.recall")
+
+
+@case(traders)
+async def handovers(world, trial):
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.trade.handovers])
+    await world.houses["north"].handovers.give(Pack(GTIN, "1"), BEN.key, None, world.chain.time_s, later=True)
+    return lambda: calls(world.chain, "product.dispense")
+
+
+@pytest.fixture(params=CASES.values(), ids=[names[0] for names in CASES])
+def prepared(request, tmp_path):
+    make_world, cause = request.param
+    world = make_world(tmp_path)
+    with ExitStack() as closing:
+        closing.callback(getattr(world, "close", None) or world.chain.close)
+        yield world, Trial(world, closing), cause
+
+
+@pytest.mark.parametrize("interruption", [Trial.restart, Trial.restore, Trial.snapshot, Trial.adoption])
+async def test_missed_work_is_done_and_has_its_effect_once(prepared, interruption):
+    world, trial, cause = prepared
+    effects = await cause(world, trial)
+    assert effects() == 0
+
+    await interruption(trial)
+    assert effects() == 1
+    await trial.restart()
+
+    assert effects() == 1
+
+
+def test_every_follower_has_a_case():
+    def names_below(kind):
+        own = {kind.name} if "name" in vars(kind) and kind.__module__.startswith("node.") else set()
+        return own.union(*map(names_below, kind.__subclasses__()))
+
+    tests = {name for path in python_files("tests") for name in re.findall(r"def (test_\w+)", path.read_text())}
+
+    assert names_below(Worker) == {name for names in CASES for name in names} | OWN_TESTS.keys()
+    assert set(OWN_TESTS.values()) <= tests

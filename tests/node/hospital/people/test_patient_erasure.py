@@ -1,0 +1,244 @@
+"""A forgotten patient stays forgotten, also after a restoration or a merger, and no file keeps their secrets."""
+
+import shutil
+from collections.abc import Iterator
+from datetime import date
+from pathlib import Path
+
+import pytest
+import trio
+
+from caretrace.keys.did import encode_did
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.access_log.entries import Access, Line
+from node.hospital.access_log.store import Complaint
+from node.hospital.backup.backups import restore_home
+from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
+from node.hospital.people import demographics_store, patient_erasure, tombstone_exchange
+from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.patient_erasure import PatientErasureResult
+from node.hospital.people.patient_search import PatientQuery
+from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
+from node.hospital.vault.rows import row_kind
+from node.hospital.vault.tombstones import TombstoneFile
+from tests.node.hospital.backup.test_adoption import Merger, ignored
+from tests.support.hospitals import PIA
+from tests.support.live_node import MemberNode
+from tests.support.store_damage import key_of
+
+DID, NUMBER, OTHER = encode_did(PIA.key), "urn:north|880021", "urn:north|7"
+FRIDA, OTTO = Demographics("Frida", "Vergessen", "1972-08-07"), Demographics("Otto", "Bleibt", "1950-01-01")
+EVERYTHING = {"name", "mail", "log", "complaint", "search"}
+
+
+class Town(Merger):
+    """North knows Frida and Otto in every way."""
+
+    async def fill(self) -> None:
+        north, now_ms = self.north, self.chain.time_ms
+        self.connect()
+        await north.patient_numbers.link(PIA.key, [NUMBER])
+        line = Line(time_ms=now_ms, who="u1", name="", act="read", what="chart", purpose="", outcome="ok", source="ehr")
+        for number, person in ((NUMBER, FRIDA), (OTHER, OTTO)):
+            north.patient_search.names.store_typed(number, person)
+            north.own_log.ingest([Access(number, line)], now_ms)
+            await north.patient_search.find(PatientQuery(name=person.family, birth_date=person.birth_date), "desk")
+        await north.patient_search.find(PatientQuery(name="Vergessen", birth_date="1972-07-08"), "desk")
+        north.own_log.keep_complaint(NUMBER, Complaint("17", "a neighbour knew", "kim", now_ms))
+        to = Mailbox(id="m", address="f@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms)
+        unsent = QueuedNotification(PIA.key, to, "key", now_ms, PIA.key)
+        self.mail(north).keep(PIA.key, Subscriber(to), [unsent], BlockScanProgress(0), now_ms)
+
+    def connect(self) -> None:
+        nodes = {each.name: each for each in (self.north, self.south, self.east)}
+        for each in nodes.values():
+            each.peers.nodes = dict(nodes)
+
+    def mail(self, node: MemberNode) -> MailStore:
+        return MailStore(node.folder / "mail.db", node.custodian, node.store)
+
+    async def forget(self) -> PatientErasureResult:
+        await self.north.forgetting.forget("names", PIA.key, [NUMBER])
+        return await self.north.forgetting.forget("log", PIA.key, [NUMBER])
+
+    def restore(self, name: str) -> None:
+        """North loses its home, and starts from a backup."""
+        self.north.own_log.close()
+        self.north.store.close()
+        shutil.rmtree(self.old.path)
+        restore_home(self.backups, name, [self.identity], self.old, ignored)
+        (self.old.path / "restored").write_text(name)
+        self.north = MemberNode("north", self.old.path, self.chain)
+        self.connect()
+
+    async def start(self) -> None:
+        for follower in (self.north.forgetting, self.north.tombstones, self.north.forgetting):
+            await follower.step()
+
+    def known(self, node: MemberNode) -> set[str]:
+        """What a node has of Frida. It must have all of Otto."""
+        names, searches = node.patient_search.names, str([*node.patient_search.notes.read(date.min, date.max)])
+        assert names.by_birth_date(OTTO.birth_date)
+        assert (searches.count("Bleibt"), searches.count("who='desk'")) == (1, 3)
+        assert node.own_log.entries_of([OTHER]).lines
+        found = {
+            "name": names.by_family_word("vergessen") or names.by_did(PIA.key).person.name,
+            "mail": self.mail(node).subscriber(PIA.key).confirmed,
+            "log": node.own_log.entries_of([NUMBER]).lines,
+            "complaint": node.own_log.complaints_of([NUMBER]),
+            "search": any(word in searches for word in ("Vergessen", "1972", NUMBER)),
+        }
+        return {name for name, each in found.items() if each}
+
+
+@pytest.fixture
+def town(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Town]:
+    monkeypatch.setattr(demographics_store, "_FIRST_BIRTH", date(1950, 1, 1))
+    made = Town(tmp_path)
+    yield made
+    made.chain.close()
+
+
+async def backed_up(town: Town) -> str:
+    await trio.to_thread.run_sync(town.back_up)
+    return town.backups.newest()
+
+
+async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgotten(town: Town) -> None:
+    await town.fill()
+    north, boxes = town.north, KeyBoxStore(town.old.key_boxes_file, town.north.store)
+    boxes.keep(PIA.key, "", b"her sealed key", [b"a place"], b"")
+    before = {name: key_of(north.store.place, name) for name, _ in north.store.rows()}
+    mail_key = north.store.get(f"mail-{PIA.key.hex()}")
+    assert town.known(north) == EVERYTHING
+
+    done = await town.forget()
+    boxes.remove(PIA.key)
+
+    gone = {name: key for name, key in before.items() if north.store.get(name) is None}
+    assert {*map(row_kind, gone)} == {"known", "mail", "logpatient", "logindex", "boxes"}
+    files = b"".join(path.read_bytes() for path in town.old.path.rglob("*") if path.is_file())
+    assert [name for name, key in gone.items() if key in files] == []
+    assert [each for each in (mail_key, b"her sealed key", b"880021", b"Vergessen") if each in files] == []
+    assert before["names.key"] in files
+    assert (done, town.known(north)) == (PatientErasureResult(1, ["east", "south"], True), set())
+
+
+async def test_a_restored_node_shows_no_name_until_it_has_its_tombstones_from_the_others(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tombstone_exchange, "PAGE", 1)
+    await town.fill()
+    older = await backed_up(town)
+    await town.forget()
+    town.restore(older)
+
+    await town.north.forgetting.step()
+    with pytest.raises(VaultUnreachableError, match="restored"):
+        town.north.patient_search.names.by_did(PIA.key)
+    await town.start()
+
+    assert town.known(town.north) == set()
+
+
+async def test_a_damaged_access_log_does_not_keep_a_restored_node_from_showing_names(town: Town) -> None:
+    await town.fill()
+    older = await backed_up(town)
+    await town.forget()
+    town.restore(older)
+    people = town.old.access_log_folder / "people.db"
+    whole = people.read_bytes()
+    people.write_bytes(b"damaged" * 1000)
+
+    await town.start()
+
+    assert [each.person for each in town.north.patient_search.names.by_family_word("bleibt")] == [OTTO]
+    people.write_bytes(whole)
+    await town.start()
+    assert town.known(town.north) == set()
+
+
+async def test_a_newer_backup_carries_the_tombstones_if_no_other_member_has_them(town: Town) -> None:
+    await town.fill()
+    older, town.north.peers.nodes = await backed_up(town), {}
+    assert (await town.forget()).kept_by == []
+    await backed_up(town)
+
+    town.restore(older)
+    await town.start()
+
+    assert town.known(town.north) == set()
+    assert len(TombstoneFile(town.south.folder).of("north")) == 2
+
+
+async def test_a_member_that_answers_late_still_makes_the_node_forget(town: Town) -> None:
+    await town.fill()
+    older = await backed_up(town)
+    await town.forget()
+    town.restore(older)
+    town.north.peers.nodes = {}
+    await town.start()
+    assert town.known(town.north) == EVERYTHING
+
+    town.connect()
+    town.north.tombstones.enqueue("south")
+    await town.start()
+
+    assert town.known(town.north) == set()
+
+
+async def test_a_patient_who_has_returned_keeps_the_new_name(town: Town) -> None:
+    await town.fill()
+    await town.forget()
+    town.north.patient_search.names.store_typed(NUMBER, Demographics("Frida", "Neu"))
+
+    town.restore(await backed_up(town))
+    await town.start()
+
+    assert town.north.patient_search.names.by_did(PIA.key).person.family == "Neu"
+
+
+async def test_a_successor_does_not_take_in_what_was_forgotten_after_the_backup(town: Town) -> None:
+    await town.fill()
+    await backed_up(town)
+    del town.north.peers.nodes["east"]
+    await town.forget()
+    town.vote()
+
+    for _ in range(2):
+        await trio.to_thread.run_sync(town.adopt)
+        assert await town.take_in() == []
+        assert town.known(town.east) == set()
+
+
+async def test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_background(
+    town: Town, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise VaultFullError("the disk is full")
+
+    await town.fill()
+    with monkeypatch.context() as broken:
+        broken.setattr(town.north.patient_search.names, "forget", fail)
+        with pytest.raises(VaultFullError):
+            await town.forget()
+    monkeypatch.setattr(patient_erasure, "NOTES_WAIT_S", 0)
+    assert not (await town.north.forgetting.forget("log", PIA.key, [NUMBER])).are_notes_done
+    assert town.known(town.north) == {"name", "search"}
+
+    await town.start()
+
+    assert town.known(town.north) == set()
+
+
+async def test_a_member_can_neither_invent_nor_read_the_tombstones_of_another(town: Town) -> None:
+    await town.fill()
+    await town.south.forgetting.forget("names", PIA.key, [NUMBER])
+    (invented,) = TombstoneFile(town.south.folder).of("south")
+    TombstoneFile(town.south.folder).add("north", [invented])
+
+    await town.start()
+
+    assert (town.known(town.north), TombstoneFile(town.old.path).of("north")) == (EVERYTHING, [])
+    assert [await town.east.tombstones._ask("south", "north", *each) for each in ([], [[b"x"]])] == [None, None]
+    assert not any(each in invented for each in (PIA.key, b"880021"))

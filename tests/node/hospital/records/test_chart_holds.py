@@ -1,0 +1,145 @@
+"""A frozen file and a misfiled record are closed on every way out, at every holder, and after a restoration."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.record import HoldRecord
+from node.hospital.member.custodian import WithheldError
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.records.chart_holds import HOLDS_SERVICE, HoldExchangeRequest
+from node.hospital.records.copies import CopyError
+from node.hospital.records.read_messages import KeyRequest
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.vault.store import ErasableRows
+from tests.support.hospitals import content_of
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.patience import PATIENCE_S
+from tests.support.small_ledger import Actor, service
+
+PIA, BEN = Actor("pia"), Actor("ben")
+WHY = ChangeCause(0, "Carla", "claim in doubt")
+
+
+class Town:
+    """Pia is north's patient. Ben of south may read, and east may add records and have copies."""
+
+    def __init__(self, folder: Path) -> None:
+        self.chain, self.folder = LiveChain(folder, version=4), folder
+        self.chain.register(PIA)
+        self.chain.enrol(BEN)
+        self.chain.grant(PIA, Provision(effect="permit", members=("south",), actions=("read",), purposes=("TREAT",)))
+        more = {"actions": ("correct", "share"), "purposes": ("TREAT",)}
+        self.chain.grant(PIA, Provision(effect="permit", members=("east",), **more))
+        self.nodes: dict[str, MemberNode] = {}
+        self.north, self.east = self.start("north"), self.start("east")
+
+    def start(self, name: str, folder: str = "") -> MemberNode:
+        node = self.nodes[name] = MemberNode(name, self.folder / (folder or name), self.chain)
+        node.peers.nodes = self.nodes
+        return node
+
+    async def add(self, at: str) -> bytes:
+        about = RecordMetadata(patient=PIA.key, categories=("allergy",))
+        return (await self.nodes[at].deposits.upload(content_of(b"Nuts"), about)).record
+
+    def hold(self, record: bytes) -> None:
+        assert self.chain.do("record.hold", HoldRecord(record), [service("east")], "east").code == "ok"
+
+    async def read(self, record: bytes, at: str) -> str:
+        request = KeyRequest(self.chain.request(BEN, record), self.chain.kept.head.height)
+        try:
+            await self.nodes[at].gatekeeper.key("south", request)
+        except WithheldError as error:
+            return error.code
+        return "ok"
+
+
+@pytest.fixture
+def town(tmp_path: Path) -> Iterator[Town]:
+    made = Town(tmp_path)
+    yield made
+    made.chain.close()
+
+
+async def test_a_freeze_by_the_patients_hospital_closes_all_hospitals_records_until_it_ends(town: Town) -> None:
+    own, other = await town.add("north"), await town.add("east")
+
+    await town.north.closures.freeze(PIA.key, WHY)
+    assert await town.read(own, "north") == "file.frozen"
+    await town.north.closures.step()
+    assert await town.read(other, "east") == "file.frozen"
+    assert [sorted(each.owed_to) for each in town.north.closures.frozen_charts()] == [["south", "west"]]
+    assert [each.cause for each in town.east.closures.frozen_charts()] == [None], "the reason stays at north"
+
+    await town.north.closures.freeze(PIA.key, WHY, is_frozen=False)
+    await town.north.closures.step()
+    assert [await town.read(own, "north"), await town.read(other, "east")] == ["ok", "ok"]
+
+
+async def test_another_hospital_closes_only_what_it_has_itself(town: Town) -> None:
+    own, other = await town.add("north"), await town.add("east")
+
+    await town.east.closures.freeze(PIA.key, WHY)
+    await town.east.closures.mark_misfiled([own], 1, None)
+    await town.east.closures.step()
+
+    assert [await town.read(own, "north"), await town.read(other, "east")] == ["ok", "file.frozen"]
+
+
+async def test_a_misfiled_record_closes_at_the_holder_of_a_copy_and_no_new_copy_leaves(town: Town) -> None:
+    copied, wanted = await town.add("north"), await town.add("north")
+    town.hold(copied), town.hold(wanted)
+    await town.east.copies.fetch(copied)
+
+    for record in (copied, wanted):
+        await town.north.closures.mark_misfiled([record], 1, None)
+    await town.north.closures.step()
+
+    assert await town.read(copied, "east") == "record.misfiled"
+    with pytest.raises(CopyError, match="another patient"):
+        await town.east.copies.fetch(wanted)
+
+
+async def test_a_home_without_its_closures_gets_them_back_from_another_member(town: Town, monkeypatch) -> None:
+    monkeypatch.setattr("node.hospital.records.chart_holds.PAGE_LENGTH", 1)
+    monkeypatch.setattr("node.hospital.records.chart_holds.START_WAIT_S", PATIENCE_S)
+    record = await town.add("north")
+    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.closures.mark_misfiled([record], 1, None)
+    await town.north.closures.step()
+
+    restored = town.start("north", "restored").closures
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(restored.step)
+        await restored.wait_for_others()
+
+        assert (len(restored.freezes(PIA.key)), restored.is_misfiled(record)) == (1, True)
+
+
+async def test_a_damaged_freeze_keeps_the_file_closed_until_another_member_returns_it(town: Town) -> None:
+    record = await town.add("north")
+    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.closures.step()
+    ErasableRows(town.north.store, "closure").put(PIA.key, b"not sealed")
+
+    assert await town.read(record, "north") == "record.damaged"
+    await town.start("north").closures.step()
+    assert await town.read(record, "north") == "file.frozen"
+
+
+async def test_no_member_ends_another_ones_freeze_and_an_old_word_does_not_return(town: Town) -> None:
+    closures = town.north.closures
+    await closures.freeze(PIA.key, WHY)
+    (frozen,) = (each.signed for each in closures.freezes(PIA.key))
+    forged = replace(frozen, closure=replace(frozen.closure, count=0, time_ms=frozen.closure.time_ms + 1))
+
+    await HOLDS_SERVICE.request(town.east.peers, "north", HoldExchangeRequest((forged,), 0))
+    assert closures.freezes(PIA.key)
+    await closures.freeze(PIA.key, WHY, is_frozen=False)
+    await HOLDS_SERVICE.request(town.east.peers, "north", HoldExchangeRequest((frozen,), 0))
+    assert not closures.freezes(PIA.key)

@@ -1,0 +1,349 @@
+"""Sealed research rules: what validators decide without reading them, and what the patient's hospital answers."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from caretrace.protocol.block import Outcome
+from caretrace.protocol.codec import encode, typed_id
+from caretrace.protocol.consent import Exclude, Provision
+from caretrace.protocol.genesis import Parameters
+from caretrace.protocol.members import Upgrade
+from caretrace.protocol.people import ChooseMember, Delegate, EndDelegation
+from caretrace.protocol.signatures import sign
+from caretrace.protocol.study import (
+    WITHDRAWALS_MAX,
+    CountParticipants,
+    RequestWithTicket,
+    ResearchRule,
+    SealedChoice,
+    SetSealedRule,
+    Ticket,
+    WithdrawSealed,
+    permits,
+    ticket_preimage,
+)
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian, PeerUnreachableError
+from node.hospital.research.encrypted_rules import (
+    ResearchProfileView,
+    decrypt_participant_list,
+    decrypt_ticket,
+    encrypt_research_choice,
+)
+from node.hospital.research.study import (
+    ParticipantCountWorker,
+    ParticipationRequest,
+    StudyMatcher,
+    load_research_profile,
+)
+from node.hospital.services import CommitNotifier
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.study import COUNTS, SEALED_RULES
+from node.ledger.views.rendering import format_time_ms
+from tests.support.governance_ledger import vote_out
+from tests.support.live_node import sealing_secret
+from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, Cohorts, rule
+from tests.support.small_ledger import Actor, of_member, service
+
+ON_DIABETES = {"permission": DS, "diseases": (DIABETES,)}
+
+
+class Sealing(Cohorts):
+    """Patients of north seal their rules as a wallet does, and each hospital matches its own."""
+
+    def __init__(self, folder: Path, *, version: int = 3) -> None:
+        super().__init__(Parameters(study_count_min=3), folder / "ledger", version=version)
+        self.hospitals = {name: self.matching(self.custodian(name)) for name in ("north", "south", "east")}
+
+    def custodian(self, name: str) -> Custodian:
+        keys, signer = of_member(name, "encryption"), service(name)
+        return Custodian(
+            name, self.genesis.chain_id, signer.key, keys.sealing_key, signer.seed, (sealing_secret(keys),)
+        )
+
+    def matching(self, custodian: Custodian) -> StudyMatcher:
+        world = self
+
+        class Peers:
+            async def request(self, member: str, _service: str, payload: bytes, _timeout_s: float) -> bytes:
+                if member not in world.hospitals:
+                    raise PeerUnreachableError("connection refused")
+                return await world.hospitals[member].on_request(custodian.member, payload)
+
+        async def submit(envelopes: Sequence[bytes]) -> list[bytes]:
+            return [outcome.id for outcome in self.order(*map(decode_transaction, envelopes))]
+
+        commits = CommitNotifier(0)
+        commits.close()  # No missing block ever comes.
+        parts = {"ledger": self.ledger.ledger, "commits": commits, "submit": submit, "peers": Peers()}
+        context = MemberContext(custodian=custodian, wall_ms=lambda: self.time_ms, is_current=lambda: True, **parts)
+        return StudyMatcher(context, self.genesis.parameters)
+
+    def choice(self, said: ResearchRule | bytes, patient: Actor) -> SealedChoice:
+        file = load_research_profile(self.ledger.state, patient.key, self.time_s)
+        is_rule = isinstance(said, ResearchRule)
+        verdicts = {s.study: permits(said, s.study, s) if is_rule else s.study != said for s in file.studies}
+        readers = [patient.sealing_key, MEMBERS.get(self.ledger.state, file.member).encryption_key]
+        earlier = file.decrypt_choices([sealing_secret(patient)], self.genesis.chain_id)
+        return encrypt_research_choice(said, self.genesis.chain_id, patient.key, readers, verdicts, earlier)
+
+    def seal(self, said: ResearchRule | bytes, patient: Actor | None = None, payer: str = "north") -> Outcome:
+        patient = patient or self.pia
+        if isinstance(said, ResearchRule):
+            return self.do("consent.set_research_rule/2", SetSealedRule(self.choice(said, patient)), [patient], payer)
+        return self.do("study.withdraw/2", WithdrawSealed(self.choice(said, patient)), [patient], payer)
+
+    async def ticket(self, study: bytes) -> Ticket | None:
+        sealed = await self.hospitals["south"].ticket(study, self.pia.key)
+        return decrypt_ticket(sealing_secret(self.ren), sealed, study, self.pia.key)
+
+    def false_ticket(self, study: bytes, member: str = "north") -> Ticket:
+        """What a hospital can make without asking whether the rule permits the study."""
+        state = self.ledger.state
+        about = (study, self.study(study).version, self.pia.key, SEALED_RULES.get(state, self.pia.key).revision)
+        keys = self.hospitals["north"].choices(state, self.pia.key).keys(study, self.pia.key)
+        return Ticket(keys, sign(service(member).seed, ticket_preimage(self.genesis.chain_id, *about)))
+
+    def read_with(self, study: bytes, ticket: Ticket) -> Outcome:
+        return self.do("access.request_for_study/2", RequestWithTicket(self.record, study, ticket), [self.ren], "south")
+
+    async def listed(self, study: bytes) -> tuple[set[bytes], list[str]]:
+        lists = await self.hospitals["south"].lists(study)
+        opened = (decrypt_participant_list(sealing_secret(self.ren), sealed, study) for sealed in lists.sealed)
+        return {each.patient for part in opened for each in part}, lists.missing
+
+    async def counted(self, study: bytes) -> list[int]:
+        north = self.hospitals["north"]
+        assert await ParticipantCountWorker(north._context, north, 3).count()
+        return [each.count for each in COUNTS.get(self.ledger.state, study)]
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[Sealing]:
+    world = Sealing(tmp_path)
+    yield world
+    world.ledger.ledger.close()
+
+
+async def test_only_the_first_read_needs_a_ticket(world: Sealing) -> None:
+    world.seal(rule(**ON_DIABETES))
+    study, other = world.approved(**ON_DIABETES), world.approved(permission=DS, diseases=(ASTHMA,))
+    assert world.read_for(study).code == "consent.denied"
+
+    ticket = await world.ticket(study)
+
+    assert world.serve_read(world.read_with(study, ticket)) == "ok"
+    assert world.read_for(study).code == "ok"
+    assert await world.ticket(other) is None
+    assert world.read_with(other, ticket).code == "consent.denied"
+
+
+@pytest.mark.parametrize("change", ["ends", "narrows", "withdraws", "withdraws openly", "excludes", "new version"])
+async def test_a_patients_change_stops_reads_at_once_whatever_her_hospital_signs(world: Sealing, change: str) -> None:
+    world.seal(rule())
+    study = world.approved()
+    ticket = await world.ticket(study)
+    permit = world.read_with(study, ticket)
+    assert permit.code == "ok"
+
+    outcome = {
+        "ends": lambda: world.set_rule(None),
+        "narrows": lambda: world.seal(rule(**ON_DIABETES)),
+        "withdraws": lambda: world.seal(study),
+        "withdraws openly": lambda: world.withdraw(study),
+        "excludes": lambda: world.do(
+            "consent.exclude", Exclude(Provision(effect="deny", members=("south",)), False), [world.pia]
+        ),
+        "new version": lambda: world.state_study(study) and world.approve(study, 2),
+    }[change]()
+
+    assert outcome.code == "ok"
+    assert world.serve_read(permit) == "consent.denied"
+    assert world.read_for(study).code == "consent.denied"
+    assert world.read_with(study, ticket).code == "consent.denied"
+    assert world.read_with(study, world.false_ticket(study)).code == "consent.denied"
+
+
+async def test_a_withdrawal_outlasts_a_new_rule_and_leaves_other_studies_alone(world: Sealing) -> None:
+    world.seal(rule())
+    left, kept = world.approved(), world.approved()
+    world.seal(left)
+    world.seal(rule())
+
+    assert await world.ticket(left) is None
+    assert world.read_with(left, world.false_ticket(left)).code == "consent.denied"
+    assert world.read_with(kept, await world.ticket(kept)).code == "ok"
+    assert world.set_rule(rule()).code == "research.sealed"
+
+
+async def test_withdrawals_reach_a_new_hospital_with_the_next_rule(world: Sealing) -> None:
+    world.seal(rule())
+    left, kept = world.approved(), world.approved()
+    world.seal(left)
+    assert world.do("identity.choose_member", ChooseMember(None), [world.pia, service("east")], "east").code == "ok"
+    assert await world.ticket(kept) is None
+
+    for _ in range(2):
+        world.seal(rule(), payer="east")
+        assert await world.ticket(left) is None
+        assert world.read_with(kept, await world.ticket(kept)).code == "ok"
+
+
+def test_only_the_patients_hospital_signs_and_only_while_it_is_a_member(world: Sealing) -> None:
+    world.seal(rule())
+    study = world.approved()
+    assert world.read_with(study, world.false_ticket(study, "south")).code == "consent.denied"
+    world.record = world.add_record("laboratory")
+    ticket = world.false_ticket(study)
+    vote_out(world, "north")
+
+    assert world.read_with(study, ticket).code != "ok"
+
+
+def test_the_patient_sees_that_her_hospital_signed_for_a_later_study_that_she_did_not_permit(world: Sealing) -> None:
+    world.seal(rule(**ON_DIABETES))
+    study = world.approved()
+
+    assert world.read_with(study, world.false_ticket(study)).code == "ok"
+
+    file = load_research_profile(world.ledger.state, world.pia.key, world.time_s)
+    view = ResearchProfileView(
+        file, file.decrypt_choices([sealing_secret(world.pia)], world.genesis.chain_id), format_time_ms
+    )
+    assert view.show().wrongly_matched == [typed_id("s", study)]
+
+
+async def test_a_copied_or_invalid_rule_permits_nothing(world: Sealing) -> None:
+    (ana,) = world.patients(1)
+    world.do("consent.set_research_rule/2", SetSealedRule(world.choice(rule(), ana)), [world.pia])
+    world.seal(rule("DUO:0000022"), ana)
+
+    assert [world.hospitals["north"].choices(world.ledger.state, each.key) for each in (world.pia, ana)] == [None, None]
+    assert await world.ticket(world.approved()) is None
+
+
+async def test_a_hospital_opens_a_rule_only_for_its_patient_and_those_who_may_read_for_her_now(world: Sealing) -> None:
+    world.seal(rule())
+    reader, decider, former, stranger = world.patients(4)
+    for who, scope in ((reader, "read"), (decider, "consent"), (former, "read")):
+        assert world.do("identity.delegate", Delegate(who.key, (scope,), world.time_s + 99), [world.pia]).code == "ok"
+    world.do("identity.end_delegation", EndDelegation(world.pia.key, former.key), [world.pia])
+
+    asked = (world.pia, reader, decider, former, stranger, Actor("unknown"))
+    answers = [await world.hospitals["south"].secrets(world.pia.key, each.key) for each in asked]
+
+    assert [len(each) for each in answers] == [1, 1, 0, 0, 0, 0]
+
+
+async def test_a_hospital_with_new_keys_matches_the_rules_that_were_sealed_to_its_old_ones(world: Sealing) -> None:
+    world.seal(rule())
+    study, old = world.approved(), world.custodian("north")
+    stale, signer, keys = await world.ticket(study), Actor("new service"), Actor("new encryption")
+    assert world.replace_keys("north", service_key=signer.key, encryption_key=keys.sealing_key).code == "ok"
+
+    secrets = (sealing_secret(keys), *old.encryption_secrets)
+    world.hospitals["north"] = world.matching(replace(old, service_seed=signer.seed, encryption_secrets=secrets))
+
+    assert world.read_with(study, stale).code == "consent.denied"
+    assert world.read_with(study, await world.ticket(study)).code == "ok"
+
+
+async def test_hospitals_list_participants_after_a_pull_and_one_that_is_away_delays_only_its_own(
+    world: Sealing,
+) -> None:
+    (ana, max_), eva = world.patients(2), Actor("eva")
+    world.register(eva, "east")
+    world.seal(rule(), ana)
+    world.seal(rule(**ON_DIABETES), max_)
+    study = world.approved()
+    assert world.pull(study).code == "study.too_few"
+    world.seal(rule(), eva, "east")
+    assert await world.listed(study) == (set(), ["east", "north"])
+
+    assert world.pull(study).events[0].patients == ()
+
+    assert await world.listed(study) == ({ana.key, eva.key}, [])
+    assert await world.hospitals["north"].on_request("west", encode(ParticipationRequest(study, 0, None, 0))) == encode(
+        None
+    )
+    del world.hospitals["east"]
+    assert await world.listed(study) == ({ana.key}, ["east"])
+
+
+async def test_a_long_list_comes_in_parts(world: Sealing, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.hospital.research.study.LIST_PATIENTS_MAX", 64)
+    people = world.patients(65)
+    world.order(
+        *(world.sign("consent.set_research_rule/2", SetSealedRule(world.choice(rule(), p)), [p]) for p in people)
+    )
+    study = world.approved()
+    world.pull(study)
+
+    assert await world.listed(study) == ({each.key for each in people}, [])
+    lists = await world.hospitals["south"].lists(study)
+    assert (len(lists.sealed), lists.at_least) == (2, 3)
+
+
+async def test_the_length_of_a_hospitals_answer_does_not_tell_who_takes_part(world: Sealing) -> None:
+    for patient in (world.pia, *world.patients(2)):
+        world.seal(rule(**ON_DIABETES), patient)
+    lengths = []
+    for study in (world.approved(**ON_DIABETES), world.approved()):
+        world.pull(study)
+        south = world.hospitals["south"]
+        lengths.append(
+            [len(each) for each in (await south.ticket(study, world.pia.key), *(await south.lists(study))[0])]
+        )
+
+    assert lengths[0] == lengths[1]
+
+
+async def test_a_count_never_shows_that_one_patient_has_joined_or_left(world: Sealing) -> None:
+    study, people = world.approved(), world.patients(6)
+    seen = []
+    for patient in people[:5]:
+        world.seal(rule(), patient)
+        seen.append(await world.counted(study))
+    assert seen == [[], [], [2], [2], [2]]
+
+    world.seal(rule(**ON_DIABETES), people[5])
+    assert await world.counted(study) == [4]
+    world.seal(study, people[0])
+    assert await world.counted(study) == [4]
+    for call in (CountParticipants(study, 1, 1, 4), CountParticipants(study, 1, world.ledger.ledger.head.height, 7)):
+        assert world.do("study.count", call, [service("north")]).code == "study.count_impossible"
+
+
+def test_sealed_withdrawals_need_a_sealed_rule_and_are_limited(world: Sealing) -> None:
+    call = WithdrawSealed(world.choice(b"s" * 32, world.pia))
+    assert world.do("study.withdraw/2", call, [world.pia]).code == "research.no_rule"
+    world.seal(rule())
+
+    outcomes = world.order(*(world.sign("study.withdraw/2", call, [world.pia]) for _ in range(WITHDRAWALS_MAX + 1)))
+
+    assert [each.code for each in outcomes] == ["ok"] * WITHDRAWALS_MAX + ["research.too_many_withdrawals"]
+
+
+async def test_rules_and_studies_from_before_the_upgrade_go_on_and_either_kind_of_rule_replaces_the_other(
+    tmp_path: Path,
+) -> None:
+    world = Sealing(tmp_path, version=2)
+    world.set_rule(rule(GRU))
+    study = world.approved()
+    world.decide(Upgrade(3, (world.time_ms // 60_000 + 2) * 60_000).proposed_by("north"), "north", "south", "west")
+    world.wait(180)
+    assert (world.read_for(study).code, version_in_force(world.ledger.state)) == ("ok", 3)
+
+    assert world.seal(rule()).events[0].left == (study,)
+    assert world.read_for(study).code == "consent.denied"
+    assert world.read_with(study, await world.ticket(study)).code == "ok"
+
+    assert world.set_rule(rule(**ON_DIABETES)).code == "ok"
+    assert world.read_for(study).code == "consent.denied"
+    assert load_research_profile(world.ledger.state, world.pia.key, world.time_s).rule is None
+    world.ledger.ledger.close()

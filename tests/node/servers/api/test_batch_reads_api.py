@@ -1,0 +1,122 @@
+"""One request asks for a permit for several records, and brings all that is needed to open them."""
+
+import time
+from base64 import b64decode
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+import trio
+
+from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, open_descriptions
+from caretrace.protocol.access import RequestReads
+from caretrace.protocol.codec import parse_typed_id, typed_id
+from node.hospital.records.uploads import RecordMetadata
+from node.ledger.contracts.entries import RECORDS
+from tests.support import story
+from tests.support.api_server import operating, services_of
+from tests.support.hospitals import BEN, PIA, Hospitals, content_of
+from tests.support.live_node import sealing_secret
+from tests.support.provisions import provision
+from tests.support.signing_clients import By, letting_people_in
+from tests.support.small_ledger import Actor
+
+DORA = Actor("dora")
+
+
+class Ward(Hospitals):
+    """North keeps a result and a letter of pia's, and ben of south may read the result."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder, version=2)
+        self.chain.enrol(DORA)
+        self.result, self.letter = (self.add(category) for category in ("laboratory", "document"))
+        self.chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",), categories=("laboratory",)))
+
+    def add(self, category: str) -> bytes:
+        about = RecordMetadata(patient=PIA.key, categories=(category,), days=(2026_11_03, 2026_11_03))
+        return trio.run(self.north.deposits.upload, content_of(category.encode()), about).record
+
+    def envelope(self, *records: bytes) -> bytes:
+        return self.chain.sign("access.request/2", RequestReads(records, "TREAT"), [BEN], "south").envelope
+
+
+@pytest.fixture
+def ward(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Ward]:
+    # Signed requests are judged by the real clock.
+    monkeypatch.setattr(story, "START_MS", int(time.time() * 1000) - 60_000)
+    made = Ward(tmp_path)
+    yield made
+    made.chain.close()
+
+
+@pytest.fixture
+async def south(ward: Ward, tmp_path: Path) -> AsyncIterator[httpx.AsyncClient]:
+    async with operating(services_of(ward.south, ward.chain), tmp_path / "s.sock") as client:
+        yield client
+
+
+async def ask(client: httpx.AsyncClient, envelope: bytes, **more: object) -> httpx.Response:
+    headers = {"content-type": "application/msgpack"}
+    return await client.post("/v1/accesses?contents=true", content=envelope, headers=headers, **more)
+
+
+async def test_one_request_brings_keys_and_contents_and_says_what_is_refused(
+    ward: Ward, south: httpx.AsyncClient
+) -> None:
+    answer = (await ask(south, ward.envelope(ward.result, ward.letter))).json()
+
+    (read,), (refused,) = answer["reads"], answer["refused"]
+    assert (refused["record"], refused["code"]) == (typed_id("r", ward.letter), "consent.denied")
+    entry, chain_id = RECORDS.get(ward.chain.kept.state, ward.result), ward.chain.genesis.chain_id
+    assert entry is not None
+    access, secret = parse_typed_id("a", read["access"]), sealing_secret(BEN)
+    release = Release(
+        chain_id=chain_id,
+        access=access,
+        record=ward.result,
+        version=0,
+        recipient=BEN.key,
+        sealing_key=BEN.sealing_key,
+        purpose="TREAT",
+        commitment=entry.commitment,
+    )
+    key = open_data_key(secret, bytes.fromhex(read["sealed_key"]), release)
+    assert b"".join(decrypt_stream(key, [b64decode(read["content"])], entry.commitment)) == b"laboratory"
+    (told,) = open_descriptions(secret, bytes.fromhex(answer["descriptions"][0]), chain_id)
+    assert (told.access, told.content_type, told.date) == (access, "text/plain", "2026-11-03")
+
+
+async def test_the_same_request_again_gets_the_same_permit(ward: Ward, south: httpx.AsyncClient) -> None:
+    envelope = ward.envelope(ward.result)
+
+    first, again = (await ask(south, envelope)).json(), (await ask(south, envelope)).json()
+
+    names = ("access", "served", "registered")
+    assert [first["reads"][0][name] for name in names] == [again["reads"][0][name] for name in names]
+
+
+async def test_a_request_that_permits_nothing_is_refused_with_its_transaction(
+    ward: Ward, south: httpx.AsyncClient
+) -> None:
+    answer = await ask(south, ward.envelope(ward.letter))
+
+    assert (answer.status_code, answer.json()["code"]) == (403, "consent.denied")
+    assert (await south.get(f"/v1/transactions/{answer.json()['transaction']}")).json()["status"] == "consent.denied"
+
+
+async def test_only_a_signed_request_of_this_kind_is_taken(ward: Ward, south: httpx.AsyncClient) -> None:
+    other = ward.chain.sign("access.request/2", RequestReads((ward.result,), "TREAT"), [BEN], "south").body_bytes
+
+    assert [(await ask(south, each)).status_code for each in (b"", b"{}", other)] == [400] * 3
+
+
+async def test_over_the_network_the_reader_alone_is_answered(ward: Ward, tmp_path: Path) -> None:
+    async with letting_people_in(services_of(ward.south, ward.chain), tmp_path / "s.sock") as client:
+        envelope = ward.envelope(ward.result)
+        strange = await ask(client, envelope, auth=By(DORA))
+        own = await ask(client, envelope, auth=By(BEN))
+
+    assert (strange.status_code, strange.json()["code"]) == (403, "http.not_yours")
+    assert len(own.json()["reads"]) == 1

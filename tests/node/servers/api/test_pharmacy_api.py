@@ -1,0 +1,314 @@
+"""The pharmacy counter of west: who may use it, giving out and undo, and what happens while the node is cut off."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+import trio
+
+from caretrace.answers.product import Product
+from caretrace.keys.did import encode_did
+from node.hospital.supply_chain.serials import placeholder_serials
+from testnet.openid_provider import OpenIdProvider
+from tests.support.api_server import services_of
+from tests.support.product_ledger import GTIN, LOT
+from tests.support.provisions import provision
+from tests.support.signing_clients import By, letting_people_in
+from tests.support.small_ledger import Actor
+from tests.support.sso_hospital import FHIR, bearer, letting_logins_in
+from tests.support.story import DAY_S
+from tests.support.trading_members import SSCC, Traders, packs
+
+PAULA, OLGA, SAM, BEN, PIA = (Actor(name) for name in ("paula", "olga", "sam", "ben", "pia"))
+SERIALS = ["0001", "0002", "0003"]
+SCREW, SCREWS_CODE = {"gtin": GTIN, "lot": "S-9"}, f"(01){GTIN}(10)S-9"
+FOR_PIA = {"patient": encode_did(PIA.key)}
+
+
+class Pharmacy:
+    def __init__(self, traders: Traders) -> None:
+        self.traders, self.is_connected = traders, True
+        self.services = services_of(traders.nodes["west"], traders.chain, is_connected=lambda: self.is_connected)
+        self.services.trade.handovers.is_connected = self.services.is_connected
+        self.client: httpx.AsyncClient
+
+    async def scan(self, serial: str) -> dict:
+        return (await self.client.get("/v1/counter/scan", params={"text": f"(01){GTIN}(21){serial}"})).json()
+
+    async def act(self, act: str, serial: str, **more: Any) -> str:
+        told = (await self.client.post(f"/v1/counter/{act}", json={"gtin": GTIN, "serial": serial} | more)).json()
+        return told.get("answer") or told["code"]
+
+    async def ask(self, route: str, **query: Any) -> dict:
+        answer = await self.client.get(f"/v1/counter/{route}", params=query)
+        assert "!LOT!" not in answer.text
+        return answer.json()
+
+    async def post(self, route: str, **body: Any) -> dict:
+        answer = await self.client.post(f"/v1/counter/{route}", json=body)
+        assert "!LOT!" not in answer.text
+        return answer.json()
+
+    async def screws(self, sender: str, quantity: int) -> list:
+        await self.traders.houses[sender].lists.fetch_missing(GTIN)
+        return self.traders.houses[sender].lot_stock.choose(GTIN, "S-9", quantity, "usable first")
+
+    async def notices(self) -> dict:
+        return await self.ask("notices")
+
+    async def recall(self, *serials: str) -> None:
+        await self.traders.houses["north"].counter.recall(GTIN, LOT, packs(list(serials)), 1)
+
+
+def at_the_counter(folder: Path, work: Callable[[Pharmacy], Awaitable[None]], version: int = 2) -> None:
+    async def main() -> None:
+        chain = traders.chain
+        pharmacy = Pharmacy(traders)
+        chain.register(PIA)
+        chain.enrol(PAULA, "west", "pharmacist")
+        chain.enrol(SAM, "south", "pharmacist")
+        chain.enrol(BEN, "west")
+        await traders.commission(SERIALS)
+        await traders.deliver("north", "west", packs(SERIALS), [])
+        # Requests are signed by the real clock, and must be younger than the node, whose clock is the chain's.
+        now_ms, chain.time_ms = chain.time_ms, 0
+        async with letting_people_in(pharmacy.services, folder / "s") as pharmacy.client:
+            chain.time_ms = now_ms
+            pharmacy.client.auth = By(PAULA)
+            await work(pharmacy)
+
+    with closing(Traders(folder, version=version)) as traders:
+        traders.run(main)
+
+
+def test_only_own_pharmacists_give_out_and_undo_and_a_recall_names_their_patients(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        for who in (SAM, BEN, PIA):
+            pharmacy.client.auth = By(who)
+            refused = {(await pharmacy.scan("0001"))["code"], (await pharmacy.notices())["code"]}
+            refused |= {(await pharmacy.ask(route, **SCREW))["code"] for route in ("custody", "arrivals")}
+            acts = ("give", "undo", "receive", "unpack", "tasks")
+            assert refused | {await pharmacy.act(act, "0001") for act in acts} == {"http.not_yours"}
+        for who, answer, about_trade in ((PIA, "number-genuine", 0), (SAM, "number-genuine", 0), (BEN, "genuine", 2)):
+            pharmacy.client.auth = By(who)
+            told = (await pharmacy.client.get(f"/verify/gtin/{GTIN}/ser/0001?history=true")).json()
+            assert (told["answer"], len(told.keys() & {"holder", "history"})) == (answer, about_trade)
+        pharmacy.client.auth = By(PAULA)
+        done = [await pharmacy.act(act, "0001") for act in ("give", "give", "undo", "undo")]
+        assert done == ["given-here", "product.not_usable", "genuine", "product.not_dispensed"]
+        assert await pharmacy.act("give", "0001", patient=encode_did(BEN.key)) == "request.invalid"
+        assert await pharmacy.act("give", "0001", **FOR_PIA) == "given-here"
+        assert (await pharmacy.scan("0001"))["given_by"] == encode_did(PAULA.key)
+        await by_login(pharmacy, tmp_path)
+
+        await pharmacy.recall()
+        assert await pharmacy.act("give", "0003", unchecked=True) == "product.not_usable"
+        (recall,) = (await pharmacy.notices())["recalls"]
+        assert (recall["shelf"], recall["patients"], recall["wards"]) == (["0003"], [*FOR_PIA.values()], ["Counter"])
+
+    at_the_counter(tmp_path, work)
+
+
+def test_a_code_that_lacks_the_serial_number_of_its_pack_gives_nothing_out_but_shows_its_recall(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        async def scan() -> tuple[str, bool]:
+            told = (await pharmacy.client.get("/v1/counter/scan", params={"text": f"(01){GTIN}(10){LOT}"})).json()
+            return told["answer"], told["may_give"]
+
+        assert await scan() == ("serial-needed", False)
+        await pharmacy.recall()
+        assert await scan() == ("recalled", False)
+
+    at_the_counter(tmp_path, work)
+
+
+async def by_login(pharmacy: Pharmacy, folder: Path) -> None:
+    """The hospital's login works too, but not with a token that another app got."""
+    by_key = pharmacy.client
+    with OpenIdProvider() as provider:
+        provider.now_s = lambda: pharmacy.traders.chain.time_s
+        async with letting_logins_in(pharmacy.services, provider, folder, client_id="pages") as pharmacy.client:
+            for user, client, expected in (
+                ("omar", "ehr", "http.operator_only"),
+                ("ito", "pages", "http.not_yours"),
+                ("omar", "pages", "given-here"),
+            ):
+                pharmacy.client.headers.update(bearer(provider.token(user, FHIR, client_id=client)))
+                assert (await pharmacy.client.post("/enrolment")).is_success
+                assert await pharmacy.act("give", "0002") == expected
+    pharmacy.client = by_key
+
+
+@pytest.mark.parametrize(("version", "refusals"), [(2, ["product.recalled"]), (3, [])])
+def test_what_is_given_out_while_cut_off_is_reported_later(tmp_path: Path, version: int, refusals: list) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        report, pharmacy.is_connected = pharmacy.services.trade.handovers.step, False
+        assert (await pharmacy.scan("0001"))["answer"] == "cannot-say"
+        assert await pharmacy.act("give", "0001") == "product.not_usable"
+        for serial in SERIALS:
+            assert await pharmacy.act("give", serial, unchecked=True, **FOR_PIA) == "given-here"
+        assert await pharmacy.act("give", "0001", unchecked=True) == "product.not_usable"
+        assert await pharmacy.act("undo", "0003") == "cannot-say"
+        await report()
+        assert [each["serial"] for each in (await pharmacy.notices())["unreported"]] == SERIALS[:2]
+
+        await pharmacy.recall("0002")
+        (recall,) = (await pharmacy.notices())["recalls"]
+        assert (recall["shelf"], recall["patients"]) == ([], [*FOR_PIA.values()]), "before the report"
+        pharmacy.is_connected = True
+        await report()
+
+        notices, first = await pharmacy.notices(), await pharmacy.scan("0001")
+        assert [each["refusal"] for each in notices["unreported"]] == refusals
+        assert notices["recalls"] == [recall]
+        assert (first["reported"], first["given_by"]) == (True, encode_did(PAULA.key))
+        assert (await pharmacy.scan("0003"))["answer"] == "genuine"
+
+    at_the_counter(tmp_path, work, version)
+
+
+def test_two_pharmacists_give_a_pack_out_once_and_undo_ends_after_ten_days(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        chain, answers = pharmacy.traders.chain, {}
+
+        async def give(who: Actor) -> None:
+            named = {"gtin": GTIN, "serial": "0001"}
+            answers[(await pharmacy.client.post("/v1/counter/give", json=named, auth=By(who))).is_success] = who
+
+        chain.enrol(OLGA, "west", "pharmacist")
+        async with trio.open_nursery() as nursery:
+            for who in (PAULA, OLGA):
+                nursery.start_soon(give, who)
+        assert answers.keys() == {True, False}
+        assert (await pharmacy.scan("0001"))["given_by"] == encode_did(answers[True].key)
+        assert await pharmacy.act("give", "0002") == "given-here"
+
+        chain.time_ms += 9 * DAY_S * 1000
+        chain.register(Actor("on day 9"))
+        assert await pharmacy.act("undo", "0001") == "genuine"
+        chain.time_ms += 2 * DAY_S * 1000
+        chain.register(Actor("on day 11"))
+        assert (await pharmacy.scan("0002"))["may_undo"] is False
+        assert await pharmacy.act("undo", "0002") == "product.not_dispensed"
+
+    at_the_counter(tmp_path, work)
+
+
+def test_a_recall_finds_the_patient_of_an_unreported_pack_that_was_booked_out_to_a_ward(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        trade, pharmacy.is_connected = pharmacy.services.trade, False
+        assert await pharmacy.act("give", "0001", unchecked=True, **FOR_PIA) == "given-here"
+        pharmacy.is_connected = True
+        await trade.counter.issue(packs(["0001"]), "Ward 3")
+        await trade.handovers.step()
+        await pharmacy.recall("0001")
+
+        assert (await pharmacy.notices())["recalls"][0]["patients"] == [*FOR_PIA.values()]
+
+    at_the_counter(tmp_path, work)
+
+
+def test_packs_without_serial_numbers_are_given_out_and_undone_one_by_one(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        await pharmacy.traders.commission(placeholder_serials(5), "S-9")
+        await pharmacy.traders.deliver("north", "west", await pharmacy.screws("north", 2), [])
+        seen = await pharmacy.ask("scan", text=SCREWS_CODE)
+        assert (seen["answer"], seen["may_give"], seen["product"], "serial" in seen) == ("genuine", True, None, False)
+        first, second = await pharmacy.post("give", **SCREW, **FOR_PIA), await pharmacy.post("give", **SCREW)
+        assert (await pharmacy.post("give", **SCREW))["code"] == "product.not_usable"
+        assert (await pharmacy.ask("scan", text=SCREWS_CODE, handover=first["handover"]))["may_undo"]
+        assert (await pharmacy.post("undo", **SCREW))["code"] == "product.not_dispensed", "nobody knows whose"
+
+        assert (await pharmacy.post("undo", **SCREW, handover=second["handover"]))["answer"] == "genuine"
+        pharmacy.traders.chain.time_ms += 5000
+        pharmacy.is_connected = False
+        assert not (await pharmacy.post("give", **SCREW, **FOR_PIA, unchecked=True))["reported"]
+        assert (await pharmacy.post("give", **SCREW, unchecked=True))["code"] == "product.not_usable"
+        assert (await pharmacy.post("undo", **SCREW, handover=second["handover"]))["code"] == "product.not_dispensed"
+        await pharmacy.traders.houses["north"].counter.recall(GTIN, "S-9", [], 1)
+        notices = await pharmacy.notices()
+        assert [(each["serial"], each["lot"]) for each in notices["unreported"]] == [(None, "S-9")]
+        assert [(task["kind"], task["who"]) for task in notices["recalls"][0]["tasks"]] == [*FOR_PIA.items()]
+
+    at_the_counter(tmp_path, work, 3)
+
+
+def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_came(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        async def ways(**named: str) -> list[list[str]]:
+            found = (await pharmacy.ask("custody", **named))["ways"]
+            return sorted([f"{step['action']} {step['member']}" for step in way] for way in found)
+
+        traders, screw = pharmacy.traders, Product(gtin=GTIN, name="Screw")
+        pharmacy.services.trade.book.change_products(put=[screw], remove=[])
+        await traders.commission(placeholder_serials(20), "S-9")
+        assert await ways(**SCREW) == []
+        await traders.deliver("north", "south", await pharmacy.screws("north", 9), [])
+        await traders.deliver("north", "west", await pharmacy.screws("north", 1), [])
+        await traders.settled(traders.houses["south"].desk.pack(await pharmacy.screws("south", 4), [], SSCC))
+        await traders.ship("south", "west", await pharmacy.screws("south", 5), [SSCC])
+        direct = ["made north", "received west"]
+        assert await ways(**SCREW) == [["made north", "received south", "on-its-way west"], direct]
+        assert await ways(gtin=GTIN, serial="0001") == [direct]
+        (shipment,) = (await pharmacy.ask("arrivals"))["shipments"]
+        (line,), (case,) = shipment["lines"], shipment["containers"]
+        assert (line["product"]["name"], line["packs"], line["serials"], case["lines"][0]["packs"]) == (
+            "Screw",
+            5,
+            None,
+            4,
+        )
+        assert "12 EUR" not in str(shipment)
+
+        part = {"packs": [SCREW | {"quantity": 3}], "containers": [SSCC]}
+        left = await pharmacy.post("receive", shipment=shipment["shipment"], **part)
+        assert (left["shipments"][0]["lines"][0]["packs"], left["containers"]) == (2, [case])
+        await pharmacy.post("unpack", sscc=SSCC)
+        left = await pharmacy.post("receive", shipment=shipment["shipment"], accept=False)
+
+        assert left == {"shipments": [], "containers": []}
+        assert await ways(**SCREW) == [["made north", "received south", "received west"], direct]
+        assert {lot.lot: lot.packs for lot in pharmacy.services.trade.inventory.held().lots}["S-9"] == 8
+
+    at_the_counter(tmp_path, work, 3)
+
+
+def test_a_task_of_a_recall_stays_done_until_the_recall_grows(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        async def tasks() -> list[dict]:
+            return (await pharmacy.notices())["recalls"][0]["tasks"]
+
+        await pharmacy.act("give", "0001", **FOR_PIA)
+        await pharmacy.recall("0001", "0002")
+        shelf, patient = await tasks()
+        for task, is_done in ((shelf, True), (patient, True), (shelf, False)):
+            await pharmacy.post("tasks", task=task["task"], done=is_done)
+        assert [each["done_by"] for each in await tasks()] == [None, encode_did(PAULA.key)]
+
+        await pharmacy.recall()
+
+        assert [each["done"] for each in await tasks()] == [None, None]
+        assert (await pharmacy.post("tasks", task=patient["task"], done=True))["code"] == "request.invalid"
+
+    at_the_counter(tmp_path, work, 3)
+
+
+def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is_no_fact(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        trade = pharmacy.services.trade
+        pharmacy.traders.chain.grant(PIA, provision(members=("west",), actions=("share",), purposes=("PATSFTY",)))
+        await trade.implants.implant(*packs(["0002"]), PIA.key)
+        await trade.counter.dispense(*packs(["0001"]), PIA.key)
+        series = trade.stock.unit(*packs(["0001"])).series
+        trade.book.record_implants("west", trade.book.recipients_of_series(series))  # 0.5.0 noted no scan.
+
+        seen = [await pharmacy.scan(serial) for serial in ("0001", "0002")]
+        await pharmacy.recall("0003")
+
+        assert [(each.get("unconfirmed"), each["may_undo"]) for each in seen] == [(True, False), (None, True)]
+        assert (await pharmacy.notices())["recalls"][0]["possibly"] == [*FOR_PIA.values()]
+
+    at_the_counter(tmp_path, work, 3)

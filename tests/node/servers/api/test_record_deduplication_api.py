@@ -1,0 +1,254 @@
+"""What a node knows of its records holds across requests, restarts and erasures."""
+
+import json
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from caretrace.keys.did import parse_did
+from caretrace.protocol.codec import parse_typed_id
+from caretrace.protocol.record import RequestErasure
+from node.hospital.records import identity_index, record_identity
+from node.hospital.records.ingest import IngestService
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import load_versions
+from tests.support.api_server import operating, services_of
+from tests.support.ingest_cases import Json, Play, hospital
+from tests.support.live_node import MemberNode
+
+HIV = {"meta": {"security": [{"code": "HIV"}]}}
+REPORT = {
+    "resourceType": "DiagnosticReport",
+    "id": "r",
+    "result": [{"reference": f"Observation/{each}"} for each in "hk"],
+}
+
+
+@pytest.fixture
+async def play(tmp_path: Path) -> AsyncIterator[Play]:
+    async with hospital(tmp_path, 3) as running:
+        yield running
+
+
+def result(name: str, **more: Any) -> Json:
+    said = {"code": {"text": f"Test {name}"}, "effectiveDateTime": "2026-12-01T08:00:00Z", "valueString": "high"}
+    return {"resourceType": "Observation", "id": name, "status": "final"} | said | more
+
+
+async def deliver(play: Play, resource: Json | bytes, who: str = "ada", **query: Any) -> Json:
+    content = resource if isinstance(resource, bytes) else json.dumps(resource).encode()
+    query = {"patient": play.patient({"patient": who}), "category": "laboratory", "once": "true"} | query
+    return dict((await play.operator.post("/v1/records", params=query, content=content)).json())
+
+
+def labels(play: Play, filed: Json) -> int:
+    state = play.chain.kept.state
+    entry = RECORDS.get(state, load_versions(state, parse_typed_id("r", filed["record"]))[-1])
+    assert entry is not None
+    return len(entry.tags)
+
+
+def written(play: Play, *resources: Json) -> str:
+    entries = [{"resource": each} for each in ({"resourceType": "Patient"}, *resources)]
+    path = play.node.folder / "file.json"
+    path.write_text(json.dumps({"resourceType": "Bundle", "type": "collection", "entry": entries}))
+    return str(path)
+
+
+@pytest.mark.parametrize("order", ["rhk", "hkr", "krh", "hrk"])
+async def test_a_label_goes_up_and_not_down_again_in_whatever_order_the_records_come(play: Play, order: str) -> None:
+    resources = {"r": REPORT, "h": result("h", **HIV), "k": result("k")}
+
+    filed = {name: await deliver(play, resources[name]) for name in order}
+    again = [await deliver(play, resources[name]) for name in order]
+
+    assert {name: labels(play, each) for name, each in filed.items()} == {"r": 1, "h": 1, "k": 0}
+    assert not any("transaction" in each for each in again)
+
+
+async def test_a_label_that_a_person_gives_to_a_report_reaches_its_results(play: Play) -> None:
+    part, report = await deliver(play, result("k")), await deliver(play, REPORT)
+
+    await deliver(play, REPORT, amends=report["record"], sensitivity="PSY")
+
+    assert (labels(play, part), labels(play, await deliver(play, result("h")))) == (1, 1)
+
+
+@pytest.mark.parametrize("content", [result("k"), b"%PDF-1.7 letter", bytes(2 << 20)], ids=range(3))
+async def test_an_erased_record_stays_erased_after_a_restart(play: Play, content: Json | bytes, tmp_path: Path) -> None:
+    record = parse_typed_id("r", (await deliver(play, content, once="false"))["record"])
+    assert play.chain.do("record.request_erasure", RequestErasure(record), [play.patients["ada"]]).code == "ok"
+    play.node.data_keys.destroy(record)
+    files = play.node.files()
+
+    restarted = MemberNode("north", play.node.folder, play.chain)
+    async with operating(services_of(restarted, play.chain), tmp_path / "2") as play.operator:
+        assert (await deliver(play, content))["code"] == "record.erased"
+        assert (await deliver(play, content, new="true"))["code"] == "record.erased"
+
+    assert play.node.files() == files
+
+
+async def test_a_stored_index_knows_an_erased_record_until_its_facts_are_forgotten(
+    play: Play, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(identity_index, "UNSAVED_MAX", 1)
+    record, ada = parse_typed_id("r", (await deliver(play, result("k")))["record"]), play.patients["ada"]
+    assert play.chain.do("record.request_erasure", RequestErasure(record), [ada]).code == "ok"
+    play.node.data_keys.destroy(record)
+    files = {*play.node.files()}
+
+    for number in range(2):  # The first start stores the index, and the second reads it.
+        node = MemberNode("north", play.node.folder, play.chain)
+        async with operating(services_of(node, play.chain), play.node.folder.parent / str(number)) as play.operator:
+            assert (await deliver(play, result("k")))["code"] == "record.erased"
+    changed = files ^ {*node.files()}
+    node.known.forget(record, ada.key)
+
+    assert changed == {f"datakeys/index-{ada.key.hex()}{page}" for page in ("", "00000000")}
+    assert not changed & {*node.files()}
+
+
+async def test_a_restarted_node_opens_only_the_record_that_a_delivery_repeats(
+    play: Play, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, _ = await deliver(play, result("k")), await deliver(play, result("h"))
+    opened, read = set(), Vault.read
+    monkeypatch.setattr(Vault, "read", lambda vault, blob, offset: opened.add(blob) or read(vault, blob, offset))
+
+    restarted = MemberNode("north", play.node.folder, play.chain)
+    async with operating(services_of(restarted, play.chain), tmp_path / "2") as play.operator:
+        assert (await deliver(play, result("k")))["record"] == first["record"]
+
+    assert opened == {restarted.data_keys.get(parse_typed_id("r", first["record"])).blob}
+
+
+async def test_only_the_patient_can_have_an_erased_record_forgotten(play: Play) -> None:
+    await play.type("key", "new", "pia", "--no-passphrase", is_local=True)
+    await play.type("patient", "register", "--as", "pia")
+    command = ("record", "import", written(play, result("k")), "--patient", "pia")
+    (added,) = (await play.type(*command))["records"]
+    await play.type("record", "erase", added["record"], "--as", "pia")
+
+    unsigned = await play.operator.post(f"/v1/records/{added['record']}/forget", content=b"\xc4\x40" + bytes(64))
+    (erased,) = (await play.type(*command))["records"]
+    await play.type("record", "erase", added["record"], "--as", "pia", "--forget")
+    known = play.node.known.find(parse_typed_id("r", added["record"]))
+    (back,) = (await play.type(*command))["records"]
+
+    assert (unsigned.status_code, erased["answer"], back["answer"]) == (403, "erased", "different")
+    assert known is not None
+    assert known.facts is None
+
+
+async def test_the_trail_shows_a_record_that_is_added_again_and_the_log_who_did_it(
+    play: Play, caplog: pytest.LogCaptureFixture
+) -> None:
+    record = (await deliver(play, result("k", **HIV)))["record"]
+    erasure = RequestErasure(parse_typed_id("r", record))
+    assert play.chain.do("record.request_erasure", erasure, [play.patients["ada"]]).code == "ok"
+
+    nameless = await deliver(play, result("k"), again=record, basis="legal-claims")
+    with caplog.at_level(logging.WARNING):
+        again = await deliver(play, result("k"), again=record, basis="legal-claims", by="Kim Roe")
+
+    assert (nameless["field"], again["answer"], labels(play, again)) == ("by", "different", 1)
+    assert "'Kim Roe'" in caplog.text
+    events = (await play.operator.get(f"/v1/transactions/{again['transaction']}")).json()["events"]
+    assert [each["kind"] for each in events] == ["record.added_again"]
+
+
+async def test_the_log_names_who_removes_a_label_but_not_the_label(
+    play: Play, caplog: pytest.LogCaptureFixture
+) -> None:
+    filed = await deliver(play, result("k", code={"text": "HIV screening declined"}))
+
+    with caplog.at_level(logging.WARNING):
+        await play.type("record", "amend", filed["record"], "--not-about", "HIV", "--by", "Kim Roe")
+
+    assert (labels(play, filed), "'Kim Roe'" in caplog.text, "HIV" in caplog.text) == (0, True, False)
+
+
+async def test_a_correction_that_had_to_be_filed_again_is_found_by_its_old_id_and_not_added_twice(play: Play) -> None:
+    first = await deliver(play, result("k"))
+    play.chain.is_holding = True
+    accepted = await deliver(play, result("k", status="corrected"))
+    play.chain.held.clear()
+    play.chain.is_holding = False
+    play.chain.time_ms += 2 * 86_400_000
+    play.patient({"patient": "bob"})
+
+    await play.node.deposits.registrations.step()
+
+    found = (await play.operator.get(f"/v1/records/{accepted['record']}", follow_redirects=True)).json()
+    assert (found["amends"], found["record"] == accepted["record"]) == (first["record"], False)
+    assert (await deliver(play, result("k", status="corrected")))["record"] == found["record"]
+    assert await play.type("record", "show", accepted["record"]) == await play.type("record", "show", found["record"])
+
+
+async def test_a_record_whose_key_is_lost_gets_its_content_back(play: Play) -> None:
+    first = await deliver(play, result("k"))
+    play.node.data_keys.destroy(parse_typed_id("r", first["record"]))
+
+    assert (await deliver(play, result("k")))["amends"] == first["record"]
+
+
+@pytest.mark.parametrize("content", [json.dumps(result("k", **HIV)).encode(), b"%PDF-1.7 letter"], ids=range(2))
+async def test_a_record_is_moved_once_with_its_labels(play: Play, content: bytes) -> None:
+    record = parse_typed_id("r", (await deliver(play, content, sensitivity="HIV"))["record"])
+    filing, bob = IngestService(services_of(play.node, play.chain).filing), parse_did(play.patient({"patient": "bob"}))
+
+    moved, again = [await filing.move(record, bob, content) for _ in "12"]
+
+    assert (moved.answer, again.answer, again.first) == ("moved", "same", moved.first)
+    assert labels(play, {"record": moved.first}) == 1
+    assert len(load_versions(play.chain.kept.state, record)) == 2
+
+
+async def test_the_work_for_an_entry_does_not_grow_with_the_file(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls, real = Counter[str](), record_identity._differences
+
+    def count(*arguments: Any) -> int:
+        calls["compared"] += 1
+        return real(*arguments)
+
+    monkeypatch.setattr(record_identity, "_differences", count)
+    pulses = [result(f"p{n}", code={"text": "Pulse"}, effectiveDateTime=f"2026-12-01T08:{n:02}:00Z") for n in range(60)]
+    command = ("record", "import", written(play, *pulses), "--patient", play.patient({}))
+
+    for answer in ("different", "same"):
+        assert {row["answer"] for row in (await play.type(*command))["records"]} == {answer}
+
+    assert calls["compared"] < 10 * len(pulses)
+
+
+@pytest.mark.parametrize("odd", [None, 7, "text", [], [None, [1]], {"coding": 3, "reference": [], "start": {}}])
+async def test_elements_of_any_form_are_compared(play: Play, odd: Any) -> None:
+    names = ("meta", "identifier", "code", "status", "effectivePeriod", "medicationReference", "relatesTo", "specimen")
+    resource = {"resourceType": "Observation"} | dict.fromkeys((*names, "hasMember", "encounter", "text", "id"), odd)
+
+    assert [(await deliver(play, resource))["answer"] for _ in "12"] == ["different", "same"]
+
+
+async def test_a_resource_never_replaces_a_record_of_another_type(play: Play) -> None:
+    record = (await deliver(play, {"resourceType": "Condition", "code": {"text": "Gout"}}))["record"]
+    claim = [{"system": "urn:caretrace:record", "value": record}]
+    replaces = [{"code": "replaces", "target": {"reference": f"urn:caretrace:record:{record}"}}]
+
+    result_sent = await deliver(play, result("k", status="corrected", identifier=claim))
+    letter_sent = await deliver(play, {"resourceType": "DocumentReference", "relatesTo": replaces})
+
+    assert (result_sent["answer"], letter_sent["answer"]) == ("different", "different")
+
+
+async def test_a_withdrawal_does_not_move_another_patients_record(play: Play) -> None:
+    record = (await deliver(play, result("k")))["record"]
+
+    refused = await deliver(play, result("k", status="entered-in-error"), "bob", record=record, if_version=1)
+
+    assert refused["code"] == "record.unclear"

@@ -1,0 +1,693 @@
+"""What reading and filing cost, in counts that do not depend on the machine: seals, requests, threads and blocks."""
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+import trio
+
+from caretrace.keys import encryption
+from caretrace.protocol.access import RequestReads, ServeAccess
+from caretrace.protocol.consent import Exclude, Grant
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.transaction import Transaction, derived_id
+from node.formats.analysis import classification
+from node.hospital.member.batching import run_both, run_concurrently
+from node.hospital.member.custodian import PeerUnreachableError, WithheldError
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.records import fact_store, fetcher, identity_index, ingest_request, read_messages
+from node.hospital.records import key_release as custody
+from node.hospital.records.held_records import transactions_at
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.sso.confirmations import ConfirmationOutbox
+from node.hospital.sso.schemas import READINGS, ReadingRequest, Readings
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.rows import RECORD, row_kind
+from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.vault import blob_row_name
+from node.ledger.contracts.entries import ACCESSES, RECORDS
+from node.ledger.execution.includable import select_transactions
+from node.servers.gateway import record as gateway_record
+from node.servers.gateway import token_socket
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, gateway_of, observation
+from tests.support.live_node import DirectPeers, LiveChain
+from tests.support.patience import PATIENCE_S
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor, service
+
+OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
+SEARCH = f"/Observation?patient.identifier={DID['value']}"
+
+
+@pytest.fixture
+def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Counts opened seals, connections, and the requests to nodes and to custodians."""
+    counted = Counter[str]()
+    monkeypatch.setattr(custody, "OPENED_EARLY_S", 10 * PATIENCE_S)
+
+    def count(owner: object, name: str, label: Callable[..., str]) -> None:
+        original = getattr(owner, name)
+
+        def counting(*arguments: Any) -> Any:
+            counted[label(*arguments)] += 1
+            return original(*arguments)
+
+        monkeypatch.setattr(owner, name, counting)
+
+    count(encryption, "_open", lambda *_: "seals")
+    count(token_socket._Connection, "__init__", lambda *_: "connections")
+    count(
+        token_socket.ConnectionPool, "exchange", lambda _, method, target, *__: f"{method} {target.partition('?')[0]}"
+    )
+    count(DirectPeers, "request", lambda _, __, service, *___: service)
+    return counted
+
+
+@pytest.fixture
+def owed(monkeypatch: pytest.MonkeyPatch) -> list[ConfirmationOutbox]:
+    """The confirmations of each node that has got one. They wait until the test does a step."""
+    found, add = list[ConfirmationOutbox](), ConfirmationOutbox.add
+    monkeypatch.setattr(ConfirmationOutbox, "gather_s", 10 * PATIENCE_S)
+    monkeypatch.setattr(ConfirmationOutbox, "add", lambda self, *rest: (found.append(self), add(self, *rest)))
+    return found
+
+
+def result(patient: str, number: int) -> dict[str, Any]:
+    identifier = [{"system": "urn:oid:2.999.2", "value": str(number)}]
+    return observation(
+        patient, identifier=identifier, effectiveDateTime=f"{1990 + number % 30}-01-{1 + number // 30:02}"
+    )
+
+
+async def file(north: Hospital, patient: str, numbers: range) -> list[str]:
+    entries = [{"resource": result(patient, n), "request": {"method": "POST", "url": "Observation"}} for n in numbers]
+    answer = await north.send(
+        LABORATORY, "POST", "", json={"resourceType": "Bundle", "type": "transaction", "entry": entries}
+    )
+    return [each["response"]["location"] for each in answer.json()["entry"]]
+
+
+async def login(hospital: Hospital, **claims: str) -> Callable[[str], Any]:
+    """Return a function that gets a path with one token, whose person is enrolled."""
+    headers = {"authorization": f"Bearer {await hospital.token('ito', **claims)}"}
+    await hospital.send("ito", "GET", f"/Condition?patient.identifier={DID['value']}", headers=headers)
+    return lambda path: hospital.send("ito", "GET", f"/{path.lstrip('/')}", headers=headers)
+
+
+def blocks_after(chain: LiveChain, height: int) -> list[list[str]]:
+    heights = range(height + 1, chain.kept.head.height + 1)
+    return [[each.method.name for each in transactions_at(chain.kept, at)] for at in heights]
+
+
+def requests_in(counts: Counter[str]) -> dict[str, int]:
+    return {name: count for name, count in counts.items() if name.startswith(("GET", "POST", "connections"))}
+
+
+async def until(condition: Callable[[], object]) -> None:
+    with trio.fail_after(PATIENCE_S):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+
+async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, south, chain, counts) -> None:
+    first, second = await file(north, await north.create_patient("N-1"), range(2))
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    await get(first)
+    height = chain.kept.head.height
+    counts.clear()
+
+    read = await get(second)
+
+    assert read.json()["identifier"][0]["value"] == "1"
+    assert blocks_after(chain, height) == [["access.request/2", "access.served"]]
+    assert requests_in(counts) == {"POST /readings": 1}
+    # The data key, and the reader's copy of it. The pointer is still in memory.
+    assert counts["seals"] == 2
+
+
+async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it(owed, north, south, chain) -> None:
+    (record,) = await file(north, await north.create_patient("N-1"), range(1))
+    consent = chain.grant(PIA, OF_SOUTH)
+    get, answers = await login(south), []
+
+    async def read() -> None:
+        answers.append(await get(record))
+
+    chain.is_holding = True
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read)
+        await until(lambda: len(chain.held) == 2)
+        request, early = chain.held[0], [*answers]
+        chain.revoke(PIA, consent)
+        chain.is_holding = False
+        chain.order_held()
+
+    assert (early, code_of(answers[0].json())) == ([], "consent.denied")
+    assert ACCESSES.get(chain.kept.state, derived_id(request.id)) is None
+
+
+async def test_a_serving_that_comes_before_its_request_is_sent_again(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    (record,) = await file(north, await north.create_patient("N-1"), range(1))
+    chain.grant(PIA, OF_SOUTH)
+    get, order, repeats = await login(south), chain.order, []
+    monkeypatch.setattr(chain, "order", lambda *transactions: order(*reversed(transactions)))
+    monkeypatch.setattr(nodes["north"].gatekeeper, "_note_repeats", lambda *lines: repeats.append(lines))
+    height = chain.kept.head.height
+
+    read = await get(record)
+
+    assert (read.status_code, repeats) == (200, [])
+    assert blocks_after(chain, height) == [["access.served", "access.request/2"], ["access.served/2"]]
+
+
+@pytest.mark.parametrize("why", ["damaged", "part of an excluded record"])
+async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
+    owed, north, south, chain, nodes, why
+) -> None:
+    names = await file(north, await north.create_patient("N-1"), range(2))
+    whole, part = (IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
+    chain.grant(PIA, OF_SOUTH)
+    get, node = await login(south), nodes["north"]
+    if why == "damaged":
+        node.store.change({blob_row_name(node.held.kept(part).location.blob): b"other bytes"})
+    else:
+        await node.wholes.link(PIA.key, {whole: [part]})
+        assert (
+            chain.do("consent.exclude", Exclude(provision("deny", records=(whole,)), emergency=False), [PIA]).code
+            == "ok"
+        )
+        nodes["south"].wholes._others = lambda _: []  # South does not learn of the link.
+    height = chain.kept.head.height
+
+    refused = await get(names[1])
+
+    assert code_of(refused.json()) == ("record.damaged" if why == "damaged" else "consent.denied")
+    assert blocks_after(chain, height) == [["access.request/2"]]
+
+
+async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north, south, chain, nodes) -> None:
+    (record,) = await file(north, await north.create_patient("N-1"), range(1))
+    chain.grant(PIA, OF_SOUTH)
+    get, height = await login(south), chain.kept.head.height
+
+    async def refuse(*_: object) -> None:
+        raise WithheldError("registration.objected", "the patient has objected")
+
+    nodes["north"].clearance.permit_checks.append(refuse)
+    refused = await get(record)
+
+    assert code_of(refused.json()) == "registration.objected"
+    assert blocks_after(chain, height) == [["access.request/2"]]
+
+
+async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is_repeated(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    (record,) = await file(north, await north.create_patient("N-1"), range(1))
+    chain.grant(PIA, OF_SOUTH)
+    get, height = await login(south), chain.kept.head.height
+
+    async def unreachable(*_: object, **__: object) -> None:
+        raise fetcher.CustodianUnreachableError("north", 0, "the line is down")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(nodes["south"].reader, "fetch_keys", unreachable)
+        failed = await get(record)
+    read = await get(record)
+    for each in owed:
+        await each.step()
+
+    assert (failed.status_code, read.status_code) == (503, 200)
+    assert blocks_after(chain, height) == [["access.request/2", "access.served"], ["access.received/2"]]
+
+
+@pytest.mark.parametrize("fault", ["signature", "member", "other call", "bytes"])
+async def test_a_custodian_submits_nothing_for_a_wrong_announcement(north, chain, nodes, fault) -> None:
+    (name,) = await file(north, await north.create_patient("N-1"), range(1))
+    ben, gatekeeper = Actor("ben"), nodes["north"].gatekeeper
+    chain.enrol(ben)
+    chain.grant(PIA, OF_SOUTH)
+    call = RequestReads((IdKind.RECORD.parse(name.rpartition("/")[2]),), "TREAT")
+    right = chain.sign("access.request/2", call, [ben], "south").envelope
+    wrong = {
+        "signature": right[:-1] + bytes([right[-1] ^ 1]),
+        "other call": chain.sign(
+            "consent.exclude", Exclude(provision("deny", members=("east",)), emergency=False), [PIA], "north"
+        ).envelope,
+        "bytes": b"\xc1",
+    }.get(fault, right)
+    height = chain.kept.head.height
+
+    await gatekeeper.serve_with_request(
+        "east" if fault == "member" else "south", read_messages.AnnouncedRead(wrong, height)
+    )
+    after_wrong = blocks_after(chain, height)
+    await gatekeeper.serve_with_request("south", read_messages.AnnouncedRead(right, height))
+
+    assert (after_wrong, blocks_after(chain, height)) == ([], [["access.request/2", "access.served"]])
+
+
+@pytest.mark.parametrize("takes_groups", [True, False], ids=["current custodian", "custodian of 0.5.0"])
+async def test_many_readers_share_requests_and_blocks(
+    owed, north, chain, nodes, counts, monkeypatch, takes_groups
+) -> None:
+    (name,) = await file(north, await north.create_patient("N-1"), range(1))
+    chain.grant(PIA, OF_SOUTH)
+    readers, reader, found = [Actor(f"reader {n}") for n in range(12)], nodes["south"].reader, {}
+    for each in readers:
+        chain.enrol(each)
+    accesses = [chain.request(each, IdKind.RECORD.parse(name.rpartition("/")[2])) for each in readers]
+    request = DirectPeers.request
+
+    async def of_older(self, member, service, *rest):
+        if service == read_messages.GROUP_SERVICE.name:
+            raise PeerUnreachableError("no such service")
+        return await request(self, member, service, *rest)
+
+    async def fetch(access: bytes) -> None:
+        (answer,) = await reader.fetch_keys([access], with_contents=True)
+        found[access] = [(each.access, bool(each.data)) for each in answer.reads]
+
+    monkeypatch.setattr(DirectPeers, "request", request if takes_groups else of_older)
+    async with trio.open_nursery() as nursery:
+        for access in accesses:
+            nursery.start_soon(fetch, access)
+
+    assert found == {access: [(access, True)] for access in accesses}
+    asked = counts[read_messages.KEYS_SERVICE.name] + counts[read_messages.GROUP_SERVICE.name]
+    assert asked <= fetcher.GROUPS_AT_ONCE + 1 if takes_groups else asked == len(accesses)
+
+
+async def test_the_confirmations_of_many_reads_share_one_block(owed, north, south, chain) -> None:
+    records = await file(north, await north.create_patient("N-1"), range(70))
+    chain.grant(PIA, OF_SOUTH)
+    ito, other = await login(south), await login(south, sub="another physician")
+    await ito(f"{SEARCH}&_count=100")
+    await other(records[0])
+    height = chain.kept.head.height
+
+    await owed[0].step()
+    await owed[0].step()
+
+    calls = [each.arguments for each in transactions_at(chain.kept, height + 1)]
+    assert blocks_after(chain, height) == [["access.received/2"] * 3]
+    assert [len(each.accesses) for each in calls] == [64, 6, 1]
+    assert all(ACCESSES.get(chain.kept.state, access).received_height for each in calls for access in each.accesses)
+    assert (owed[0].pending, [*owed[0]._folder.iterdir()]) == ({}, [])
+
+
+async def test_a_permit_that_is_confirmed_twice_on_a_slow_ledger_costs_no_other_its_confirmation(
+    owed, north, south, chain
+) -> None:
+    records = await file(north, await north.create_patient("N-1"), range(2))
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    for record in records:
+        await get(record)
+    received, owed[0]._received = [*owed[0]._received.items()], {}
+
+    chain.is_holding = True
+    for some in (received[:1], received):
+        for access, seed in some:
+            owed[0].add(access, seed)
+        await owed[0].step(retries=False)
+    chain.is_holding = False
+    chain.order_held()
+
+    assert [bool(ACCESSES.get(chain.kept.state, access).received_height) for access, _ in received] == [True, True]
+
+
+async def test_a_confirmation_survives_a_restart_of_gateway_and_node(
+    owed, north, chain, nodes, provider, monkeypatch
+) -> None:
+    (record,) = await file(north, await north.create_patient("N-1"), range(1))
+    chain.grant(PIA, OF_SOUTH)
+    async with gateway_of(nodes["south"], chain, provider, nodes["south"].folder) as south:
+        await south.ask("ito", "GET", f"/{record}")
+    height = chain.kept.head.height
+
+    monkeypatch.setattr(ConfirmationOutbox, "gather_s", 0)
+    async with gateway_of(nodes["south"], chain, provider, nodes["south"].folder):
+        await until(lambda: chain.kept.head.height > height)
+
+    assert blocks_after(chain, height) == [["access.received/2"]]
+
+
+async def test_a_search_opens_few_seals_for_each_record_and_leaves_other_years_shut(
+    owed, north, south, chain, counts
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(120))
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    counts.clear()
+
+    newest = await get(f"{SEARCH}&_count=8")
+    for_page = counts["seals"]
+    everything = await get(f"{SEARCH}&_count=200")
+
+    assert (len(newest.json()["entry"]), len(everything.json()["entry"])) == (8, 120)
+    assert for_page <= 2 * 8 + 4
+    # The data key, and the reader's copy of it.
+    assert counts["seals"] <= 2 * (120 + 8) + 4
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+@pytest.mark.parametrize("limit", [None, 70], ids=["any number of reads", "a consent that counts them"])
+async def test_the_groups_of_a_page_are_requested_together_unless_their_order_matters(
+    owed, north, south, chain, limit
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(80))
+    chain.do("consent.grant", Grant(OF_SOUTH, limit), [PIA])
+    get, answers = await login(south), []
+
+    async def search() -> None:
+        answers.append(await get(f"{SEARCH}&_count=200&_sort=date"))
+
+    chain.is_holding = True
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(search)
+        await until(lambda: len(chain.held) == (1 if limit else 2))
+        requested = [len(each.arguments.records) for each in chain.held]
+        chain.is_holding = False
+        chain.order_held()
+
+    found = [each["resource"] for each in answers[0].json()["entry"] if each["search"]["mode"] == "match"]
+    assert sorted(requested) == ([64] if limit else [16, 64])
+    assert [each["effectiveDateTime"] for each in found] == sorted(
+        result("", n)["effectiveDateTime"] for n in range(80)
+    )[:limit]
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+async def test_groups_that_a_page_sends_at_once_leave_no_refusal_when_a_consent_runs_out(
+    owed, north, south, chain, nodes
+) -> None:
+    records = [each.rpartition("/")[2] for each in await file(north, await north.create_patient("N-1"), range(6))]
+    chain.do("consent.grant", Grant(OF_SOUTH, 4), [PIA])
+    await login(south)
+    socket, token = token_socket.TokenSocketClient(nodes["south"].folder / "gateway.sock"), await south.token("ito")
+    height, answers = chain.kept.head.height, []
+
+    async def read(some: list[str]) -> None:
+        request = ReadingRequest(records=tuple(some), is_search=True)
+        answers.append(await socket.request_json(token, "POST", READINGS, Readings, body=request))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read, records[:3])
+        nursery.start_soon(read, records[3:])
+
+    calls = [each for at in range(height, chain.kept.head.height) for each in transactions_at(chain.kept, at + 1)]
+    assert sorted(len(each.read) for each in answers) == [1, 3]
+    assert [len(each.arguments.records) for each in calls if each.method.name == "access.request/2"] == [3, 1]
+
+
+@pytest.mark.parametrize("chain", [4, 5], indirect=True)
+async def test_a_group_is_served_without_its_damaged_record(owed, north, south, chain, nodes) -> None:
+    names = await file(north, await north.create_patient("N-1"), range(3))
+    chain.grant(PIA, OF_SOUTH)
+    get, node = await login(south), nodes["north"]
+    damaged = IdKind.RECORD.parse(names[2].rpartition("/")[2])
+    node.store.change({blob_row_name(node.held.kept(damaged).location.blob): b"other bytes"})
+    height = chain.kept.head.height
+
+    page = (await get(SEARCH)).json()
+
+    assert sorted(each["search"]["mode"] for each in page["entry"]) == ["match", "match", "outcome"]
+    assert blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
+    assert len(transactions_at(chain.kept, chain.kept.head.height)[-1].arguments.accesses) == 2
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revocation(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(3))
+    consent, reader = chain.grant(PIA, OF_SOUTH), nodes["south"].reader
+    get, fetch = await login(south), reader.fetch_keys
+
+    async def after_revocation(*arguments: Any, **options: Any) -> Any:
+        chain.revoke(PIA, consent)
+        return await fetch(*arguments, **options)
+
+    monkeypatch.setattr(reader, "fetch_keys", after_revocation)
+
+    assert code_of((await get(SEARCH)).json()) == "consent.denied"
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freeze(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(3))
+    chain.grant(PIA, OF_SOUTH)
+    get, fetch = await login(south), nodes["south"].reader.fetch_keys
+
+    async def after_freeze(*arguments: Any, **options: Any) -> Any:
+        await nodes["north"].closures.freeze(PIA.key, None)
+        return await fetch(*arguments, **options)
+
+    monkeypatch.setattr(nodes["south"].reader, "fetch_keys", after_freeze)
+
+    answer = (await get(SEARCH)).text
+    assert "file.frozen" in answer
+    assert '"match"' not in answer
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+async def test_a_freeze_while_the_serving_is_agreed_keeps_a_group_shut(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(3))
+    chain.grant(PIA, OF_SOUTH)
+    get, serve = await login(south), nodes["north"].gatekeeper._serve_all
+
+    async def with_freeze(accesses: Any) -> Any:
+        await nodes["north"].closures.freeze(PIA.key, None)
+        return await serve(accesses)
+
+    monkeypatch.setattr(nodes["north"].gatekeeper, "_serve_all", with_freeze)
+
+    assert code_of((await get(SEARCH)).json()) == "file.frozen"
+
+
+async def request_of_ben(north: Hospital, chain: LiveChain, count: int) -> Transaction:
+    names, ben = await file(north, await north.create_patient("N-1"), range(count)), Actor("ben")
+    chain.enrol(ben)
+    chain.grant(PIA, OF_SOUTH)
+    records = tuple(IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
+    return chain.sign("access.request/2", RequestReads(records, "TREAT"), [ben], "south")
+
+
+async def test_a_primary_puts_a_serving_behind_its_request(north, chain) -> None:
+    request = await request_of_ben(north, chain, 1)
+    serving = chain.sign("access.served", ServeAccess(derived_id(request.id, 0)), [service("north")], "north")
+
+    included = select_transactions([serving, request], chain.kept, chain.genesis, chain.time_ms + 1).included
+
+    assert included == (request, serving)
+    assert [each.code for each in chain.order(*included)] == ["ok", "ok"]
+
+
+async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_keys_are_asked_for(
+    north, chain, nodes, counts, monkeypatch
+) -> None:
+    monkeypatch.setattr(custody, "REQUEST_WAIT_S", PATIENCE_S)
+    request, gatekeeper = await request_of_ben(north, chain, 3), nodes["north"].gatekeeper
+    height = chain.kept.head.height
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(
+            gatekeeper.serve_with_request, "south", read_messages.AnnouncedRead(request.envelope, height)
+        )
+        await until(lambda: gatekeeper._opened_early)
+        chain.order(request)
+    announced = blocks_after(chain, height)
+    nodes["north"].store.change({"other-00": b"a write that closes nothing"})
+    counts.clear()
+    (keys,) = await nodes["south"].reader.fetch_keys([derived_id(request.id, n) for n in range(3)], with_contents=True)
+
+    assert announced == blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
+    assert (len(keys.reads), counts["seals"]) == (3, 0)
+
+
+async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_is_committed(
+    north, chain, nodes, monkeypatch
+) -> None:
+    monkeypatch.setattr(custody, "REQUEST_WAIT_S", 0)
+    request, height = await request_of_ben(north, chain, 2), chain.kept.head.height
+
+    async def blocks_if_announced_by(member: str) -> int:
+        await nodes["north"].gatekeeper.serve_with_request(
+            member, read_messages.AnnouncedRead(request.envelope, height)
+        )
+        return chain.kept.head.height - height
+
+    assert await blocks_if_announced_by("south") == 0
+    chain.order(request)
+    assert [await blocks_if_announced_by(each) for each in ("east", "south", "south")] == [1, 2, 2]
+
+
+async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revocation(north, chain, nodes) -> None:
+    request = await request_of_ben(north, chain, count := read_messages.GROUPED_READS_MAX + 1)
+    chain.order(request)
+    accesses, chain.is_holding = [derived_id(request.id, n) for n in range(count)], True
+
+    async def serve_and_revoke() -> None:
+        await until(lambda: chain.held)
+        chain.order_held()
+        chain.revoke(PIA, ACCESSES.get(chain.kept.state, accesses[0]).consent)
+
+    (keys,), _ = await run_both(
+        partial(nodes["south"].reader.fetch_keys, accesses, with_contents=True), serve_and_revoke
+    )
+
+    assert (keys.reads, len(keys.withheld)) == ((), count)
+
+
+@pytest.fixture
+def commits(monkeypatch: pytest.MonkeyPatch) -> list[Counter[str]]:
+    """The kinds of rows in each transaction of a store that has new records."""
+    found, change = list[Counter[str]](), CustodyStore._change
+
+    def noting(self: CustodyStore, changes: dict[str, bytes | None]) -> None:
+        if RECORD in (kinds := Counter(map(row_kind, changes))):
+            found.append(kinds)
+        change(self, changes)
+
+    monkeypatch.setattr(CustodyStore, "_change", noting)
+    return found
+
+
+async def test_records_that_wait_together_share_a_transaction_of_the_store_without_one_that_fails(
+    north, chain, nodes, commits
+) -> None:
+    await north.create_patient("N-1")
+    deposits, waiting, ready = nodes["north"].deposits, [], trio.Event()
+
+    async def gather() -> None:
+        waiting.append(None)
+        if len(waiting) == 3:
+            trio.lowlevel.current_trio_token().run_sync_soon(ready.set)
+        await ready.wait()
+
+    async def take(is_failing: bool) -> str:
+        def keep(_: bytes) -> None:
+            if is_failing:
+                raise DataKeyDamagedError("damaged")
+
+        about = RecordMetadata(patient=PIA.key, categories=("document",))
+        try:
+            made = await deposits.upload(ingest_request.as_chunks(b"a letter"), about, keep=keep, gather=gather)
+        except DataKeyDamagedError as error:
+            return str(error)
+        return b"".join(nodes["north"].held.content(made.record, RECORDS.get(chain.kept.state, made.record))).decode()
+
+    results = await run_concurrently([partial(take, each) for each in (False, True, False)])
+
+    assert (results, [each[RECORD] for each in commits]) == (["a letter", "damaged", "a letter"], [2])
+
+
+@pytest.mark.parametrize("code", ["Potassium", "HIV 1 RNA", "BRCA1 gene mutation analysis"])
+async def test_a_result_is_classified_once_and_filed_as_if_the_gateway_had_done_it_too(
+    north, nodes, monkeypatch, code
+) -> None:
+    patient, scan, scans = await north.create_patient("N-1"), classification._topics_in, []
+    monkeypatch.setattr(classification, "_topics_in", lambda contents: scans.append(None) or scan(contents))
+
+    async def post(number: int) -> tuple[int, Any]:
+        scans.clear()
+        sent = result(patient, number) | {"code": {"text": code}, "effectiveDateTime": f"2020-01-01T0{number}:00:00Z"}
+        made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=sent)
+        return len(scans), nodes["north"].held.kept(IdKind.RECORD.parse(made["id"])).known
+
+    count, known = await post(1)
+    monkeypatch.setattr(gateway_record, "_node_classifies", lambda *_: False)
+
+    assert (count, await post(2)) == (1, (2, known))
+    assert (bool(known.labels), "genetics" in known.categories) == ("HIV" in code, "gene" in code)
+
+
+async def test_a_content_that_the_node_cannot_read_needs_a_category(north, nodes) -> None:
+    await north.create_patient("N-1")
+    socket, token = (
+        token_socket.TokenSocketClient(nodes["north"].folder / "gateway.sock"),
+        await north.token(LABORATORY),
+    )
+    query, picture = {"patient": DID["value"], "category": "auto"}, b"\x89PNG\r\n" + bytes(100)
+
+    answer = await socket.send(token, "POST", "/v1/records", query, picture, "application/octet-stream")
+
+    assert (answer.status, token_socket.response_to_problem(answer).code) == (400, "category.unknown")
+
+
+async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_store(north, nodes, commits) -> None:
+    patient = await north.create_patient("N-1")
+    await file(north, patient, range(1))
+    commits.clear()
+
+    records = [IdKind.RECORD.parse(each.rpartition("/")[2]) for each in await file(north, patient, range(1, 21))]
+
+    # The facts and the name of each, and the number by which the sender has named the patient.
+    assert [(each[RECORD], each["known"]) for each in commits] == [(20, 2 * 20 + 1)]
+    assert [*nodes["north"].patient_numbers.deliveries(records)] == records
+
+
+async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_up(north, counts) -> None:
+    patient = await north.create_patient("N-1")
+    counts.clear()
+
+    for number in range(3):
+        await north.ask(LABORATORY, "POST", "/Observation", 201, json=result(patient, number))
+
+    assert requests_in(counts) == {"GET /v1/patient-numbers": 1, "POST /v1/records": 3}
+
+
+async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, chain, nodes) -> None:
+    await north.create_patient("N-1")
+    numbers, other = nodes["north"].patient_numbers, Actor("other patient")
+    chain.register(other)
+    number = next(each for each in numbers.mrns_of(PIA.key) if each.endswith("N-1"))
+
+    async def patient_of_post(place: int) -> bytes:
+        sent = result("", place) | {"subject": {"reference": f"Patient?identifier={number}"}}
+        made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=sent)
+        return RECORDS.get(chain.kept.state, IdKind.RECORD.parse(made["id"])).patient
+
+    first = await patient_of_post(0)
+    await numbers.link(other.key, [number], ChangeCause(chain.time_ms, "desk", "mixed up"))
+
+    assert (first, await patient_of_post(1)) == (PIA.key, other.key)
+
+
+async def test_a_node_that_knows_no_stamps_gets_the_post_again(north, monkeypatch) -> None:
+    patient, exchange = await north.create_patient("N-1"), token_socket.ConnectionPool.exchange
+
+    def without_stamp(self, method: str, target: str, *rest: object) -> Any:
+        return exchange(self, method, target.replace("stamp=", "unknown="), *rest)
+
+    monkeypatch.setattr(token_socket.ConnectionPool, "exchange", without_stamp)
+    answers = [await north.send(LABORATORY, "POST", "/Observation", json=result(patient, each)) for each in range(2)]
+
+    assert [each.status_code for each in answers] == [201, 201]
+
+
+async def test_filing_opens_no_more_seals_for_a_long_file(north, counts, monkeypatch) -> None:
+    monkeypatch.setattr(fact_store, "PATIENTS_MAX", 0)
+    monkeypatch.setattr(identity_index, "UNSAVED_MAX", 1)
+    patient, seals = await north.create_patient("N-1"), []
+    for numbers in (range(10), range(20, 110)):
+        await file(north, patient, numbers)
+        await file(north, patient, range(numbers.stop, numbers.stop + 1))
+        counts.clear()
+        await north.ask(LABORATORY, "POST", "/Observation", 201, json=result(patient, numbers.stop + 1))
+        seals.append(counts["seals"])
+
+    again = await north.send(LABORATORY, "POST", "/Observation", json=result(patient, 3))
+
+    assert seals[1] <= seals[0]
+    assert again.headers["x-caretrace-result"] == "same"

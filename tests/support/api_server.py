@@ -1,0 +1,156 @@
+"""The operator's API of a member's node on a real Unix socket, and ways to ask it."""
+
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import httpx
+import trio
+import trio.testing
+
+from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
+from node.hospital.services import NodeServices
+from node.runtime.last_hour import LastHourRecorder
+from node.servers.api.app import create_app
+from node.servers.api.server import listen_unix, serve
+from tests.support.fastapi_cache import remember_parameters
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.statuses import status_with
+
+RECORD_BYTES_MAX = 3 << 20
+GENESIS_FILE = b'{"schema": "as the founders signed it"}\n'
+
+remember_parameters()
+
+
+async def no_catching_up() -> int:
+    raise AssertionError("this test asks no other node")
+
+
+def no_verification(progress: Callable[[int, int], None]) -> Any:
+    raise AssertionError("this test verifies no ledger")
+
+
+class NoMembers:
+    """In place of the other members' blocks: none of them is connected."""
+
+    async def creator(self, _thing: bytes, _height: int) -> bytes | None:
+        return None
+
+    def receipt(self, _tx_id: bytes) -> bytes | None:
+        return None
+
+
+def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeServices:
+    """The parts of a node, in the shape that the API takes them."""
+    parts: dict[str, Any] = {
+        "genesis": chain.genesis,
+        "genesis_file": GENESIS_FILE,
+        "context": node.context,
+        "ledger": chain.kept,
+        "commits": chain.commits,
+        "submit": chain.submit,
+        "deposits": node.deposits,
+        "labels": node.labels,
+        "reader": node.reader,
+        "known": node.known,
+        "patient_numbers": node.patient_numbers,
+        "patient_search": node.patient_search,
+        "registrar": node.registrar,
+        "forgetting": node.forgetting,
+        "held": node.held,
+        "gatekeeper": node.gatekeeper,
+        "guardian_limits": node.guardian_limits,
+        "misfiled": node.misfiled,
+        "staff": node.staff,
+        "key_boxes": node.key_boxes,
+        "mailer": node.mailer,
+        "messages": node.messages,
+        "named": chain.named,
+        "linked": node.linked,
+        "matching": node.matching,
+        "study_data": node.study_data,
+        "catalogue": node.catalogue,
+        "listings": node.listings,
+        "gaps": node.gaps,
+        "source": node.source,
+        "turns": node.turns,
+        "logins_folder": node.folder / "logins",
+        "own_log": node.own_log,
+        "patient_logs": node.patient_logs,
+        "trade": node.trade,
+        "copies": node.copies,
+        "capture": node.capture,
+        "last_hour": LastHourRecorder(chain.wall_ms).last_hour,
+        "why_not_ready": list,
+        "is_connected": lambda: True,
+        "metrics": lambda: b"caretrace_height 1\n",
+        "verify": no_verification,
+        "inspect": node.inspection.run,
+        "pruning": None,
+        "past": NoMembers(),
+        "on_damage": lambda _: None,
+        "wall_ms": chain.wall_ms,
+        "record_bytes_max": RECORD_BYTES_MAX,
+        "gln": "0614141000005",
+        "catch_up": no_catching_up,
+    }
+    stated = other.pop("status", dict)
+    own = {"name": node.name, "member": node.name}
+    parts["status"] = lambda: status_with(**own | {"height": chain.kept.head.header.height} | stated())
+    return NodeServices(**(parts | other))
+
+
+@asynccontextmanager
+async def served(app: Any, path: Path, *, connections_max: int = 64) -> AsyncIterator[trio.Event]:
+    """Serve an app on a Unix socket; gives the event that stops it, and ends within the grace time."""
+    stop = trio.Event()
+    async with trio.open_nursery() as nursery:
+
+        async def run(task_status: Any) -> None:
+            await serve(app, [listen_unix(path)], stop, connections_max=connections_max, task_status=task_status)
+
+        await nursery.start(run)
+        try:
+            yield stop
+        finally:
+            stop.set()
+
+
+@asynccontextmanager
+async def asking(path: Path) -> AsyncIterator[httpx.AsyncClient]:
+    """An HTTP client of a Unix socket."""
+    # There is no TLS here, and loading the usual certificates takes longer than most tests.
+    transport = httpx.AsyncHTTPTransport(uds=str(path), verify=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    headers = {PROTOCOL_HEADER: OWN_VERSION}
+    async with httpx.AsyncClient(transport=transport, base_url="http://node", headers=headers, timeout=60) as client:
+        yield client
+
+
+@asynccontextmanager
+async def operating(services: NodeServices, path: Path) -> AsyncIterator[httpx.AsyncClient]:
+    """A client of the operator's API of a node."""
+    async with served(create_app(services), path), asking(path) as client:
+        yield client
+
+
+async def raw_exchange(path: Path, request: bytes) -> bytes:
+    """Send bytes as they are, and read until the node closes."""
+    stream = await trio.open_unix_socket(path)
+    async with stream:
+        await stream.send_all(request)
+        answer = b""
+        # Whoever was refused in the midst of sending is reset in the end, after the refusal.
+        with suppress(trio.BrokenResourceError):
+            async for part in stream:
+                answer += part
+        return answer
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    """Let everything that can run do so until a condition holds."""
+    with trio.fail_after(60):
+        while not condition():
+            await trio.testing.wait_all_tasks_blocked(0.001)

@@ -1,0 +1,144 @@
+"""North reads a mock EHR, and physicians of south search its patients through their gateway. All in one process."""
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Any
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
+from caretrace.protocol.transaction import derived_id
+from node.config import Config, EhrSettings
+from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.ehr.wiring import EhrConnector
+from testnet.openid_provider import OpenIdProvider
+from tests.support.fhir_gateways import PIA, Hospital, PresentChain, gateway_of
+from tests.support.governance_ledger import organisation
+from tests.support.live_node import MemberNode
+from tests.support.mock_ehr import SYSTEM, MockEhr, mock_ehr, patient
+from tests.support.small_ledger import Actor
+from tests.support.sso_hospital import LABORATORY
+
+FOR_SOUTH = Provision(effect="permit", roles=("south/physician",), actions=("read",), purposes=("TREAT",))
+
+
+class Town:
+    """The EHR has Pia as ``Patient/p1`` with the number 4711, and north has linked her DID to that number."""
+
+    gateway: Hospital
+    """Only ``with_gateway`` sets it."""
+
+    def __init__(self, folder: Path, chain: PresentChain, ehr: MockEhr) -> None:
+        self.chain, self.ehr, self.pauses = chain, ehr, list[float]()
+        self.south = MemberNode("south", folder / "south", chain)
+        self.north = MemberNode("north", folder / "north", chain)
+
+    @property
+    def source(self) -> EhrConnector:
+        return self.north.source
+
+    def start(self, *, registers: bool = False, **settings: Any) -> None:
+        """Start north again from its files, with some settings of its source. Reads seldom ask the EHR again."""
+        old = self.north
+        gone = [old.wholes, old.deposits.registrations, *old.source.followers]
+        self.chain.followers[:] = [each for each in self.chain.followers if each not in gone]
+        self.north = north = MemberNode(old.name, old.folder, self.chain, old.custodian)
+        north.registrar.is_on = registers
+        source = EhrSettings(**({"fhir": self.ehr.base, "fresh_seconds": 3600} | settings))
+        config = Config(name=old.name, listen=(), patient_number_system=SYSTEM, source=source)
+        north.source = north.new_source(config, sleep=self.pauses.append)
+        self.chain.followers += north.source.followers
+        north.peers.nodes = self.south.peers.nodes = {old.name: north, "south": self.south}
+        self.south.gaps.on_connected(old.name)
+
+    async def link(self, who: Actor, number: str) -> None:
+        self.chain.register(who)
+        await self.north.patient_numbers.link(who.key, [f"{SYSTEM}|{number}"])
+
+    def grant(self, who: Actor = PIA) -> bytes:
+        return self.chain.grant(who, FOR_SOUTH)
+
+    def vote_for_treatments(self) -> None:
+        change = ProposeAnyChange(SetTreatmentGround(True), None)
+        asked = self.chain.do("network.propose/2", change, [organisation("east")], "east")
+        for member in ("north", "south"):
+            self.chain.do("network.vote", VoteOn(derived_id(asked.id), True), [organisation(member)], member)
+
+    async def open_emergency(self, did: bytes = PIA.key) -> None:
+        """Have a physician of south open an emergency through the gateway."""
+        identifiers = [{"system": "urn:south", "value": did.hex()}, {"system": URI_SYSTEM, "value": encode_did(did)}]
+        person = {"resourceType": "Patient", "identifier": identifiers}
+        own = await self.gateway.ask(LABORATORY, "POST", "/Patient", 201, json=person)
+        said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "found unconscious"}]
+        body = {"resourceType": "Parameters", "parameter": said}
+        await self.gateway.ask("ito", "POST", f"/Patient/{own['id']}/$break-the-glass", 201, json=body)
+
+    async def settle(self) -> None:
+        """Let the followers work until they have only retries left."""
+        for each in self.source.followers:
+            await each.step()
+        while busy := [each for each in self.source.followers if each._fresh]:
+            await busy[0].step(retries=False)
+
+    async def refresh(self) -> None:
+        """Let an hour pass for the source, but not for the tokens of the test."""
+        for file in (await self.source.progress.load()).values():
+            file.readings = {kind: type(each)(each.height, 0, each.notices) for kind, each in file.readings.items()}
+        self.source.refreshes.rescan()
+        await self.settle()
+
+    async def search(self, kind: str, did: bytes = PIA.key) -> tuple[list[dict[str, Any]], list[str]]:
+        """The matches that a physician of south gets, and the codes by which the answer says that it is incomplete."""
+        query = {"patient.identifier": f"{URI_SYSTEM}|{encode_did(did)}", "_count": 100}
+        bundle = await self.gateway.ask("ito", "GET", f"/{kind}", params=query)
+        found = [each["resource"] for each in bundle.get("entry", ())]
+        issues = [issue for each in found for issue in each.get("issue", ())]
+        assert all(each["code"] == "incomplete" for each in issues)
+        assert not (issues and "total" in bundle)
+        return [each for each in found if "issue" not in each], [e["details"]["coding"][0]["code"] for e in issues]
+
+    async def texts(self, kind: str, did: bytes = PIA.key) -> list[str]:
+        """What a complete search finds."""
+        found, codes = await self.search(kind, did)
+        assert codes == []
+        return sorted((each.get("code") or each["medicationCodeableConcept"])["text"] for each in found)
+
+    async def record_of(self, resource: dict[str, Any]) -> bytes:
+        """The record that a resource of Pia has become."""
+        entries = (await self.source.progress.copies(PIA.key)).entries
+        return IdKind.RECORD.parse(entries[f"{resource['resourceType']}/{resource['id']}"].record)
+
+    @contextmanager
+    def losing(self) -> Iterator[None]:
+        """Set north's store back to its state before this block, as a restoration does."""
+        store = self.north.store
+        backup = dict(store.rows())
+        yield
+        store.change(dict.fromkeys(dict(store.rows())) | backup)
+        self.north.known.drop_indexes()
+
+    async def problems(self) -> list[tuple[str, str]]:
+        return sorted((each.entry, each.code) for _, each in await self.source.problems())
+
+
+@asynccontextmanager
+async def ehr_town(folder: Path) -> AsyncIterator[Town]:
+    chain = PresentChain(folder, version=4)
+    try:
+        with mock_ehr() as ehr:
+            town = Town(folder, chain, ehr)
+            ehr.put(patient("p1", "4711"))
+            town.start()
+            await town.link(PIA, "4711")
+            yield town
+    finally:
+        chain.close()
+
+
+@asynccontextmanager
+async def with_gateway(town: Town) -> AsyncIterator[Town]:
+    with OpenIdProvider() as provider:
+        async with gateway_of(town.south, town.chain, provider, town.south.folder.parent) as town.gateway:
+            yield town
