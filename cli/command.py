@@ -1,7 +1,7 @@
-"""What every command is made of: its base class, its answer or error, and the files that it reads.
+"""What every command is made of: its base class, its result or error, and the files that it reads.
 
-A command is a ``Verb`` in a group, a ``Noun``. It returns an ``Answer`` or raises a ``CareTraceError``. ``Verb`` prints
-either as text, or as one object with ``--json``. ``options`` has the options that commands share.
+A ``CliCommand`` belongs to a ``CommandGroup``. It returns a ``CommandResult`` or raises a ``CareTraceError``, and
+prints either as text, or as one object with ``--json``. ``options`` has the options that commands share.
 """
 
 import codecs
@@ -21,22 +21,22 @@ from typing import Any, Self
 import click
 from typing_extensions import override
 
-from caretrace.client.errors import CareTraceError, Exit, lower_errors
+from caretrace.client.errors import CareTraceError, Exit, coded_error_types
 from caretrace.client.feedback import Feedback
 from cli.layout import (
     VERBOSE,
-    briefly,
-    fitted,
-    for_standard_error,
+    format_for_stderr,
     is_brief,
     is_terminal,
     printable,
-    short,
+    short_id,
+    shorten_ids_and_times,
     terminal_width,
     with_short_ids,
+    wrap_to_width,
 )
 from cli.progress import Progress
-from cli.summary import Mark, Summary
+from cli.summary import StatusMark, Summary
 
 # --- Errors -----------------------------------------------------------------------------------------------------------
 
@@ -46,10 +46,10 @@ _MAY_BE_PENDING = (Exit.UNREACHABLE, Exit.UNVERIFIED, Exit.NOT_COMMITTED, Exit.U
 
 
 class CommandError(Exception):
-    """Ends a command with an error, and says in which form the command answers."""
+    """Ends a command with an error, and carries the command's output format."""
 
     def __init__(self, error: CareTraceError, schema: str = "caretrace/1", *, as_json: bool = False) -> None:
-        """Take the error, and the schema of the command's answer."""
+        """Take the error, and the schema of the command's JSON output."""
         super().__init__(error.message)
         self.error = error
         self.schema = schema
@@ -60,9 +60,9 @@ class CommandError(Exception):
         """Print the error on standard error, and with ``--json`` also as an object on standard output."""
         error = self.error
         message, transaction = error.message, error.transaction
-        # A node resolves a short id only after the commit, so the id of a pending call stays whole.
+        # A node resolves a short id only after the commit, so the id of a pending transaction stays whole.
         if self._is_brief and error.exit_code not in _MAY_BE_PENDING:
-            message, transaction = with_short_ids(message), transaction and short(transaction)
+            message, transaction = with_short_ids(message), transaction and short_id(transaction)
         more = {"at": error.field, "try": error.hint, "transaction": transaction}
         lines = [
             f"caretrace: {error.code}: {message}",
@@ -70,7 +70,7 @@ class CommandError(Exception):
         ]
         # If this cannot be written, there is nowhere else to report it.
         with suppress(OSError):
-            priority, text = _priority(), for_standard_error("\n".join(lines), "  ")
+            priority, text = _priority(), format_for_stderr("\n".join(lines), "  ")
             click.echo("\n".join(f"{priority}{line}" for line in text.split("\n")), err=True)
         if self.as_json:
             click.echo(json.dumps(self.fields()))
@@ -93,17 +93,17 @@ def _priority() -> str:
     return "<3>" if is_journal(stream, _STANDARD_ERROR) else ""
 
 
-def whose(path: Path) -> str:
+def describe_path_owner(path: Path) -> str:
     """Say who owns a path, or its nearest existing folder."""
     for place in (path, *path.parents):
         try:
-            return f"{place} belongs to {user(place.stat().st_uid)}"
+            return f"{place} belongs to {user_name_of_uid(place.stat().st_uid)}"
         except OSError:
             continue
     return f"{path} cannot be read"
 
 
-def user(uid: int) -> str:
+def user_name_of_uid(uid: int) -> str:
     """Return the name of a user, or the number if there is no name."""
     try:
         return pwd.getpwuid(uid).pw_name
@@ -111,7 +111,7 @@ def user(uid: int) -> str:
         return str(uid)
 
 
-# --- Answers ----------------------------------------------------------------------------------------------------------
+# --- Results ----------------------------------------------------------------------------------------------------------
 
 
 # The codes of a table's bold header and of a verdict's colour, and tabs, which shell scripts contain.
@@ -119,10 +119,10 @@ _OWN_STYLE = re.compile(r"(\x1b\[(?:[01]|3[123])m|\t)")
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CommandResult:
     """The result of a command: ``fields`` with ``--json``, else ``text``; both go to standard output.
 
-    ``note`` goes to standard error. ``data`` replaces the text if the answer is a file. In a terminal, the
+    ``note`` goes to standard error. ``data`` replaces the text if the result is a file. In a terminal, the
     ``summary`` replaces the part of the text that it was made for, so that nothing is hidden that was added later.
     """
 
@@ -133,35 +133,37 @@ class Answer:
     data: bytes = b""
     summary: tuple[str, Callable[[], Summary]] | None = field(default=None, compare=False)
 
-    def summarised(self, summary: Callable[[], Summary]) -> Self:
-        """Return the answer with a summary of its present text. The function is only called in a terminal."""
+    def with_summary(self, summary: Callable[[], Summary]) -> Self:
+        """Return the result with a summary of its present text. The function is only called in a terminal."""
         return replace(self, summary=(self.text, summary))
 
-    def said(self, sentence: str, *details: str, body: str = "", mark: Mark | None = Mark.GOOD) -> Self:
-        """Return the answer with a summary that costs no request."""
-        return self.summarised(lambda: Summary(sentence, details, body, mark))
+    def with_sentence(
+        self, sentence: str, *details: str, body: str = "", mark: StatusMark | None = StatusMark.GOOD
+    ) -> Self:
+        """Return the result with a summary that costs no request."""
+        return self.with_summary(lambda: Summary(sentence, details, body, mark))
 
-    def headed(self, sentence: str, mark: Mark | None = None) -> Self:
-        """Return the answer with a sentence above its whole text."""
-        return self.summarised(lambda: Summary(sentence, body=text_of(self), mark=mark))
+    def with_heading(self, sentence: str, mark: StatusMark | None = None) -> Self:
+        """Return the result with a sentence above its whole text."""
+        return self.with_summary(lambda: Summary(sentence, body=render_result(self), mark=mark))
 
-    def listing(self, rows: Sized, sentence: str, mark: Mark | None = None) -> Self:
+    def listing(self, rows: Sized, sentence: str, mark: StatusMark | None = None) -> Self:
         """Return a list with a sentence above it. Without rows, its own text becomes the sentence."""
         if len(rows):
-            return self.headed(sentence, mark)
-        return self.said(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
+            return self.with_heading(sentence, mark)
+        return self.with_sentence(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
 
     def with_fields(self, **more: object) -> Self:
-        """Return the answer with more fields for ``--json``."""
+        """Return the result with more fields for ``--json``."""
         return replace(self, fields=self.fields | more)
 
     def followed_by(self, text: str) -> Self:
-        """Return the answer with more text, which its summary does not replace."""
+        """Return the result with more text, which its summary does not replace."""
         return replace(self, text=self.text + text)
 
 
-def text_of(answer: Answer) -> str:
-    """Return an answer's text for standard output: in a terminal, with its summary."""
+def render_result(answer: CommandResult) -> str:
+    """Return a result's text for standard output: in a terminal, with its summary."""
     if not (answer.summary and answer.text and is_terminal() and answer.summary[0] in answer.text):
         return answer.text
     full, summarise = answer.summary
@@ -170,27 +172,27 @@ def text_of(answer: Answer) -> str:
     except CareTraceError:
         # The command has done its work, and only a name could not be looked up. The full text has all the facts.
         return answer.text
-    if answer.exit_code is not Exit.OK and summary.mark is Mark.GOOD:
-        summary = replace(summary, mark=Mark.WARNING)
+    if answer.exit_code is not Exit.OK and summary.mark is StatusMark.GOOD:
+        summary = replace(summary, mark=StatusMark.WARNING)
     text = summary.text() if is_brief() else "\n\n".join(filter(None, (summary.headline(), full)))
-    return fitted(answer.text.replace(full, text, 1), terminal_width())
+    return wrap_to_width(answer.text.replace(full, text, 1), terminal_width())
 
 
 def wants_json() -> bool:
-    """Tell whether the running command answers with JSON."""
+    """Tell whether the running command prints JSON."""
     return bool(click.get_current_context().meta["as_json"])
 
 
-def safe_text(text: str) -> str:
+def escape_control_codes(text: str) -> str:
     """Return a text with no control codes except our own styles.
 
-    Attack: a name or a node's answer contains codes that move the cursor and hide text.
+    Attack: a name or a node's response contains codes that move the cursor and hide text.
     """
     return "".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in _OWN_STYLE.split(text))
 
 
-def show(answer: Answer, schema: str, *, as_json: bool) -> None:
-    """Print an answer."""
+def print_result(answer: CommandResult, schema: str, *, as_json: bool) -> None:
+    """Print a command's result."""
     if as_json:
         click.echo(json.dumps({"schema": schema} | answer.fields))
         return
@@ -198,18 +200,18 @@ def show(answer: Answer, schema: str, *, as_json: bool) -> None:
         sys.stdout.buffer.write(answer.data)
         sys.stdout.buffer.flush()
     if answer.text:
-        click.echo(safe_text(text_of(answer)))
+        click.echo(escape_control_codes(render_result(answer)))
     if answer.note:
         is_below = bool(answer.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
-        click.echo(_set_apart(answer.note) if is_below else for_standard_error(answer.note), err=True)
+        click.echo(_set_apart(answer.note) if is_below else format_for_stderr(answer.note), err=True)
 
 
 def _set_apart(note: str) -> str:
-    """Write notes below an answer in a terminal: after an empty line, and several as a list."""
-    lines = [line for line in briefly(note).split("\n") if line]
+    """Write notes below a result in a terminal: after an empty line, and several as a list."""
+    lines = [line for line in shorten_ids_and_times(note).split("\n") if line]
     if sum(not line.startswith(" ") for line in lines) < 2:
-        return for_standard_error("\n".join(["", *lines]))
-    return for_standard_error("\n".join(["", *(each if each.startswith(" ") else f"- {each}" for each in lines)]), "  ")
+        return format_for_stderr("\n".join(["", *lines]))
+    return format_for_stderr("\n".join(["", *(each if each.startswith(" ") else f"- {each}" for each in lines)]), "  ")
 
 
 # --- Commands and groups ----------------------------------------------------------------------------------------------
@@ -219,7 +221,7 @@ _HINTS = {
     "backup.database": "free some space if the node's disk is full, then run the command again; older backups stay",
     "backup.cannot_open": "choose another backup or another key: --set NAME, --key FILE",
     "backup.disk_full": "free some space there, or remove the oldest backups first: --make-room",
-    "backup.no_key": "use the file that caretrace backup key has written; no other key opens backups",
+    "backup.no_key": "use the file that caretrace backup key has written; no other key decrypts backups",
     "backup.other_home": "use one folder for each node",
     "backup.recipient": "create a key with caretrace backup key FILE, which also shows its public part",
     "config.damaged": "configs/example-config.toml shows how to write settings",
@@ -232,12 +234,12 @@ _HINTS = {
     "If somebody may have read the key, create a new one",
     "keyfile.damaged": "restore it from a backup: a wallet's key with caretrace key import FILE, a node's with restore",
     "passphrase.needed": "give --passphrase-file FILE, set CARETRACE_PASSPHRASE, or use a terminal",
-    "passphrase.wrong": "use the passphrase that was chosen when the key was created; nothing else opens it",
+    "passphrase.wrong": "use the passphrase that was chosen when the key was created; nothing else decrypts it",
 }
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 
 
-class _Words(click.Choice[str]):
+class _AnyCaseChoice(click.Choice[str]):
     """Words to choose from, in any letter case; the help shows them as they are."""
 
     @override
@@ -249,19 +251,19 @@ class _Words(click.Choice[str]):
         return super().convert(meant, param, ctx)
 
 
-class Verb(click.Command):
-    """A command: it returns an ``Answer``, and its help has an example."""
+class CliCommand(click.Command):
+    """A command: it returns a ``CommandResult``, and its help has an example."""
 
     def __init__(self, *args: Any, example: str, schema: str = "", **kwargs: Any) -> None:
         """Take click's arguments, an example, and a schema if the command's name does not give it."""
         super().__init__(*args, **kwargs)
-        self.params.append(click.Option(["--json", "as_json"], is_flag=True, help="Answer with one JSON object."))
+        self.params.append(click.Option(["--json", "as_json"], is_flag=True, help="Print one JSON object."))
         self.params.append(
             click.Option(["--verbose"], is_flag=True, help="In a terminal, show all fields and whole ids.")
         )
         for param in self.params:
             if isinstance(param.type, click.Choice):
-                param.type = _Words(param.type.choices)
+                param.type = _AnyCaseChoice(param.type.choices)
             if isinstance(param, click.Option) and param.multiple:
                 text, gap, default = (param.help or "").partition("  [")
                 param.help = f"{text} May be repeated.{gap}{default}"
@@ -278,14 +280,14 @@ class Verb(click.Command):
 
     @override
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command, print its answer, and return its exit code."""
+        """Run the command, print its result, and return its exit code."""
         as_json = ctx.meta["as_json"] = ctx.params.pop("as_json")
         ctx.meta[VERBOSE] = ctx.params.pop("verbose")
         schema = _schema_of(ctx)
         try:
             answer = super().invoke(ctx)
-            assert isinstance(answer, Answer), "a command returns its answer"
-            show(answer, schema, as_json=wants_json())
+            assert isinstance(answer, CommandResult), "a command returns its result"
+            print_result(answer, schema, as_json=wants_json())
         except CareTraceError as error:
             error.hint = _separated(ctx, error.message) or error.hint
             raise CommandError(error, schema, as_json=as_json) from None
@@ -298,10 +300,10 @@ class Verb(click.Command):
         return answer.exit_code
 
 
-class Noun(click.Group):
+class CommandGroup(click.Group):
     """A group of commands. It loads a command of another file only when that command is used."""
 
-    command_class = Verb
+    command_class = CliCommand
 
     def __init__(
         self,
@@ -359,9 +361,9 @@ class Noun(click.Group):
 
 
 def _schema_of(ctx: click.Context) -> str:
-    """Return the schema of a command's answer: ``caretrace.consent.grant/1``, ``caretrace.status/1``."""
+    """Return the schema of a command's JSON output: ``caretrace.consent.grant/1``, ``caretrace.status/1``."""
     command: click.Command = ctx.command
-    if isinstance(command, Verb) and command.schema:
+    if isinstance(command, CliCommand) and command.schema:
         return command.schema
     names: list[str] = []
     step: click.Context | None = ctx
@@ -394,7 +396,7 @@ def _refusals() -> tuple[type[Exception], ...]:
     from node.hospital.backup.sets import BackupError
     from node.hospital.vault.errors import VaultError
 
-    return *lower_errors(), BackupError, ConfigError, FhirError, Gs1Error, InviteError, VaultError
+    return *coded_error_types(), BackupError, ConfigError, FhirError, Gs1Error, InviteError, VaultError
 
 
 def _refusal(error: Any) -> CareTraceError:
@@ -409,7 +411,10 @@ def _failure(error: OSError) -> CareTraceError:
         return CareTraceError("file.not_found", f"there is no {what}")
     hint = "free some space on that disk, then run the command again" if error.errno in _DISK_FULL else None
     if isinstance(error, PermissionError) and path:
-        hint = f"{whose(path)}, and you are {user(os.geteuid())}: run the command as its owner, or as root"
+        hint = (
+            f"{describe_path_owner(path)}, and you are {user_name_of_uid(os.geteuid())}: "
+            f"run the command as its owner, or as root"
+        )
     return CareTraceError(
         "system.error", f"{error.strerror or type(error).__name__}{f': {path}' if path else ''}", hint=hint
     )
@@ -418,13 +423,13 @@ def _failure(error: OSError) -> CareTraceError:
 # --- Notes and progress -----------------------------------------------------------------------------------------------
 
 
-class Terminal(Feedback):
+class TerminalFeedback(Feedback):
     """Shows the client's notes and progress on standard error."""
 
     @override
     def note(self, text: str) -> None:
         """Print a note."""
-        click.echo(for_standard_error(f"note: {text}", "  "), err=True)
+        click.echo(format_for_stderr(f"note: {text}", "  "), err=True)
 
     @override
     def progress(self, done: str, unit: str) -> Progress:

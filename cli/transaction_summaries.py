@@ -1,4 +1,4 @@
-"""Says in a sentence what a committed call has done, for the answer in a terminal."""
+"""Says in a sentence what a committed transaction has done, for the output in a terminal."""
 
 from collections.abc import Iterator
 from string import Formatter
@@ -6,14 +6,14 @@ from string import Formatter
 from caretrace.client.http import Json
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.times import moment_of
+from caretrace.client.times import datetime_from_ms
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import single_events
 from caretrace.protocol.ids import kind_of_id
-from cli.consent_text import sentence_about
-from cli.layout import facts, short
-from cli.lookup import with_names
-from cli.summary import Summary, counted, when
+from cli.consent_text import fetch_consent_sentence
+from cli.layout import format_fields, short_id
+from cli.lookup import wallet_with_display_names
+from cli.summary import Summary, format_count, format_local_time
 
 SENTENCES = {
     "access.ask": "Your request is on the ledger. {patient} can answer it for 14 days.",
@@ -48,7 +48,7 @@ SENTENCES = {
     "network.propose": "The change is proposed.",
     "network.replace_keys": "The member's keys are replaced.",
     "network.set_officers": "The member's officers are replaced.",
-    "network.take_seat": "The member has taken its seat.",
+    "network.take_seat": "The member has accepted the validator role.",
     "network.vote": "The vote for the proposal is counted.",
     "product.commission": "The units are registered.",
     "product.correct_lot": "All packs of this commission now belong to lot {lot}.",
@@ -72,7 +72,7 @@ SENTENCES = {
     "record.amend": "The record is corrected. Both versions stay.",
     "record.hold": "The member may fetch its copy.",
     "record.refuse_correction": "The correction is refused. The patient can read why.",
-    "record.register": "The record is added to {patient}'s file.",
+    "record.register": "The record is added to {patient}'s chart.",
     "record.request_correction": "The request for a correction is waiting at the hospital.",
     "record.retained": "The hospital keeps the record until {until_s}.",
     "study.approve": "Version {version} of the study is approved.",
@@ -83,54 +83,60 @@ SENTENCES = {
     "treatment.declare": "The treatment of {patient} is declared until {end_s}.",
     "treatment.end": "The treatment of {patient} has ended.",
 }
-"""By method, without its version. A placeholder is a field of the call, or else of its events."""
+"""By method, without its version. A placeholder is a field of the payload, or else of its events."""
 NEGATIVES = {
     "consent.answer": ("grant", "The request is declined."),
     "consent.set_research_rule": ("rule", "The research rule has ended."),
     "network.vote": ("approve", "The vote against the proposal is counted."),
     "product.receive": ("accept", "The shipment is refused, and goes back."),
 }
-"""The sentence of a call in which this field is false or nil."""
+"""The sentence of a payload in which this field is false or nil."""
 _NOT_NEEDED = {"guardian", "others", "answer"}
 """Fields that the sentence says in other words, or that only programs use."""
 _PEOPLE = ("patient", "delegate", "practitioner")
 
 
-def summary_of_call(session: Session, receipt: Receipt, things: Json) -> Summary:
-    """Say what a call has done. ``things`` are the fields of its answer; those that the sentence lacks follow it."""
+def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> Summary:
+    """Say what a transaction has done. ``things`` are the result's fields; those not in the sentence follow it."""
     method = receipt.method.partition("/")[0]
-    template = SENTENCES.get(method, "The call is on the ledger.")
+    template = SENTENCES.get(method, "The transaction is on the ledger.")
     if method in NEGATIVES and not getattr(receipt.proven.transaction.arguments, NEGATIVES[method][0], True):
         template = NEGATIVES[method][1]
     names = [name for _, name, _, _ in Formatter().parse(template) if name]
-    sentence = template.format_map({name: _words(session, receipt, name) for name in names})
+    sentence = template.format_map({name: _format_placeholder(session, receipt, name) for name in names})
     said = {name.removesuffix("_s") for name in names}
     ids = {name: value for name, value in things.items() if isinstance(value, str) and kind_of_id(value)}
     if method.startswith("consent.") and (rule := ids.get("consent") or ids.get("exclusion")):
         is_ended = method in ("consent.revoke", "consent.end_exclusion")
-        words = sentence_about(session, rule)
+        words = fetch_consent_sentence(session, rule)
         sentence, said = f"{sentence} It said: {words}" if is_ended else words, {"until"}
     hospitals = len(session.epochs.of(receipt.proven.header.epoch).validators)
     details = [
-        *(short(value) if len(ids) == 1 else f"{name} {short(value)}" for name, value in ids.items()),
-        f"tx {short(receipt.transaction)}",
-        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {counted(hospitals, 'hospital')}",
+        *(short_id(value) if len(ids) == 1 else f"{name} {short_id(value)}" for name, value in ids.items()),
+        f"tx {short_id(receipt.transaction)}",
+        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {format_count(hospitals, 'hospital')}",
     ]
     rest = {name: value for name, value in things.items() if name not in {*ids, *said, *_NOT_NEEDED} and value != []}
     return Summary(
-        sentence, details, facts((name.replace("_", " "), each) for name, each in session.wallet.named(rest).items())
+        sentence,
+        details,
+        format_fields((name.replace("_", " "), each) for name, each in session.wallet.named(rest).items()),
     )
 
 
-def _words(session: Session, receipt: Receipt, name: str) -> str:
+def _format_placeholder(session: Session, receipt: Receipt, name: str) -> str:
     value = next(_values(receipt, name), None)
     if value is None:
         return f"the {name}"
     if name in _PEOPLE and isinstance(value, bytes):
-        return with_names(session, [encode_did(value)]).shown(encode_did(value))
+        return wallet_with_display_names(session, [encode_did(value)]).shown(encode_did(value))
     if isinstance(value, tuple):
         return ", ".join(map(str, value))
-    return when(moment_of(value * 1000)) if name.endswith("_s") and isinstance(value, int) else str(value)
+    return (
+        format_local_time(datetime_from_ms(value * 1000))
+        if name.endswith("_s") and isinstance(value, int)
+        else str(value)
+    )
 
 
 def _values(receipt: Receipt, name: str) -> Iterator[object]:

@@ -11,8 +11,8 @@ from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Requ
 from typing_extensions import override
 
 
-class TooLargeError(Exception):
-    """An answer is above its limit."""
+class ResponseTooLargeError(Exception):
+    """A response exceeds its size limit."""
 
 
 class _NoRedirects(HTTPRedirectHandler):
@@ -33,7 +33,7 @@ def tls_context(ca: str) -> ssl.SSLContext:
 def send(
     method: str, url: str, headers: Mapping[str, str], body: bytes | None, tls: ssl.SSLContext | None, timeout_s: float
 ) -> HTTPResponse:
-    """Return the answer of any status. No redirect is followed, and nothing unencrypted goes to a proxy."""
+    """Return the response, whatever its status. No redirect is followed, and nothing unencrypted goes to a proxy."""
     handler = HTTPSHandler(context=tls) if url.startswith("https:") else ProxyHandler({})
     request = Request(url, body, dict(headers), method=method)  # noqa: S310 - settings allow only http and https
     try:
@@ -43,21 +43,21 @@ def send(
     return answer
 
 
-def pieces_of(answer: HTTPResponse) -> Iterator[bytes]:
+def iter_body(answer: HTTPResponse) -> Iterator[bytes]:
     """Yield the body. Raise ``ConnectionError`` if it is cut short."""
     while piece := answer.read1(1 << 20):
         yield piece
     if answer.length:
-        raise ConnectionError("its answer is cut short")
+        raise ConnectionError("its response is truncated")
 
 
-def body_of(answer: HTTPResponse, bytes_max: int, within_s: float) -> bytes:
-    """Return the whole body. Raise ``TooLargeError``, or ``OSError`` if it is cut short or comes too slowly."""
+def read_body(answer: HTTPResponse, bytes_max: int, within_s: float) -> bytes:
+    """Return the whole body. Raise ``ResponseTooLargeError``, or ``OSError`` if it is cut short or comes too slowly."""
     content, deadline = bytearray(), time.monotonic() + within_s
-    for piece in pieces_of(answer):
+    for piece in iter_body(answer):
         content += piece
         if len(content) > bytes_max:
-            raise TooLargeError(f"more than {bytes_max} bytes")
+            raise ResponseTooLargeError(f"more than {bytes_max} bytes")
         if time.monotonic() > deadline:
-            raise TimeoutError(f"its answer takes more than {within_s:g} s")
+            raise TimeoutError(f"its response takes more than {within_s:g} s")
     return bytes(content)

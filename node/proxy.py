@@ -1,6 +1,6 @@
 """The HTTP proxy through which a node connects to other members (RFC 9110, CONNECT; RFC 7617, Basic).
 
-This module writes the request and reads the answer. The node and ``caretrace doctor`` bring their own sockets.
+This module writes the request and reads the response. The node and ``caretrace doctor`` bring their own sockets.
 """
 
 import re
@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from caretrace.keys.private_file import PrivateFileError, read_private
-from node.config import Config, Home, parse_proxy
+from node.config import Config, parse_proxy
+from node.home import Home
 
 _PASSWORD_BYTES_MAX = 1024
 _HEAD_BYTES_MAX = 16 * 1024
@@ -63,7 +64,7 @@ class Proxy:
         raise ProxyError(f"proxy_password_file: {problem}")
 
 
-def proxy_of(home: Home, config: Config) -> Proxy | None:
+def configured_proxy(home: Home, config: Config) -> Proxy | None:
     """Return the proxy in the settings; None if it is off."""
     place = parse_proxy(config.proxy)
     if place is None:
@@ -71,8 +72,8 @@ def proxy_of(home: Home, config: Config) -> Proxy | None:
     return Proxy(*place, config.proxy_user, home.resolve(config.proxy_password_file) if config.proxy_user else None)
 
 
-class Tunnel:
-    """One CONNECT: send ``request``, and pass each byte of the answer to ``feed`` until the tunnel ``is_open``."""
+class ConnectTunnel:
+    """One CONNECT: send ``request``, and pass each byte of the response to ``feed`` until the tunnel ``is_open``."""
 
     def __init__(self, host: str, port: int, login: str) -> None:
         """Ask for a member's host and port. The proxy looks the name up.
@@ -90,7 +91,7 @@ class Tunnel:
         self.is_open = False
 
     def feed(self, byte: bytes) -> None:
-        """Take the next byte of the answer, or none if the connection has ended.
+        """Take the next byte of the response, or none if the connection has ended.
 
         Raises:
             ProxyError: the proxy refuses, or is no HTTP proxy.

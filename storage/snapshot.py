@@ -1,8 +1,10 @@
-"""A snapshot: the state at one height, sent in parts to a node that has none of it (docs/spec/snapshot.md).
+"""A snapshot: the state at one height, sent in chunks to a node that has none of it (docs/spec/snapshot.md).
 
-The *foundation* is certified. It contains the header, the result, the history below, and the hash of every part under
-the state's root. Each part is verified by its hash. Each list of seen ids is verified by the state.
-The blocks below the snapshot are added later.
+The manifest is certified. It contains the header, the result, the history below, and the hash of every chunk under the
+state's root. Each chunk is verified by its hash. Each list of seen ids is verified by the state. The blocks below the
+snapshot are added later.
+
+The specification, the fields and ``caretrace.merkle`` call the manifest a *foundation*, and a chunk a *part*.
 """
 
 import shutil
@@ -50,12 +52,12 @@ from storage.blocks import (
     FROM,
     ID_BYTES,
     Block,
-    Indexes,
+    LedgerIndexes,
     height_key,
     stage_block,
-    stage_link,
+    stage_epoch_link,
+    trail_entries_without_heads,
     unstage_block,
-    without_marks,
 )
 from storage.database import (
     CERTIFICATE,
@@ -70,11 +72,11 @@ from storage.database import (
     DatabaseCorruptError,
     DatabaseLostError,
 )
-from storage.ledger import VOTES, Ledger, LedgerError, check_network, genesis_root, stage_beginning
+from storage.ledger import VOTES, Ledger, LedgerError, check_network, genesis_root, stage_genesis
 
 PARTS_MAX = 4096
 VALUE_BYTES_MAX = 1 << 20
-# A node must hold a whole part in memory before it can verify it. So no peer may send more than this.
+# A node must hold a whole chunk in memory before it can verify it. So no peer may send more than this.
 PART_BYTES_MAX = 64 << 20
 SEEN_BYTES_MAX = 1 << 20
 # A link takes about 240 bytes per validator. This is enough for more than a thousand links of ten members.
@@ -90,10 +92,10 @@ class SnapshotError(Exception):
     code = "snapshot.invalid"
 
 
-class Foundation(Value, frozen=True):
-    """The certified data that all parts of a snapshot are verified with.
+class SnapshotManifest(Value, frozen=True):
+    """The certified data that all chunks of a snapshot are verified with.
 
-    ``peaks`` belong to the history below, and ``parts`` contains the hashes of all parts, in order. ``epochs`` is the
+    ``peaks`` belong to the history below, and ``parts`` contains the hashes of all chunks, in order. ``epochs`` is the
     chain of epochs from genesis to the validators of the next height, as a file (docs/spec/epochs.md).
     """
 
@@ -105,11 +107,11 @@ class Foundation(Value, frozen=True):
     epochs: Annotated[bytes, msgspec.Meta(max_length=_EPOCHS_BYTES_MAX)]
 
     def part_hash(self, part: int) -> bytes:
-        """Return the expected hash of a part."""
+        """Return the expected hash of a chunk."""
         return self.parts[part * HASH_BYTES : (part + 1) * HASH_BYTES]
 
 
-class SeenList(Value, frozen=True):
+class SeenTransactionIds(Value, frozen=True):
     """The ids of one block that expire within the same minute, sorted and joined."""
 
     minute: Uint
@@ -118,13 +120,13 @@ class SeenList(Value, frozen=True):
 
 
 # Key hash and value of each entry, in ascending order.
-Part = tuple[tuple[bytes, bytes], ...]
+SnapshotChunk = tuple[tuple[bytes, bytes], ...]
 
-FOUNDATION: Form[Foundation] = Form(Foundation, _FOUNDATION_BYTES_MAX)
+SNAPSHOT_MANIFEST: Form[SnapshotManifest] = Form(SnapshotManifest, _FOUNDATION_BYTES_MAX)
 
 
-def check_foundation(foundation: Foundation, genesis: Genesis) -> Epochs:
-    """Verify a foundation by its certificate. Return the chain of epochs, verified from genesis on.
+def verify_manifest(foundation: SnapshotManifest, genesis: Genesis) -> Epochs:
+    """Verify a manifest by its certificate. Return the chain of epochs, verified from genesis on.
 
     Raises:
         SnapshotError: names the wrong part.
@@ -144,16 +146,16 @@ def check_foundation(foundation: Foundation, genesis: Genesis) -> Epochs:
     if Frontier(header.height, foundation.peaks).root() != header.history_root:
         raise SnapshotError("the history is not what the header covers")
     if len(foundation.parts) != part_count(genesis.body.tree_depth) * HASH_BYTES:
-        raise SnapshotError("the number of parts is wrong for this network")
+        raise SnapshotError("the number of chunks is wrong for this network")
     if root_of_parts(foundation.parts) != result.state_root:
-        raise SnapshotError("the parts are not those of the certified state")
+        raise SnapshotError("the chunks are not those of the certified state")
     return epochs
 
 
 # --- Sending ----------------------------------------------------------------------------------------------------------
 
 
-class HeldSnapshot:
+class OutgoingSnapshot:
     """The state of a ledger at one height, while the ledger continues. Other threads may read it."""
 
     def __init__(self, ledger: Ledger, depth: int) -> None:
@@ -162,7 +164,7 @@ class HeldSnapshot:
         assert head.certificate is not None, "a snapshot needs a certified block"
         peaks = self._reader.get(HISTORY) or b""
         self.height = head.height
-        self.foundation = Foundation(
+        self.foundation = SnapshotManifest(
             head.header,
             head.result,
             head.certificate,
@@ -175,12 +177,12 @@ class HeldSnapshot:
         self.part_count = part_count(depth)
         self._digits = part_digits(depth)
 
-    def part(self, part: int) -> Part:
-        """Read one part."""
+    def part(self, part: int) -> SnapshotChunk:
+        """Read one chunk."""
         return tuple(self.entries(part))
 
     def entries(self, part: int, behind: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the entries of a part in order. If ``behind`` is given, start after that key hash.
+        """Yield the entries of a chunk in order. If ``behind`` is given, start after that key hash.
 
         Raises:
             DatabaseCorruptError: an entry is damaged.
@@ -190,15 +192,15 @@ class HeldSnapshot:
         for stored, value in self._reader.scan(STATE, max(start, behind + b"\x00"), stop):
             yield stored[1:], value
 
-    def seen_after(self, minute: int, height: int) -> Iterator[SeenList]:
+    def seen_after(self, minute: int, height: int) -> Iterator[SeenTransactionIds]:
         """Yield the lists of seen ids after the one with this minute and height, in order."""
         start = minute.to_bytes(8, "big") + height.to_bytes(8, "big") + b"\x00"
         for key, ids in self._reader.scan(SEEN, start):
-            yield SeenList(int.from_bytes(key[1:9], "big"), int.from_bytes(key[9:], "big"), ids)
+            yield SeenTransactionIds(int.from_bytes(key[1:9], "big"), int.from_bytes(key[9:], "big"), ids)
 
 
 def _part_bounds(part: int, digits: int) -> tuple[bytes, bytes | None]:
-    """Return the beginning of the first key hash of a part and of the first one after it."""
+    """Return the beginning of the first key hash of a chunk and of the first one after it."""
     shift = 24 - 4 * digits
     after = (part + 1) << shift
     return (part << shift).to_bytes(3, "big"), after.to_bytes(3, "big") if after < 1 << 24 else None
@@ -212,11 +214,11 @@ _PART_PREFIX = META + b"part"
 _decode_count = msgspec.msgpack.Decoder(int).decode
 
 
-class Arriving:
+class IncomingSnapshot:
     """Collects the state of a snapshot in its own folder, which becomes a ledger with the last batch.
 
-    Every part is verified with the certified foundation before it is written. After an interruption, the fetch
-    continues: parts with an unchanged hash are kept, even if the foundation is newer.
+    Every chunk is verified against the certified manifest before it is written. After an interruption, the fetch
+    continues: chunks with an unchanged hash are kept, even if the manifest is newer.
     """
 
     def __init__(self, database: Database, depth: int) -> None:
@@ -224,7 +226,7 @@ class Arriving:
         self._database = database
         self._depth = depth
         stored = database.get(_FOUNDATION_KEY)
-        self.foundation = None if stored is None else FOUNDATION.decode(stored)
+        self.foundation = None if stored is None else SNAPSHOT_MANIFEST.decode(stored)
         self._held = {
             int.from_bytes(key[len(_PART_PREFIX) :], "big"): value
             for key, value in database.scan(META, b"part", b"paru")
@@ -252,8 +254,8 @@ class Arriving:
         """Close the folder. The fetched data stays."""
         self._database.close()
 
-    def begin(self, foundation: Foundation) -> None:
-        """Use a verified foundation. Keep the parts that are unchanged, and delete the others."""
+    def begin(self, foundation: SnapshotManifest) -> None:
+        """Use a verified manifest. Keep the chunks that are unchanged, and delete the others."""
         batch = self._database.batch()
         if foundation != self.foundation:
             for part in [part for part, held in self._held.items() if held != foundation.part_hash(part)]:
@@ -264,7 +266,7 @@ class Arriving:
         self.foundation = foundation
 
     def _delete_part(self, part: int) -> None:
-        """Delete a part in a batch of its own, because the keys of a large state do not fit in memory."""
+        """Delete a chunk in a batch of its own, because the keys of a large state do not fit in memory."""
         batch = self._database.batch(sync=False)
         for key, _ in self._database.scan(STATE, *_part_bounds(part, part_digits(self._depth))):
             batch.delete(key)
@@ -274,17 +276,17 @@ class Arriving:
 
     @property
     def missing(self) -> list[int]:
-        """The parts that are still missing. Parts without entries are never sent."""
+        """The chunks that are still missing. Empty chunks are never sent."""
         foundation = self._foundation()
         empty = part_root({}, self._depth)
         count = part_count(self._depth)
         return [part for part in range(count) if part not in self._held and foundation.part_hash(part) != empty]
 
-    def add_parts(self, parts: Mapping[int, Part]) -> None:
-        """Verify parts by their hashes and write them.
+    def add_chunks(self, parts: Mapping[int, SnapshotChunk]) -> None:
+        """Verify chunks by their hashes and write them.
 
         Raises:
-            SnapshotError: a part does not match the foundation. Nothing was written.
+            SnapshotError: a chunk does not match the manifest. Nothing was written.
         """
         foundation, batch = self._foundation(), self._database.batch()
         for part, entries in parts.items():
@@ -297,7 +299,7 @@ class Arriving:
 
     @property
     def part_counts(self) -> tuple[int, int]:
-        """The number of stored parts, and the number of all parts that have entries."""
+        """The number of stored chunks, and the number of all chunks that have entries."""
         return len(self._held), len(self._held) + len(self.missing)
 
     @property
@@ -312,7 +314,7 @@ class Arriving:
         stored = self._database.get(STATE + sha256(SEEN_LIST_COUNT.key()).digest())
         return sum(1 for _ in self._database.scan(SEEN)) == (0 if stored is None else _decode_count(stored))
 
-    def add_seen(self, lists: Sequence[SeenList]) -> None:
+    def add_seen(self, lists: Sequence[SeenTransactionIds]) -> None:
         """Verify lists of seen ids with the complete state, and write them.
 
         Raises:
@@ -323,7 +325,7 @@ class Arriving:
             ids = [each.ids[at : at + ID_BYTES] for at in range(0, len(each.ids), ID_BYTES)]
             stated = self._database.get(STATE + sha256(seen_key(each.minute, each.height)).digest())
             if (each.minute, each.height) <= last or stated != seen_digest(ids):
-                raise SnapshotError("a list of seen ids is not what the state names")
+                raise SnapshotError("a list of seen ids does not match its digest in the state")
             last = (each.minute, each.height)
             batch.put(SEEN + each.minute.to_bytes(8, "big") + height_key(each.height), each.ids)
             for tx_id in ids:
@@ -350,7 +352,7 @@ class Arriving:
         assert self.is_every_list_here, "a list of seen ids is missing"
         foundation, batch = self._foundation(), self._database.batch()
         height = foundation.header.height
-        stage_beginning(batch, genesis, genesis_root(genesis, genesis_state))
+        stage_genesis(batch, genesis, genesis_root(genesis, genesis_state))
         for area, value in ((HEADER, foundation.header), (RESULT, foundation.result)):
             batch.put(area + height_key(height), encode(value))
         batch.put(CERTIFICATE + height_key(height), encode(foundation.certificate))
@@ -358,7 +360,7 @@ class Arriving:
         batch.put(META + b"head", height_key(height))
         batch.put(FROM, height_key(height + 1))
         for link in load_epochs(foundation.epochs, genesis).links:
-            stage_link(batch, link)
+            stage_epoch_link(batch, link)
         if vote_log_key is not None:
             batch.put(VOTES, vote_log_key)
         batch.delete(_FOUNDATION_KEY)
@@ -366,12 +368,12 @@ class Arriving:
             batch.delete(_part_key(part))
         self._database.write(batch)
 
-    def _foundation(self) -> Foundation:
+    def _foundation(self) -> SnapshotManifest:
         assert self.foundation is not None, "begin() comes before the parts"
         return self.foundation
 
 
-def is_whole(path: Path, genesis: Genesis) -> bool:
+def is_snapshot_complete(path: Path, genesis: Genesis) -> bool:
     """Tell whether the folder contains a complete ledger of this network. A damaged folder is removed."""
     if not path.exists():
         return False
@@ -390,16 +392,16 @@ def _part_key(part: int) -> bytes:
     return _PART_PREFIX + part.to_bytes(2, "big")
 
 
-def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: Foundation, depth: int) -> None:
+def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: SnapshotManifest, depth: int) -> None:
     shift, last = 24 - 4 * part_digits(depth), b""
     leaves: dict[bytes, bytes] = {}
     for key_hash, value in entries:
         if key_hash <= last or int.from_bytes(key_hash[:3], "big") >> shift != part:
-            raise SnapshotError("the entries of a part are not in order, or belong to another part")
+            raise SnapshotError("the entries of a chunk are not in order, or belong to another chunk")
         leaves[key_hash] = entry_leaf(key_hash, sha256(value).digest())
         last = key_hash
     if part_root(leaves, depth, splits=foundation.header.version >= SPLITS_SINCE) != foundation.part_hash(part):
-        raise SnapshotError("a part is not what the certificate covers")
+        raise SnapshotError("a chunk does not match its certified hash")
 
 
 # --- Adding and pruning the blocks below a snapshot -------------------------------------------------------------------
@@ -473,7 +475,7 @@ def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epoc
     return VerifiedBlock(Block(header, past.envelopes, certificate, result, past.outcomes), transactions, outcomes)
 
 
-def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequence[tuple[bytes, int]]) -> None:
+def backfill_block(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequence[tuple[bytes, int]]) -> None:
     """Write a block below the lowest stored one. The caller has verified that it is the next one down.
 
     Not synced: after a crash, the lowest blocks may be missing again, each as a whole.
@@ -482,12 +484,12 @@ def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequenc
     assert height == ledger.history_from - 1, "history grows downwards, block by block"
     batch = ledger.database.batch(sync=False)
     stage_block(batch, block.header, block.result, block.envelopes, block.outcomes, block.certificate)
-    Indexes(ledger.database).stage(batch, height, ids, {}, (), without_marks(trail, len(ids)))
+    LedgerIndexes(ledger.database).stage(batch, height, ids, {}, (), trail_entries_without_heads(trail, len(ids)))
     ledger.begin_at(height, batch)
 
 
-def drop_lowest(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequence[tuple[bytes, int]]) -> None:
-    """Remove the lowest stored block with its transactions and its trail, as ``add_below`` would write it.
+def prune_lowest_block(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequence[tuple[bytes, int]]) -> None:
+    """Remove the lowest stored block with its transactions and its trail, as ``backfill_block`` would write it.
 
     Not synced: after a crash, the last removed blocks may be back, each as a whole.
     """
@@ -499,5 +501,5 @@ def drop_lowest(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequ
         unstage_block(batch, height - 1)
     unstage_block(batch, height)
     expiries = [(transaction.id, transaction.body.not_after_s // 60) for transaction in transactions]
-    Indexes(ledger.database).unstage(batch, height, expiries, trail)
+    LedgerIndexes(ledger.database).unstage(batch, height, expiries, trail)
     ledger.begin_at(height + 1, batch)

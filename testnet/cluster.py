@@ -2,7 +2,6 @@
 
 import json
 import os
-import shlex
 import shutil
 import signal
 import socket
@@ -20,15 +19,14 @@ from urllib.request import ProxyHandler, build_opener
 
 import click
 
-from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Node
-from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import NodeClient
+from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding_lock
 from caretrace.protocol.genesis import Genesis, load_file
-from cli.home import end_holder, home_option, running_pid, start_holding
-from cli.layout import for_standard_error, is_terminal
+from cli.home import home_option, running_pid, start_with_pid_file, stop_by_pid_file
 from cli.options import FOLDER
 from cli.running import start_in_background
-from node.config import Home
+from node.home import Home
 
 # --- Nodes ------------------------------------------------------------------------------------------------------------
 
@@ -42,7 +40,7 @@ _KILLED_S = 60.0
 # A node that has ended is noticed at once. A living one may be slow on a busy machine, and have much to catch up.
 READY_TIMEOUT_S = 180.0
 _NO_ANSWER = "it does not answer"
-# Parts of the reasons that waiting does not end.
+# Substrings of the readiness failures that waiting cannot resolve.
 _LASTING = (
     "is not mounted",
     "takes no writes",
@@ -51,7 +49,7 @@ _LASTING = (
     "another machine uses",
     "removed from the network",
 )
-# These may hold for a moment: after a node has got new keys, and until it has reached enough current programs.
+# These may hold for a moment: after a node has got new keys, and until it has reached enough upgraded peers.
 _SOON_LASTING, _MOMENT_S = ("refuse its key", "which these members do not support"), 10.0
 
 testnet_folder = click.option(
@@ -74,7 +72,7 @@ class ClusterError(CareTraceError):
 
 
 @dataclass(frozen=True, slots=True)
-class NodePlace:
+class ClusterNode:
     """One node of a test network: its name, home, addresses and process."""
 
     name: str
@@ -113,7 +111,7 @@ class Cluster:
 
     folder: Path
     network: str
-    places: tuple[NodePlace, ...]
+    places: tuple[ClusterNode, ...]
     provider: str = ""
     """Where the OpenID provider of the hospitals with a gateway answers (HOST:PORT)."""
 
@@ -126,7 +124,7 @@ class Cluster:
         """Read the network's genesis file."""
         return load_file((self.folder / "genesis.json").read_bytes())
 
-    def place(self, name: str) -> NodePlace:
+    def place(self, name: str) -> ClusterNode:
         """Return a node by name.
 
         Raises:
@@ -160,7 +158,7 @@ def load_cluster(folder: Path) -> Cluster:
     try:
         content: dict[str, Any] = json.loads((folder / TESTNET_FILE).read_text())
         places = [
-            NodePlace(
+            ClusterNode(
                 n["name"],
                 (folder / n["home"]).resolve(),
                 n["http"],
@@ -178,7 +176,7 @@ def load_cluster(folder: Path) -> Cluster:
         raise ClusterError(f"{folder / TESTNET_FILE} is damaged", "testnet.damaged", DAMAGED_HINT) from None
 
 
-def start_node(place: NodePlace) -> "subprocess.Popen[bytes]":
+def start_node(place: ClusterNode) -> "subprocess.Popen[bytes]":
     """Start a node in the background; it outlives this command unless ``end_processes`` stops it.
 
     Raises:
@@ -199,8 +197,8 @@ def _heeded() -> dict[int, Any]:
 
 
 @contextmanager
-def uninterrupted() -> Iterator[None]:
-    """Delay signals that would end this command until a step is complete, such as starting a process and noting it.
+def deferring_signals() -> Iterator[None]:
+    """Defer terminating signals until a step is complete, such as starting a process and saving its pid.
 
     Delayed signals take effect afterwards, such as the KeyboardInterrupt of a Ctrl-C.
     """
@@ -218,7 +216,7 @@ def uninterrupted() -> Iterator[None]:
 
 
 @contextmanager
-def taking_down_when_ended() -> Iterator[None]:
+def interrupting_on_termination() -> Iterator[None]:
     """Let SIGTERM, and SIGHUP from a closed terminal, end a command like Ctrl-C, so that it stops its nodes.
 
     Only the first signal counts: another one, such as a second Ctrl-C, would interrupt the stopping.
@@ -239,7 +237,7 @@ def taking_down_when_ended() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def send_signal(place: NodePlace, number: signal.Signals) -> int:
+def send_signal(place: ClusterNode, number: signal.Signals) -> int:
     """Send a signal to a node's process; returns its pid.
 
     Raises:
@@ -252,7 +250,7 @@ def send_signal(place: NodePlace, number: signal.Signals) -> int:
     return pid
 
 
-def stop_node(place: NodePlace, timeout_s: float = 10.0) -> bool:
+def stop_node(place: ClusterNode, timeout_s: float = 10.0) -> bool:
     """Stop a node, and kill it if that takes too long; returns False if it was not running."""
     if place.pid is None:
         return False
@@ -277,14 +275,14 @@ def end_processes(processes: Sequence["subprocess.Popen[bytes]"], timeout_s: flo
             process.wait(_KILLED_S)
 
 
-def kill_node(place: NodePlace) -> int:
+def kill_node(place: ClusterNode) -> int:
     """Kill a node like a crash (SIGKILL); returns its former pid."""
     pid = send_signal(place, signal.SIGKILL)
     _wait(lambda: place.pid is None, _KILLED_S)
     return pid
 
 
-def wait_for(places: tuple[NodePlace, ...], why_not: Callable[[NodePlace], str], timeout_s: float) -> None:
+def wait_for(places: tuple[ClusterNode, ...], why_not: Callable[[ClusterNode], str], timeout_s: float) -> None:
     """Wait until ``why_not`` returns no reason for any node.
 
     Raises:
@@ -292,7 +290,7 @@ def wait_for(places: tuple[NodePlace, ...], why_not: Callable[[NodePlace], str],
             is over, with the reasons.
     """
     deadline = time.monotonic() + timeout_s
-    said_since: dict[NodePlace, float] = {}
+    said_since: dict[ClusterNode, float] = {}
     reasons = dict.fromkeys(places, "")
     while reasons:
         for place in list(reasons):
@@ -314,26 +312,26 @@ def wait_for(places: tuple[NodePlace, ...], why_not: Callable[[NodePlace], str],
         time.sleep(0.05)
 
 
-def _doctor(place: NodePlace) -> str:
+def _doctor(place: ClusterNode) -> str:
     return f"caretrace doctor {home_option(place.home)}"
 
 
-def _why_ended(place: NodePlace) -> str:
+def _why_ended(place: ClusterNode) -> str:
     """Return the end of a node's log, and whether its disk is full, which the log cannot say."""
     free_bytes = shutil.disk_usage(place.home).free
     full = f"the disk of {place.home} is full\n" if free_bytes < _FULL_BYTES else ""
-    return f"{full}its log ends with\n{last_lines(place)}"
+    return f"{full}its log ends with\n{tail_node_log(place)}"
 
 
-def why_not_ready(place: NodePlace) -> str:
+def why_not_ready(place: ClusterNode) -> str:
     """Return the reasons why a node is not ready, for ``wait_for``; empty if it is ready."""
     try:
-        return "; ".join(Node(place.name, place.socket, 2.0).why_not_ready())
+        return "; ".join(NodeClient(place.name, place.socket, 2.0).why_not_ready())
     except CareTraceError:
-        return f"{_NO_ANSWER}; its log ends with\n{last_lines(place)}"
+        return f"{_NO_ANSWER}; its log ends with\n{tail_node_log(place)}"
 
 
-def lacks_keys(place: NodePlace) -> bool:
+def needs_new_node_key(place: ClusterNode) -> bool:
     """Return whether a node follows the ledger without a vote until it gets new keys, as after a restored backup."""
     return _names_keys(why_not_ready(place))
 
@@ -343,22 +341,22 @@ def _names_keys(reasons: str) -> bool:
     return "needs a new node key" in reasons and not reasons.startswith(_NO_ANSWER)
 
 
-def why_not_started(place: NodePlace) -> str:
+def why_not_started(place: ClusterNode) -> str:
     """Return why a node is not ready, for ``wait_for``; empty if it gets no further before it has new keys."""
     reasons = why_not_ready(place)
     return "" if _names_keys(reasons) else reasons
 
 
-def why_not_up(place: NodePlace) -> str:
+def why_not_up(place: ClusterNode) -> str:
     """Return why a node does not answer, for ``wait_for``; without a quorum it cannot do more than answer."""
     try:
-        Node(place.name, place.socket, 2.0).status_of("/livez")
+        NodeClient(place.name, place.socket, 2.0).status_of("/livez")
     except CareTraceError:
         return why_not_ready(place)
     return ""
 
 
-def last_lines(place: NodePlace, count: int = 8) -> str:
+def tail_node_log(place: ClusterNode, count: int = 8) -> str:
     """Return the end of a node's log."""
     try:
         lines = place.log_file.read_text(errors="replace").splitlines()
@@ -392,7 +390,7 @@ _JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 
 
 def prepare_gateways(cluster: Cluster) -> None:
-    """Write the gateway settings of these nodes, which say who may log in, and create a program's key."""
+    """Write the gateway settings of these nodes, which say who may log in, and create a service client's key."""
     # Imported late: only networks with gateways need it.
     from joserfc.jwk import ECKey
 
@@ -411,7 +409,7 @@ def prepare_gateways(cluster: Cluster) -> None:
                 settings.write(_gateway_settings(cluster, place, keys))
 
 
-def _gateway_settings(cluster: Cluster, place: NodePlace, keys: Path) -> str:
+def _gateway_settings(cluster: Cluster, place: ClusterNode, keys: Path) -> str:
     from testnet.openid_provider import OFFICES, PAGES_CLIENT, ROLES
 
     lines = [
@@ -437,7 +435,7 @@ def start_gateways(cluster: Cluster) -> "list[subprocess.Popen[bytes]]":
     started = []
     for name, command in _gateway_commands(cluster).items():
         with _log_file(cluster, name).open("ab") as output:
-            started.append(start_holding(_pid_file(cluster, name), command, output, cluster.folder))
+            started.append(start_with_pid_file(_pid_file(cluster, name), command, output, cluster.folder))
     return [process for process in started if process]
 
 
@@ -464,9 +462,9 @@ def _await_answers(cluster: Cluster, addresses: dict[str, str]) -> None:
     deadline = time.monotonic() + _GATEWAY_START_S
     for name, address in addresses.items():
         while not _answers(address):
-            if pid_holding(_pid_file(cluster, name)) is None or time.monotonic() > deadline:
+            if pid_holding_lock(_pid_file(cluster, name)) is None or time.monotonic() > deadline:
                 lines = _log_file(cluster, name).read_text(errors="replace").strip().splitlines()
-                raise ClusterError(f"the gateway of {name} does not start: {lines[-1] if lines else 'it says nothing'}")
+                raise ClusterError(f"the gateway of {name} does not start: {lines[-1] if lines else 'no output'}")
             time.sleep(_LOOK_S)
 
 
@@ -487,11 +485,11 @@ def _gateway_commands(cluster: Cluster) -> dict[str, list[str]]:
 def stop_gateways(cluster: Cluster) -> None:
     """Stop the provider and all gateways."""
     for name in _gateway_commands(cluster):
-        end_holder(_pid_file(cluster, name))
+        stop_by_pid_file(_pid_file(cluster, name))
 
 
-def describe_gateway(cluster: Cluster, place: NodePlace) -> dict[str, Any]:
-    """Return the addresses of a hospital's FHIR server and staff pages, with tokens for a physician and a program.
+def describe_gateway(cluster: Cluster, place: ClusterNode) -> dict[str, Any]:
+    """Return the URLs of a hospital's FHIR server and staff pages, and tokens for a physician and a service client.
 
     None while no token is available.
     """
@@ -507,27 +505,27 @@ def describe_gateway(cluster: Cluster, place: NodePlace) -> dict[str, Any]:
     return described
 
 
-def physician_token(cluster: Cluster, place: NodePlace, number: int) -> str:
+def physician_token(cluster: Cluster, place: ClusterNode, number: int) -> str:
     """Log one of many physicians in at a hospital, and return the access token."""
     claims = {"sub": f"physician-{number}", "fhirUser": f"Practitioner/p{number}"}
     query = urlencode({"user": _PHYSICIAN, "aud": f"http://{place.gateway}/fhir", **claims})
     return str(_ask(f"http://{cluster.provider}/any-token?{query}")["access_token"])
 
 
-def gateway_pid(cluster: Cluster, place: NodePlace) -> int:
+def gateway_pid(cluster: Cluster, place: ClusterNode) -> int:
     """Return the process of a hospital's gateway.
 
     Raises:
         ClusterError: it does not run.
     """
-    pid = pid_holding(_pid_file(cluster, place.name))
+    pid = pid_holding_lock(_pid_file(cluster, place.name))
     if pid is None:
         raise ClusterError(f"the gateway of {place.name} is not running")
     return pid
 
 
 def _program_token(cluster: Cluster, token_url: str) -> Any:
-    """Get a token for a program with SMART Backend Services."""
+    """Get a token for a service client with SMART Backend Services."""
     from joserfc import jwt
     from joserfc.jwk import ECKey
 
@@ -585,7 +583,7 @@ def choose_ports(count: int, base_port: int | None) -> list[int]:
         CareTraceError: a requested port is in use.
     """
     if base_port is not None:
-        taken = [port for port in range(base_port, base_port + count) if not is_free(port)]
+        taken = [port for port in range(base_port, base_port + count) if not is_port_free(port)]
         if taken:
             raise CareTraceError("port.taken", f"port {taken[0]} of {HOST} is in use", field="--base-port")
         return list(range(base_port, base_port + count))
@@ -594,12 +592,12 @@ def choose_ports(count: int, base_port: int | None) -> list[int]:
         # Start at different ports, because two commands at the same time would find the same ones free.
         start = starts[(os.getpid() + turn) % len(starts)]
         ports = list(range(start, start + count))
-        if all(map(is_free, ports)):
+        if all(map(is_port_free, ports)):
             return ports
     raise CareTraceError("port.taken", f"there are no {count} free ports in a row from {_BASE_PORT} on")
 
 
-def is_free(port: int) -> bool:
+def is_port_free(port: int) -> bool:
     """Return whether nobody uses this port now."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -608,104 +606,3 @@ def is_free(port: int) -> bool:
         except OSError:
             return False
     return True
-
-
-# --- Running commands against the nodes -------------------------------------------------------------------------------
-
-
-# Long, because a Bundle with thousands of resources takes minutes to import.
-_COMMAND_TIMEOUT_S = 900
-
-
-class Stage:
-    """Runs commands in one folder with a test network."""
-
-    def __init__(self, folder: Path) -> None:
-        """Use ``folder``, in which commands find the network and the wallet."""
-        self.folder = folder
-        self._started = time.monotonic()
-        self._scene = 0
-
-    @property
-    def elapsed_s(self) -> float:
-        """The time since the start."""
-        return time.monotonic() - self._started
-
-    def scene(self, title: str) -> None:
-        """Show the title of the next step."""
-        self._scene += 1
-        click.echo("", err=True)
-        click.secho(f"{self._scene:2d}. {title}  [{self.elapsed_s:.0f} s]", bold=True, err=True)
-
-    def say(self, words: str) -> None:
-        """Show a line of text."""
-        click.echo(for_standard_error(f"    {words}", "  "), err=True)
-
-    def run(self, *arguments: str, expect: int = Exit.OK, show: bool = True, cwd: Path | None = None) -> dict[str, Any]:
-        """Run one command with ``--json`` and return its answer.
-
-        Raises:
-            CareTraceError: it ended with another exit code than expected.
-        """
-        if show:
-            click.secho(f"    $ caretrace {shlex.join(arguments)}", dim=True, err=True)
-        done = self._process(arguments, json_too=True, cwd=cwd)
-        if done.returncode != expect:
-            raise _surprise(arguments, f"exit {done.returncode}, not {expect}: {done.stderr.strip()}")
-        try:
-            answer: dict[str, Any] = json.loads(done.stdout)
-        except ValueError:
-            raise _surprise(arguments, f"no JSON: {done.stdout[:200]}") from None
-        return answer
-
-    def show(self, *arguments: str) -> None:
-        """Run one command and show what it prints for people."""
-        click.secho(f"    $ caretrace {shlex.join(arguments)}", dim=True, err=True)
-        done = self._process(arguments, json_too=False, cwd=None)
-        if done.returncode != Exit.OK:
-            raise _surprise(arguments, done.stderr.strip())
-        for line in (done.stdout or "").splitlines():
-            click.echo(f"    {line}", err=True)
-
-    def refused(self, *arguments: str, exit_code: Exit, code: str, cwd: Path | None = None) -> None:
-        """Run a command that must be refused with this exit code and code, and show its message.
-
-        Raises:
-            CareTraceError: it was not refused, or for another reason.
-        """
-        error = self.run(*arguments, expect=exit_code, cwd=cwd).get("error", {})
-        if error.get("code") != code:
-            raise _surprise(arguments, f"refused with {error.get('code')}, not {code}")
-        self.say(f"refused: {code}: {error['message']} (exit {int(exit_code)})")
-
-    def _process(
-        self, arguments: Sequence[str], *, json_too: bool, cwd: Path | None
-    ) -> subprocess.CompletedProcess[str]:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("CARETRACE_")}
-        environment["CARETRACE_TESTNET"] = str(self.folder)
-        command = [sys.executable, "-P", "-m", "cli.main", *arguments, *(["--json"] if json_too else [])]
-        return subprocess.run(
-            command,
-            # A command fits its answer to a terminal only if it writes there itself.
-            stdout=sys.stderr if not json_too and is_terminal() and sys.stderr.isatty() else subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            timeout=_COMMAND_TIMEOUT_S,
-            cwd=cwd or self.folder,
-            env=environment,
-            check=False,
-        )
-
-
-def _surprise(arguments: Sequence[str], what: str) -> CareTraceError:
-    return CareTraceError("demo.surprise", f"caretrace {' '.join(arguments)}: {what}")
-
-
-def expect(is_so: bool, words: str) -> None:
-    """Stop the demo if a condition does not hold.
-
-    Raises:
-        CareTraceError: with these words.
-    """
-    if not is_so:
-        raise CareTraceError("demo.surprise", words)

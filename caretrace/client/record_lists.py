@@ -1,4 +1,4 @@
-"""Lists a patient's records with what the list lacks, and waits for hospitals that are copying from their EHRs."""
+"""Lists a patient's records with the gaps in the list, and waits for hospitals that are copying from their EHRs."""
 
 import time
 from collections.abc import Iterable
@@ -8,8 +8,8 @@ import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.answers.record import Record, RecordPage
-from caretrace.client.http import Json, as_page
-from caretrace.client.lookup import fetch_all
+from caretrace.client.http import Json, split_page
+from caretrace.client.lookup import fetch_all_pages
 from caretrace.client.session import Session
 from caretrace.operations.record import LIST_RECORDS
 
@@ -22,7 +22,7 @@ class RecordList(list[Record]):
     """A patient's records, the newest first.
 
     Attributes:
-        incomplete: what the list lacks. It is empty if the list is complete.
+        incomplete: the gaps in the list. It is empty if the list is complete.
         ehr_copies: when the hospitals that copy from an EHR last asked it.
         withheld: some records may be hidden from the delegate or guardian who asks.
     """
@@ -35,7 +35,7 @@ class RecordList(list[Record]):
         self.incomplete, self.ehr_copies, self.withheld = incomplete, ehr_copies, withheld
 
 
-class Listing(NamedTuple):
+class RecordListing(NamedTuple):
     """A node's list of records. ``is_withheld``: the patient hides some from the delegate who asks."""
 
     records: list[Json]
@@ -44,35 +44,35 @@ class Listing(NamedTuple):
     is_withheld: bool
 
     def notes(self) -> list[str]:
-        """Say what the list lacks."""
-        return ["Some records may be hidden from you."] * self.is_withheld + notes_on(self.gaps)
+        """Return a message for each gap in the list."""
+        return ["Some records may be hidden from you."] * self.is_withheld + format_gap_warnings(self.gaps)
 
 
-def notes_on(gaps: Iterable[RecordGap]) -> list[str]:
+def format_gap_warnings(gaps: Iterable[RecordGap]) -> list[str]:
     """Return a sentence for each gap."""
     return [f"The list is incomplete: {each.words()}." for each in gaps]
 
 
-def fields_of(gaps: list[RecordGap], ehr_copies: list[EhrCopy], *, is_withheld: bool) -> Json:
+def gap_json_fields(gaps: list[RecordGap], ehr_copies: list[EhrCopy], *, is_withheld: bool) -> Json:
     """Return the fields of a command's JSON that say what it lacks. Like the node, leave out empty ones."""
     fields = {"incomplete": gaps, "ehr_copies": ehr_copies, "withheld": is_withheld}
     return {name: msgspec.to_builtins(each) for name, each in fields.items() if each}
 
 
-def will_pass(gaps: Iterable[RecordGap]) -> bool:
-    """Tell whether a later try may get more."""
+def has_transient_gap(gaps: Iterable[RecordGap]) -> bool:
+    """Return whether any gap is temporary, so that a retry may get more records."""
     return any(each.cause in (*_ARRIVING, "unreachable") for each in gaps)
 
 
-def list_records(session: Session, patient: str, **query: object) -> Listing:
+def list_records(session: Session, patient: str, **query: object) -> RecordListing:
     """Return all records of a DID. ``query`` has more arguments of the route."""
-    fields = fetch_all(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
-    page, records = as_page(fields, RecordPage, "records")
-    return Listing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
+    fields = fetch_all_pages(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
+    page, records = split_page(fields, RecordPage, "records")
+    return RecordListing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
 
 
 def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[RecordGap]:
-    """Begin an export: wait while hospitals copy the file from their EHRs. Return what is still missing.
+    """Begin an export: wait while hospitals copy the chart from their EHRs. Return what is still missing.
 
     The waiting ends if no further type arrives within the session's timeout.
     """

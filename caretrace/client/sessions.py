@@ -1,4 +1,4 @@
-"""Gives each operation of a long-lived client a session of its own, so that none relies on an outdated answer."""
+"""Gives each operation of a long-lived client a session of its own, so that none relies on stale data."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from caretrace.client.errors import CareTraceError, Exit, coded_errors
+from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors
 from caretrace.client.feedback import Feedback
 from caretrace.client.locator import Locator
 from caretrace.client.resending import send_before_command
@@ -20,7 +20,7 @@ Passphrase = str | bytes | Callable[[str], str | bytes]
 
 
 class KeyRing(PassphraseSource):
-    """Opens each key once, because that takes long on purpose, and keeps its secrets in memory."""
+    """Decrypts each key once, because key derivation is deliberately slow, and keeps its secrets in memory."""
 
     def __init__(self, passphrase: Passphrase | None) -> None:
         """Use a passphrase, or else ``$CARETRACE_PASSPHRASE``."""
@@ -67,7 +67,7 @@ class KeyRing(PassphraseSource):
 
 
 @dataclass(frozen=True)
-class Sessions:
+class SessionFactory:
     """What all sessions of a client share. ``signer`` is the name of a key; None stands for the wallet's only one."""
 
     locator: Locator
@@ -78,7 +78,7 @@ class Sessions:
 
     @contextmanager
     def open(self) -> Iterator[Session]:
-        """Yield a new session, after sending the calls that wait in the wallet's outbox.
+        """Yield a new session, after sending the transactions that wait in the wallet's outbox.
 
         Raises:
             CareTraceError: for each error of the block that has a stable code.
@@ -86,7 +86,7 @@ class Sessions:
         session = Session(self.locator, self.keys, self.feedback, self.timeout_s, waits=True)
         session.asker = self.signer or ""
         try:
-            with coded_errors():
+            with converting_coded_errors():
                 send_before_command(session)
                 yield session
         except CareTraceError as error:

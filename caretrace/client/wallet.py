@@ -3,7 +3,7 @@
 ``NAME.key`` has somebody's keys, ``NAME.next`` the keys that are about to replace them, and ``retired/`` the former
 ones. ``NAME@MEMBER.key`` has the keys that the same person uses at one member, so that nobody can see that two DIDs
 are one patient. ``NAME.did`` is another person's DID. ``network.json`` pins the genesis of the network and the
-wallet's home node at first use. ``outbox/`` has signed calls that may not be in force yet.
+wallet's home node at first use. ``outbox/`` has signed transactions that may not be in force yet.
 """
 
 import os
@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from caretrace.client.errors import CareTraceError, Exit, coded_errors, usage_error
+from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors, usage_error
 from caretrace.keys.did import DidError, encode_did, is_did, parse_did
 from caretrace.keys.keyfile import (
     KeyFile,
@@ -57,7 +57,7 @@ class Pin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class Key:
-    """Somebody's keys in the wallet, not yet opened."""
+    """Somebody's keys in the wallet, not yet decrypted."""
 
     name: str
     file: KeyFile
@@ -69,12 +69,12 @@ class Key:
 
     @property
     def signing_key(self) -> bytes:
-        """The current key that signs a person's or an organisation's calls."""
+        """The current key that signs a person's or an organisation's transactions."""
         public = self.file.public
         return public["signing"] if "signing" in public else public["organisation"]
 
 
-def organisation_key(path: Path) -> Key:
+def load_organisation_key(path: Path) -> Key:
     """Read the file of an organisation's key, which is not in a wallet.
 
     Raises:
@@ -112,7 +112,7 @@ class Wallet:
         if passphrase is not None and not passphrase:
             raise usage_error("the passphrase is empty", "for a test key, give None")
         self.make_folder()
-        with coded_errors():
+        with converting_coded_errors():
             secret = passphrase.encode() if isinstance(passphrase, str) else passphrase
             file = create_key_file(path, kind, new_secrets(kind), secret)
         vars(self).pop("names_by_did", None)
@@ -124,7 +124,7 @@ class Wallet:
         Raises:
             CareTraceError: the wallet does not have this name.
         """
-        with coded_errors():
+        with converting_coded_errors():
             return encode_did(self.did(name))
 
     def make_folder(self) -> None:
@@ -256,7 +256,7 @@ class Wallet:
         return f"did:..{did[-8:]}" if is_did(did) else did
 
     def named(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the fields of an answer for people, with names instead of known DIDs."""
+        """Return the fields of a response for people, with names instead of known DIDs."""
         return {field: self._named(value) for field, value in fields.items()}
 
     def _named(self, value: Any) -> Any:
@@ -271,7 +271,7 @@ class Wallet:
         return parse_did(text.decode("ascii", "replace").strip())
 
     def remember(self, subject: str, answer: bytes) -> None:
-        """Store a node's answer that a call needs, so that it can be signed while the node is not reachable."""
+        """Cache a node's response, so that a transaction can be signed while the node is not reachable."""
         if self.recall(subject) != answer:
             # Without it, only signing without a node fails, and says so.
             with suppress(OSError):
@@ -326,7 +326,7 @@ class Wallet:
         return pin
 
 
-def next_file(path: Path) -> Path:
+def next_key_path(path: Path) -> Path:
     """Return the file for the keys that are about to replace those in another file."""
     return path.with_suffix(".next")
 
@@ -344,7 +344,7 @@ def _require_name(text: str) -> None:
         raise usage_error(f"{text!r} is neither the name of a key nor a DID", hint)
 
 
-def require_person(key: Key) -> None:
+def require_person_key(key: Key) -> None:
     """Refuse keys that do not belong to a person.
 
     Raises:
@@ -360,7 +360,7 @@ def require_person(key: Key) -> None:
 
 
 class PassphraseSource(ABC):
-    """Gives the passphrases that open key files: a wallet's, a node's or a backup's."""
+    """Gives the passphrases that decrypt key files: a wallet's, a node's or a backup's."""
 
     @property
     @abstractmethod
@@ -369,7 +369,7 @@ class PassphraseSource(ABC):
 
     @abstractmethod
     def of(self, name: str) -> bytes:
-        """Return the passphrase for something sealed.
+        """Return the passphrase for something encrypted.
 
         Raises:
             CareTraceError: there is none, and no way to ask for it.

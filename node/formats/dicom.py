@@ -18,7 +18,7 @@ from node.formats.fhir.file_formats import (
     LOCAL_SYSTEM,
     PARTIAL,
     RESOURCE_BYTES_MAX,
-    date_of,
+    hl7_time_to_date,
 )
 
 # The library quotes the values that it finds wrong, and they are personal data.
@@ -36,7 +36,7 @@ _PREGNANT = 3
 """The value of Pregnancy Status for "definitely pregnant"."""
 
 
-def resource_in_dicom(content: bytes) -> dict[str, Any]:
+def dicom_to_resource(content: bytes) -> dict[str, Any]:
     """Return a DICOM file as an ImagingStudy, or as a Basic if it only encapsulates a document.
 
     Raises:
@@ -83,7 +83,7 @@ def _has_too_many(elements: memoryview, order: str) -> bool:
             continue
         if kind in _LONG_KINDS:
             (length,), at = long(elements, at), at + 4
-        elif not (kind.isalpha() and kind.isupper()):  # The file states no kinds.
+        elif not (kind.isalpha() and kind.isupper()):  # The file uses implicit VR.
             (length,) = long(elements, at - 4)
         if group == _PIXELS and length == _UNDEFINED:
             break
@@ -99,7 +99,7 @@ def _resource(data: Dataset) -> dict[str, Any]:
         raise _TooLargeError
     said = [each for each in elements if each.VR in _TEXTS and not each.keyword.startswith(_NOT_SAID)]
     items = [item for each in elements if each.VR == "SQ" for item in each.value if "CodeValue" in item]
-    day = next(filter(None, (date_of(_text(data, name)) for name in _DATES)), "")
+    day = next(filter(None, (hl7_time_to_date(_text(data, name)) for name in _DATES)), "")
     document = data.get("EncapsulatedDocument")
     found: dict[str, Any] = {
         "meta": {"security": [{"code": each} for each in [_text(data, "ConfidentialityCode")] if each]},
@@ -116,7 +116,7 @@ def _resource(data: Dataset) -> dict[str, Any]:
         is_padded_text = document.find(b"\0") == len(document) - 1
         found["contained"].append({"resourceType": "Binary", "data": document[:-1] if is_padded_text else document})
         return found | {"resourceType": "Basic", "created": day}
-    # Only a structured report is all text. Pixels and waveforms are not looked into.
+    # Only a structured report is all text. Pixels and waveforms are not inspected.
     return (
         found
         | {"resourceType": "ImagingStudy", "started": day}
@@ -134,7 +134,7 @@ def _patient(data: Dataset) -> dict[str, Any]:
         "id": "patient",
         "identifier": [{"system": system or LOCAL_SYSTEM, "value": number}] if number else [],
         "name": [{"family": family, "given": [given]} if given else {"text": family}],
-        "birthDate": date_of(_text(data, "PatientBirthDate")),
+        "birthDate": hl7_time_to_date(_text(data, "PatientBirthDate")),
     }
 
 

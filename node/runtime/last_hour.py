@@ -12,7 +12,7 @@ from caretrace.answers.network import LastHour, NetworkEvent, Sample
 from caretrace.protocol.block import OUTCOME, Event
 from caretrace.protocol.members import EquivocationProven, ProposalEnded, ProposalMade, ProposalVoted
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import SingleJob
+from node.hospital.member.workers import SingleJobWorker
 from node.ledger.replication.chain import NewBlock
 
 HOUR_MS = 3_600_000
@@ -20,11 +20,11 @@ INTERVAL_MS = 10_000
 # A node needs some seconds to connect. Until then, a missing member is no news.
 STARTING_MS = 10_000
 EVENTS_MAX = 100
-TIMED_CALLS_MAX = 256
+TIMED_TRANSACTIONS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observation:
+class NetworkObservation:
     """The network at one moment.
 
     Attributes:
@@ -41,7 +41,7 @@ class Observation:
     lag: int
 
 
-def lag_of(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer: bool) -> int:
+def max_block_lag(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer: bool) -> int:
     """Return how far the slowest is behind: this node at the height ``own``, or a validator that has reported one."""
     # An observer's reports are old. A vote reports only the block before its own, so a report may be one too low.
     others = [] if is_observer else [height + 1 for height in reported]
@@ -49,8 +49,8 @@ def lag_of(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer
     return own + blocks_behind - min([own, *others])
 
 
-class Recorder:
-    """Collects figures for each ten seconds, and the newest events."""
+class LastHourRecorder:
+    """Collects metrics for each ten seconds, and the newest events."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         """Begin now."""
@@ -61,7 +61,7 @@ class Recorder:
         self._accepted_s: dict[bytes, float] = {}
         self._missing: set[str] = set()
         self._is_stopped = False
-        self._led: Observation | None = None
+        self._led: NetworkObservation | None = None
 
     def last_hour(self) -> LastHour:
         """Return the fields of ``GET /v1/last-hour``."""
@@ -74,8 +74,8 @@ class Recorder:
             events=[each for each in self._events if each.time_ms >= now_ms - HOUR_MS],
         )
 
-    def on_observation(self, seen: Observation) -> None:
-        """Note the lag, and what has changed since the last look."""
+    def on_observation(self, seen: NetworkObservation) -> None:
+        """Record the lag, and what has changed since the last observation."""
         now_ms = self._wall_ms()
         sample = self._sample(now_ms)
         sample.lag = max(sample.lag or 0, seen.lag)
@@ -86,7 +86,7 @@ class Recorder:
                 self._events.append(NetworkEvent(time_ms=now_ms, kind="leader", member=seen.leader))
             self._led = seen
 
-    def _failures(self, seen: Observation) -> Iterator[tuple[str, str]]:
+    def _failures(self, seen: NetworkObservation) -> Iterator[tuple[str, str]]:
         missing = {name for name, is_connected in seen.connected.items() if not is_connected}
         yield from (("lost", name) for name in sorted(missing - self._missing))
         # A member that was removed is no longer missing, and not back either.
@@ -96,13 +96,13 @@ class Recorder:
         self._missing, self._is_stopped = missing, not seen.has_quorum
 
     def on_accepted(self, tx_id: bytes) -> None:
-        """Begin to time a call of this node's client. The oldest calls give way, because some are never committed."""
+        """Start timing a client's transaction. The oldest timers are dropped, because some never end."""
         self._accepted_s.setdefault(tx_id, trio.current_time())
-        if len(self._accepted_s) > TIMED_CALLS_MAX:
+        if len(self._accepted_s) > TIMED_TRANSACTIONS_MAX:
             del self._accepted_s[next(iter(self._accepted_s))]
 
     def on_block(self, block: NewBlock) -> None:
-        """Count a block's calls at the block's own time, so that catching up does not look like load."""
+        """Count a block's transactions at the block's own time, so that catching up does not look like load."""
         now_ms, header = self._wall_ms(), block.header
         is_recent = header.time_ms >= max(self._started_ms, now_ms - HOUR_MS)
         if is_recent:
@@ -126,23 +126,25 @@ class Recorder:
         return self._samples[start_ms]
 
 
-class Sampler(SingleJob):
-    """Shows the network to a recorder each second."""
+class NetworkSampler(SingleJobWorker):
+    """Passes an observation of the network to the recorder each second."""
 
     name = "last_hour"
     follows_blocks = False
     rescan_s = 0.0
-    gather_s = 1.0  # The pause comes before each look, because the engine may start after this task.
+    gather_s = 1.0  # The pause comes before each sample, because the engine may start after this task.
 
-    def __init__(self, context: MemberContext, recorder: Recorder, observe: Callable[[], Observation]) -> None:
-        """Look with ``observe``."""
+    def __init__(
+        self, context: MemberContext, recorder: LastHourRecorder, observe: Callable[[], NetworkObservation]
+    ) -> None:
+        """Take each sample with ``observe``."""
         super().__init__(context)
         self._recorder = recorder
         self._observe = observe
 
     @override
     async def do(self) -> bool:
-        """Look once."""
+        """Take one sample."""
         self._recorder.on_observation(self._observe())
         return True
 

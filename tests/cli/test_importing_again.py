@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.records import filing
-from tests.support.deliveries import CASES, Json, Play, hospital
+from node.hospital.records import ingest, ingest_executor
+from tests.support.ingest_cases import CASES, Json, Play, hospital
 
 # Only FHIR has updates: tests/node/servers/gateway plays these cases.
 IMPORTED = [name for name, case in CASES.items() if not any("put" in step for step in case["steps"])]
@@ -50,7 +50,7 @@ async def test_the_answers_are_the_same_if_each_entry_takes_its_own_request(
 async def test_the_answers_are_the_same_for_an_entry_that_is_too_large_for_a_batch(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.commands.record.record_import._PARCEL_BYTES_MAX", 1)
+    monkeypatch.setattr("cli.commands.record.record_import._BATCH_BYTES_MAX", 1)
     async with hospital(tmp_path, 2) as play:
         await play.run(CASES[name], by_import)
 
@@ -84,7 +84,8 @@ async def test_a_resource_is_the_same_in_xml_unless_that_says_more(tmp_path: Pat
 def content(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bytes:
     if request.param == "long scan":
         for limit in ("SMALL_BYTES_MAX", "RESOURCE_BYTES_MAX"):
-            monkeypatch.setattr(filing, limit, 8)
+            monkeypatch.setattr(ingest, limit, 8)
+        monkeypatch.setattr(ingest_executor, "RESOURCE_BYTES_MAX", 8)
     return json.dumps(VACCINE).encode() if request.param == "resource" else SCAN
 
 

@@ -17,12 +17,12 @@ import pytest
 from caretrace.client.http import Json
 from node.hospital.access_log.databases import MONTH_SCHEMA
 from tests.support.ehr_events import MRN, dicom_message
-from tests.support.members import free_port
+from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, pause
 from tests.support.real_programs import running
 from tests.support.real_servers import nginx, rsyslog
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
-from tests.support.tls_front import make_certificate
+from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -147,7 +147,7 @@ def test_a_restart_under_a_stream_from_rsyslog_loses_no_message_and_notes_the_ga
     assert first.returncode == 0
     assert lines_and_users(network) == (len(written) + 1,) * 2
     assert gaps_of(network, "pacs") == gaps_of(network, "lab") == ["crash", "restart", "restart"]
-    assert "the gateway ended without storing" in network.run("doctor", "--node", "north").stdout
+    assert "the gateway crashed before" in network.run("doctor", "--node", "north").stdout
 
 
 def test_the_gateway_serves_renewed_certificates_and_survives_sighup(network: RunningNetwork, tmp_path: Path) -> None:

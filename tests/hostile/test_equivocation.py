@@ -12,12 +12,12 @@ from caretrace.protocol.members import EquivocationProven, Evidence, SignedVote
 from caretrace.protocol.receipt import Proven
 from tests.support.hostile_network import HONEST, HOSTILE, network_with_guests
 from tests.support.hostile_validator import HostileValidator, Made, hostile_validator, in_time
-from tests.support.raw_calls import Caller, committed, harmless, order, outcome_of
+from tests.support.raw_transactions import Caller, committed, harmless, order, outcome_of
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = pytest.mark.cluster
 
-ACCUSED = f"{HOSTILE} signed two different statements: "
+ACCUSED = f"{HOSTILE} signed two conflicting votes: "
 
 
 def two_blocks(bad: HostileValidator) -> tuple[Made, Made]:

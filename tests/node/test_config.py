@@ -7,14 +7,13 @@ import pytest
 from node.config import (
     Config,
     ConfigError,
-    Home,
+    format_multiaddr,
     is_multiaddr,
-    load_config,
-    multiaddr,
     parse_config,
     parse_host_port,
-    people_urls,
+    user_facing_urls,
 )
+from node.home import Home, load_config
 from tests.support.source_tree import ROOT
 
 EXAMPLE = ROOT / "configs" / "example-config.toml"
@@ -43,7 +42,7 @@ def test_the_example_names_every_setting_and_states_the_defaults() -> None:
 def test_people_sign_for_the_address_as_browsers_write_it(url: str, expected: tuple[str, ...]) -> None:
     config = parse_config(SHORT + f'http_tcp = "127.0.0.1:8101"\nhttp_url = "{url}"'.encode(), {})
 
-    assert people_urls(config, 8101) == expected
+    assert user_facing_urls(config, 8101) == expected
 
 
 def test_a_short_config_is_enough(tmp_path: Path) -> None:
@@ -146,7 +145,7 @@ def test_a_huge_config_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_socket_path_that_no_system_takes_is_refused_by_name() -> None:
-    with pytest.raises(ConfigError, match="no Unix socket") as caught:
+    with pytest.raises(ConfigError, match="limit for a Unix socket") as caught:
         Home(Path("/" + "x" * 120)).socket(parse_config(SHORT, {}))
 
     assert caught.value.field == "socket"
@@ -177,7 +176,7 @@ def test_addresses_are_told_from_other_texts(text: str, is_one: bool) -> None:
 
 @pytest.mark.parametrize("host", ["10.0.0.5", "::1", "north.example"])
 def test_a_host_and_a_port_make_an_address(host: str) -> None:
-    assert is_multiaddr(multiaddr(host, 4101))
+    assert is_multiaddr(format_multiaddr(host, 4101))
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Makes a call in a member's name: signs and sends it with one officer's key, or writes it to a file for several."""
+"""A member's transactions: signed and sent with one key, or written to a file that several officers sign."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -15,12 +15,12 @@ import msgspec
 from caretrace.answers.members import Member, NextOfficers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
-from caretrace.client.lookup import ask, current_members, member_named
+from caretrace.client.lookup import call_operation, current_members, fetch_member
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import LIFETIME_S, make_body, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
-from caretrace.client.wallet import Key, organisation_key
+from caretrace.client.wallet import Key, load_organisation_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import BLOCK, RECEIPT_FILE, OneBlock
@@ -65,13 +65,13 @@ from caretrace.protocol.transaction import (
     signing_preimage,
     transaction_id,
 )
-from cli.command import Answer, read_text
-from cli.founding.spoken_words import card_words
-from cli.layout import facts
-from cli.options import FILE, writing
-from cli.passphrases import Passphrases
-from cli.summary import counted
-from cli.writing import AnswerFields, answer
+from cli.command import CommandResult, read_text
+from cli.founding.spoken_words import card_fingerprint_words
+from cli.layout import format_fields
+from cli.options import FILE, writing_command
+from cli.passphrases import CliPassphraseSource
+from cli.summary import format_count
+from cli.writing import ResultFields, await_commit_result
 
 # --- The file that officers sign --------------------------------------------------------------------------------------
 # Officers sign one after the other, and need no node for it. A body names its signers. So the file has one body for
@@ -95,10 +95,10 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @dataclass(frozen=True)
-class OfficerFile:
-    """The bodies of one call, each with the signatures so far by their key.
+class MultisigFile:
+    """A multi-signature transaction in progress: its alternative bodies, each with its signatures by key.
 
-    ``proposal`` is the call that made the proposal, if this is a vote. Its hash is the proposal's id, so an officer
+    For a vote, ``proposal`` is the transaction that made the proposal. Its hash is the proposal's id, so an officer
     without a node sees what the vote is about.
     """
 
@@ -107,7 +107,7 @@ class OfficerFile:
 
     @property
     def call(self) -> Transaction:
-        """The call. Its bodies differ only in their signers and nonces."""
+        """The transaction. Its bodies differ only in their signers and nonces."""
         return _unsigned(next(iter(self.bodies)))
 
     @property
@@ -122,7 +122,7 @@ class OfficerFile:
 
     @property
     def missing(self) -> int:
-        """The least number of signatures that completes the call."""
+        """The least number of signatures that completes the transaction."""
         return min(len(self._lacking(body)) for body in self.bodies)
 
     def _lacking(self, body: bytes) -> list[bytes]:
@@ -133,7 +133,7 @@ class OfficerFile:
         ready = (body for body in self.bodies if not self._lacking(body))
         return {body: [self.bodies[body][key] for key in BODY.decode(body).signers] for body in ready}
 
-    def signed_with(self, seed: bytes) -> "OfficerFile":
+    def signed_with(self, seed: bytes) -> "MultisigFile":
         """Return the file with this key's signature on every body that names it."""
         key = public_key_of(seed)
         named = (body for body in self.bodies if key in self._lacking(body))
@@ -141,20 +141,20 @@ class OfficerFile:
         return replace(self, bodies=self.bodies | added)
 
     def require_valid(self) -> None:
-        """Refuse a call that no node accepts any more.
+        """Refuse a transaction that no node accepts any more.
 
         Raises:
             CareTraceError: it has expired.
         """
         until_s = self.call.body.not_after_s
         if time.time() > until_s:
-            detail = f"this call expired at {rfc3339(until_s * 1000)}"
+            detail = f"this transaction expired at {rfc3339(until_s * 1000)}"
             raise CareTraceError(
                 "tx.expired", detail, hint="write a new file with --out, and let the officers sign that"
             )
 
     def fields(self) -> dict[str, Any]:
-        """Return what the call does, in words, and who has signed it."""
+        """Return what the transaction does, in words, and who has signed it."""
         body = self.call.body
         return {
             "chain_id": body.chain_id.hex(),
@@ -168,25 +168,25 @@ class OfficerFile:
         }
 
     def text(self) -> str:
-        """Write the same for people."""
+        """Format ``fields`` for a terminal."""
         shown = self.fields()
         keys = [(name.replace("_", " "), key) for name in ("signed", "may_sign") for key in shown[name]]
         rest = [("chain_id", shown["chain_id"]), ("valid until", shown["until"]), *keys, ("missing", self.missing)]
-        return f"{shown['words']}\n\n{facts(rest)}"
+        return f"{shown['words']}\n\n{format_fields(rest)}"
 
     def _words(self) -> str:
         match call := self.call.arguments:
             case SetOfficers():
                 ends = "This ends any appointment for lost keys that has not begun yet."
-                return f"sets its officers: {_officers_words(call.officers)}\n{ends}"
+                return f"sets its officers: {_format_officers(call.officers)}\n{ends}"
             case ReplaceKeys():
                 return f"replaces keys of its node with these:{_key_lines(call)}"
             case VoteOn():
                 act = f"votes {'FOR' if call.approve else 'AGAINST'} proposal {IdKind.PROPOSAL.id(call.proposal)}"
                 if self.proposal is None:
                     return f"{act}.\nThis file does not say what is proposed. Look it up: caretrace members proposals"
-                return f"{act}.\n{self.proposal.body.payer} {_proposal_words(self.proposal.arguments)}"
-        return _proposal_words(call)
+                return f"{act}.\n{self.proposal.body.payer} {_format_proposal(self.proposal.arguments)}"
+        return _format_proposal(call)
 
     def write(self, path: Path, *, is_new: bool) -> None:
         """Write the file.
@@ -205,21 +205,21 @@ class OfficerFile:
             raise CareTraceError("officers.file_exists", f"{path} exists", hint="choose another --out FILE") from None
 
 
-def load_officer_file(paths: Sequence[Path]) -> OfficerFile:
+def load_multisig_file(paths: Sequence[Path]) -> MultisigFile:
     """Read and check copies of one file, and combine their signatures.
 
     Raises:
-        CareTraceError: a file is invalid, or contains another call than the first.
+        CareTraceError: a file is invalid, or contains another transaction than the first.
     """
     first, *copies = map(_load, paths)
     for path, copy in zip(paths[1:], copies, strict=True):
         if copy.bodies.keys() != first.bodies.keys():
-            raise _invalid(path, f"it is no copy of {paths[0]}")
+            raise _invalid(path, f"it is not a copy of {paths[0]}")
         first = replace(first, bodies={body: signed | copy.bodies[body] for body, signed in first.bodies.items()})
     return first
 
 
-def _load(path: Path) -> OfficerFile:
+def _load(path: Path) -> MultisigFile:
     try:
         found = msgspec.json.decode(read_text(path, _FILE_BYTES_MAX), type=_File)
         bodies = {
@@ -235,14 +235,14 @@ def _load(path: Path) -> OfficerFile:
         raise _invalid(path, str(error)) from None
     if found.schema != _SCHEMA or not isinstance(calls[0].arguments, _CALLS):
         raise _invalid(path, f"it contains {calls[0].body.method} as {found.schema}")
-    # Attack: the officer reads a harmless first body, and signs another call in the second.
+    # Attack: the officer reads a harmless first body, and signs another transaction in the second.
     if len({_meaning(call) for call in calls}) > 1:
-        raise _invalid(path, "its bodies contain different calls")
+        raise _invalid(path, "its bodies contain different transactions")
     if any(key not in call.body.signers for call in calls for key in bodies[call.body_bytes]):
         raise _invalid(path, "it has the signature of a key that it does not name")
     if proposal is not None and not _is_about(calls[0].arguments, proposal):
         raise _invalid(path, "it describes another proposal than it votes on")
-    return OfficerFile(bodies, proposal)
+    return MultisigFile(bodies, proposal)
 
 
 def _unsigned(body: bytes) -> Transaction:
@@ -260,13 +260,13 @@ def _is_about(vote: Value, proposal: Transaction) -> bool:
 
 
 def _invalid(path: Path, why: str) -> CareTraceError:
-    detail = f"{path} is not a call for officers to sign: {why}"
+    detail = f"{path} is not a transaction for officers to sign: {why}"
     return CareTraceError(
         "officers.file_invalid", detail, exit_code=Exit.UNVERIFIED, hint="use the file that --out wrote"
     )
 
 
-def _officers_words(officers: Officers) -> str:
+def _format_officers(officers: Officers) -> str:
     """Say who signs, with each key on a line of its own."""
     keys = "".join(f"\n  {key.hex()}" for key in officers.keys)
     return f"{officers.needed} of these keys must sign, and the first one signs reopenings:{keys}"
@@ -277,22 +277,24 @@ def _key_lines(named: Value) -> str:
     return "".join(f"\n  {name.replace('_', ' ')} {key.hex()}" for name, key in fields if isinstance(key, bytes))
 
 
-def _proposal_words(call: ProposalCall) -> str:
+def _format_proposal(call: ProposalCall) -> str:
     fewer = ", even if too few validators remain to tolerate a faulty one"
-    words = _change_words(call.change) + (fewer if getattr(call.change, "allow_fewer", False) else "")
+    words = _format_change(call.change) + (fewer if getattr(call.change, "allow_fewer", False) else "")
     return f"proposes: {words}" + (f"\nEvidence: {IdKind.EVIDENCE.id(call.evidence)}" if call.evidence else "")
 
 
-def joining_words(role: str, *, treats: bool) -> str:
-    """Say what a new member will be."""
+def format_new_member_role(role: str, *, treats: bool) -> str:
+    """Describe a new member's role, and whether it treats patients."""
     return f"{'a' if role == 'validator' else 'an'} {role} that treats {'patients' if treats else 'no patients'}"
 
 
-def _change_words(change: Change) -> str:
+def _format_change(change: Change) -> str:
     match change:
         case Admit():
-            role = joining_words(change.role, treats=change.treats) if isinstance(change, Join) else "an observer"
-            card = f"{', '.join(change.addresses)}{_key_lines(change)}\n  in words: {card_words(change)}"
+            role = (
+                format_new_member_role(change.role, treats=change.treats) if isinstance(change, Join) else "an observer"
+            )
+            card = f"{', '.join(change.addresses)}{_key_lines(change)}\n  in words: {card_fingerprint_words(change)}"
             return f"admit {change.name} as {role}, at {card}"
         case SetRole():
             return f"{change.name} gets the role {change.role}"
@@ -304,11 +306,11 @@ def _change_words(change: Change) -> str:
             when = (
                 "at once, because its keys are stolen" if change.at_once else "in seven days, because its keys are lost"
             )
-            return f"{change.name} gets new officers {when}. {_officers_words(change.officers)}"
-    return _right_words(change)
+            return f"{change.name} gets new officers {when}. {_format_officers(change.officers)}"
+    return _format_right_change(change)
 
 
-def _right_words(
+def _format_right_change(
     change: Appoint | AssignPrefix | SetRegulator | SetTreating | SetTreatmentGround,
 ) -> str:
     if (upgrade := proposed_upgrade(change)) and isinstance(change, AssignPrefix):
@@ -327,11 +329,11 @@ def _right_words(
     return f"a declared treatment {'permits' if change.permits else 'no longer permits'} reads without a consent"
 
 
-# --- Calls in a member's name -----------------------------------------------------------------------------------------
+# --- Transactions in a member's name ----------------------------------------------------------------------------------
 
 
 key_option = click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your organisation's or officer's key.")
-out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the call to a file that the officers sign.")
+out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the transaction for the officers to sign.")
 
 
 def pending_officers(member: Member) -> NextOfficers | None:
@@ -348,12 +350,12 @@ def officers_of(member: Member) -> Officers:
 
 
 @dataclass(frozen=True)
-class Signer:
+class MemberSigner:
     """The user's choice of ``--key`` and ``--out``. ``passphrases`` open the key, if the session's are for others."""
 
     key: Key | None
     out: Path | None
-    passphrases: Passphrases | None = None
+    passphrases: CliPassphraseSource | None = None
 
     def member(self, session: Session) -> Member:
         """Return the member for which the key signs; without a key, the node's member.
@@ -362,7 +364,7 @@ class Signer:
             CareTraceError: the key signs for no current member.
         """
         if self.key is None:
-            return member_named(session, session.status.member)
+            return fetch_member(session, session.status.member)
         key, members = self.key.did, current_members(session)
         if found := next((each for each in members if key in officers_of(each).keys), None):
             return found
@@ -374,33 +376,35 @@ class Signer:
         raise CareTraceError("organisation_key.unknown", detail, hint="see who signs: caretrace members list")
 
     def require_enough(self, name: str, signatures: int) -> None:
-        """Refuse to go on without ``--out`` if the key alone cannot make the call.
+        """Refuse to go on without ``--out`` if the key alone cannot make the transaction.
 
         Raises:
-            CareTraceError: there is no key, or the call needs more signatures.
+            CareTraceError: there is no key, or the transaction needs more signatures.
         """
         if self.out is None and self.key is None:
             raise usage_error("this requires --key FILE, or --out FILE for a file that the officers sign")
         if self.out is None and signatures > 1:
-            detail = f"this call of {name} requires {signatures} signatures"
-            hint = "add --out FILE; each officer then types: caretrace members sign FILE --key KEY"
+            detail = f"this transaction of {name} requires {signatures} signatures"
+            hint = "add --out FILE; each officer then runs: caretrace members sign FILE --key KEY"
             raise CareTraceError("officers.more_needed", detail, exit_code=Exit.USAGE, hint=hint)
 
 
-def deciding_for_member(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command a session for a transaction, and its ``signer``."""
+def member_signer_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Decorate a command with ``--key`` and ``--out``, and pass it a writing session and a ``signer``."""
 
     @wraps(function)
     def with_signer(session: Session, key_file: Path | None, out: Path | None, **values: Any) -> Any:
-        signer = Signer(organisation_key(key_file) if key_file else None, out)
+        signer = MemberSigner(load_organisation_key(key_file) if key_file else None, out)
         signer.require_enough("", 1)
         return function(session, signer=signer, **values)
 
-    return key_option(out_option(writing(with_signer)))
+    return key_option(out_option(writing_command(with_signer)))
 
 
-def write_for_organisation(session: Session, signer: Signer, member: Member, call: Value, made: AnswerFields) -> Answer:
-    """Sign a member's call with the key, if there is one. Send it and return the answer, or write it to ``--out``.
+def submit_member_transaction(
+    session: Session, signer: MemberSigner, member: Member, call: Value, made: ResultFields
+) -> CommandResult:
+    """Sign a member's transaction with the key, if there is one. Then submit it, or write it to ``--out``.
 
     Raises:
         CareTraceError: as for ``write``, or more officers must sign.
@@ -411,19 +415,19 @@ def write_for_organisation(session: Session, signer: Signer, member: Member, cal
     lifetime_s = LASTING_S if signer.out else LIFETIME_S
     first = BODY.decode(make_body(session, member.name, groups[0], DECLARED[type(call)].name, call, lifetime_s))
     bodies = [encode(msgspec.structs.replace(first, signers=group)) for group in groups]
-    proposal = _proposing_call(session, call.proposal) if signer.out and isinstance(call, VoteOn) else None
-    file = OfficerFile({body: {} for body in bodies}, proposal)
+    proposal = _proposal_transaction(session, call.proposal) if signer.out and isinstance(call, VoteOn) else None
+    file = MultisigFile({body: {} for body in bodies}, proposal)
     if signer.key:
         opened = (signer.passphrases or session.passphrases).open(signer.key.file, signer.key.name)
         file = file.signed_with(opened["organisation"])
     if signer.out:
         file.write(signer.out, is_new=True)
-        return file_answer(file, signer.out)
-    return send_signed(session, *next(iter(file.complete().items())), made)
+        return describe_multisig_file(file, signer.out)
+    return submit_signed_transaction(session, *next(iter(file.complete().items())), made)
 
 
 def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
-    """Return each group of keys that could sign a call."""
+    """Return each group of keys that could sign a transaction."""
     new = tuple(key for key in call.officers.keys if key not in current.keys) if isinstance(call, SetOfficers) else ()
     if current.needed + len(new) > SIGNERS_MAX:
         detail = f"{current.needed} current and {len(new)} new officers must sign, but at most {SIGNERS_MAX} can"
@@ -433,35 +437,41 @@ def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
     return [group + new for group in combinations(current.keys, current.needed)]
 
 
-def _proposing_call(session: Session, proposal: bytes) -> Transaction | None:
-    """Return the call that made a proposal; None if this node does not have its block."""
-    height = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(proposal)))[0].height
+def _proposal_transaction(session: Session, proposal: bytes) -> Transaction | None:
+    """Return the transaction that made a proposal; None if this node does not have its block."""
+    height = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(proposal)))[0].height
     # The file then says that it does not describe the proposal.
     with suppress(CareTraceError):
-        for each in ask(session, BLOCK, OneBlock(str(height)))[0].transactions or ():
+        for each in call_operation(session, BLOCK, OneBlock(str(height)))[0].transactions or ():
             name = each.transaction
             if derived_id(from_hex(name)) == proposal:
                 return session.verify(session.node.get_bytes(RECEIPT_FILE.path(tx_id=name))).transaction
     return None
 
 
-def file_answer(file: OfficerFile, path: Path) -> Answer:
+def describe_multisig_file(file: MultisigFile, path: Path) -> CommandResult:
     """Show a file for officers, and what to do with it next."""
     step = f"caretrace members sign {path} --key KEY" if file.missing else f"caretrace members send {path}"
-    return Answer({"file": str(path), **file.fields()}, f"{file.text()}\n\nNothing is sent yet. Next: {step}").headed(
-        f"{path} needs {counted(file.missing, 'more signature')}." if file.missing else f"{path} has all signatures."
+    return CommandResult(
+        {"file": str(path), **file.fields()}, f"{file.text()}\n\nNothing is sent yet. Next: {step}"
+    ).with_heading(
+        f"{path} needs {format_count(file.missing, 'more signature')}."
+        if file.missing
+        else f"{path} has all signatures."
     )
 
 
-def send_signed(session: Session, body: bytes, signatures: Sequence[bytes], made: AnswerFields) -> Answer:
-    """Send a call with all its signatures, and return the answer."""
+def submit_signed_transaction(
+    session: Session, body: bytes, signatures: Sequence[bytes], made: ResultFields
+) -> CommandResult:
+    """Send a transaction with all its signatures, and return the answer."""
     started = time.monotonic()
     send(session, body, signatures)
-    return answer(session, transaction_id(body).hex(), started, made)
+    return await_commit_result(session, transaction_id(body).hex(), started, made)
 
 
-def decided(committed: Receipt) -> dict[str, Any]:
-    """Return the answer's fields for a proposal or a vote."""
+def proposal_result_fields(committed: Receipt) -> dict[str, Any]:
+    """Return the output fields for a committed proposal or vote."""
     is_vote = isinstance(committed.proven.transaction.arguments, VoteOn)
     act = committed.event(ProposalVoted) if is_vote else committed.event(ProposalMade)
     endings = [event.ending for event in committed.events_of(ProposalEnded) if event.proposal == act.proposal]

@@ -1,7 +1,7 @@
 """The parameters of FHIR R4 searches for consents, trails and records: declares them, reads them, and compares dates.
 
-``SEARCHED`` lists those of a node's own FHIR routes (``node.servers.api.fhir``), and ``capabilities`` publishes that
-list as the node's CapabilityStatement. The gateway has its own list and statement in
+``SEARCHED`` lists those of a node's own FHIR routes (``node.servers.api.fhir``), and ``capability_statement`` publishes
+that list as the node's CapabilityStatement. The gateway has its own list and statement in
 ``node.servers.gateway.capabilities``, which takes the parameters for records from ``TOKENS`` and ``DATES``.
 """
 
@@ -19,17 +19,17 @@ from node.formats.fhir.elements import URI_SYSTEM, FhirError, parse_span_ms, val
 SEARCHED = {"AuditEvent": ("patient", "agent", "date", "_id"), "Consent": ("patient", "status")}
 """Which resources are searched, and by what."""
 ORDERS = {"AuditEvent": ("date", "-date")}
-"""By what an answer can be sorted (``_sort``); with a minus the newest come first."""
+"""By what a result can be sorted (``_sort``); with a minus the newest come first."""
 PAGE = "page"
 """The server's own parameter: where the next page begins."""
 _PARAMETER_TYPES = {"patient": "reference", "agent": "reference", "date": "date", "status": "token", "_id": "token"}
 _BY_IDENTIFIER = ("{}:identifier", "{}.identifier")
-# They change how an answer looks, not what it holds.
+# They change how a response looks, not what it holds.
 _FORM = frozenset({"_count", "_format", "_pretty", "_sort", PAGE})
 
 
-def spelt(name: str) -> str:
-    """Return a search's parameter as it is written: nobody has a resource here, only an identifier."""
+def format_search_parameter(name: str) -> str:
+    """Return a search parameter's full name. References use ``:identifier``, since people have no resources here."""
     return _BY_IDENTIFIER[0].format(name) if _PARAMETER_TYPES[name] == "reference" else name
 
 
@@ -52,13 +52,13 @@ def check_filters(kind: str, names: Iterable[str]) -> None:
             continue
         meant = name.partition(":")[0].partition(".")[0]
         if name not in known or (meant in seen and meant != "date"):
-            expected = ", ".join(map(spelt, SEARCHED[kind]))
+            expected = ", ".join(map(format_search_parameter, SEARCHED[kind]))
             raise FhirError("fhir.not_enforced", name, f"{kind} can be searched by {expected}, each once except date")
         seen.add(meant)
 
 
-def read_order(kind: str, query: Mapping[str, str]) -> str:
-    """Return how a search wants its answer sorted; empty for the server's own order.
+def parse_sort_order(kind: str, query: Mapping[str, str]) -> str:
+    """Return a search's sort order; empty for the server's own order.
 
     Raises:
         FhirError: it cannot be sorted so.
@@ -70,7 +70,7 @@ def read_order(kind: str, query: Mapping[str, str]) -> str:
     return order
 
 
-def read_person(query: Mapping[str, str], role: str) -> str | None:
+def parse_person_did(query: Mapping[str, str], role: str) -> str | None:
     """Return the DID by which a search names somebody as ``patient`` or ``agent``; None if it names nobody.
 
     By FHIR's modifier, ``patient:identifier=``, or by the chain of IHE's ITI-81, ``patient.identifier=``.
@@ -80,7 +80,7 @@ def read_person(query: Mapping[str, str], role: str) -> str | None:
 
 
 def read_period_ms(dates: Sequence[str]) -> tuple[int, int | None]:
-    """Return the first and the last millisecond since 1970 that every ``date=`` of a search lets in; None is no end.
+    """Return the first and the last millisecond since 1970 that every ``date=`` of a search allows; None is no end.
 
     Raises:
         FhirError: no such time, or compared otherwise than R4 compares moments.
@@ -99,7 +99,7 @@ def read_period_ms(dates: Sequence[str]) -> tuple[int, int | None]:
     return begin, end
 
 
-def capabilities(network: str, version: str, time: str) -> dict[str, Any]:
+def capability_statement(network: str, version: str, time: str) -> dict[str, Any]:
     """Return the CapabilityStatement of a node of this network, as of a time (RFC 3339)."""
     by_identifier = {"documentation": "by identifier, a DID: people have no resources here"}
     resources = [
@@ -114,7 +114,7 @@ def capabilities(network: str, version: str, time: str) -> dict[str, Any]:
         }
         for kind, names in SEARCHED.items()
     ]
-    security = "On the node's socket its operator asks; over the network people do, who sign each request (RFC 9421)."
+    security = "The operator uses the node's socket. Over the network, users sign each request (RFC 9421)."
     return {
         "resourceType": "CapabilityStatement",
         "status": "active",
@@ -130,7 +130,7 @@ def capabilities(network: str, version: str, time: str) -> dict[str, Any]:
 
 # --- Records ----------------------------------------------------------------------------------------------------------
 # The custodian uses this part to put a patient's records in order, and the reader's gateway to check what it has
-# opened.
+# decrypted.
 
 
 ADDED = "_lastUpdated"
@@ -232,7 +232,7 @@ DATES: dict[str, dict[str, str]] = {
 }
 """The element of each parameter that has dates."""
 FILED_BY = {"MedicationRequest": "authoredon", "Observation": "date"}
-"""The parameters whose dates lie within the days under which a record is filed."""
+"""The parameters whose dates lie within a record's date range on the ledger."""
 
 CATEGORY_OF = {
     "AllergyIntolerance": ("allergy",),
@@ -261,7 +261,7 @@ Span = tuple[int, int]
 """The first and the last millisecond since 1970."""
 
 
-class Comparison(NamedTuple):
+class DateComparison(NamedTuple):
     """A date of a search, such as ``ge2026-11``. Without a time zone, it means the local time of each record."""
 
     prefix: str
@@ -293,7 +293,7 @@ class Comparison(NamedTuple):
         return not is_too_early and not is_too_late
 
 
-class Timing:
+class DateFilterAndSort:
     """The part of a search that is about time: which dates are wanted, and in which order."""
 
     def __init__(self, kind: str, wanted: Iterable[tuple[str, str]], order: str) -> None:
@@ -309,7 +309,7 @@ class Timing:
 
     @property
     def uses_days(self) -> bool:
-        """Whether the days under which a record is filed help to find it."""
+        """Whether a record's date range on the ledger helps to find it."""
         return self._filed_by in (self.sorted_by, *(name for name, _ in self._wanted))
 
     def matches(self, dates: Dates) -> bool:
@@ -326,7 +326,7 @@ class Timing:
         return min((-each if self._is_descending else each for each in starts), default=NEVER_MS)
 
     def earliest_position(self, added_ms: int, filed: Span) -> int | None:
-        """Return the lowest position that an unopened record can have; None if it cannot match."""
+        """Return the lowest position that a still encrypted record can have; None if it cannot match."""
         known = {ADDED: (added_ms, added_ms), self._filed_by: filed}
         for name, alternatives in self._wanted:
             if name in known and not any(each.may_hold(known[name]) for each in alternatives):
@@ -335,7 +335,7 @@ class Timing:
         return -last if self._is_descending else first
 
 
-def dates_of(resource: dict[str, Any], kind: str, added: str) -> Dates:
+def search_dates_of(resource: dict[str, Any], kind: str, added: str) -> Dates:
     """Return the dates of a resource by the parameters of a search for ``kind``; ``added`` is when it was stored."""
     found: dict[str, Sequence[Period]] = {ADDED: ((added, added),)}
     if resource.get("resourceType") == kind:
@@ -357,7 +357,7 @@ def span_of_days(first: int, last: int) -> Span:
     return found[0] - _ZONES_MS, found[1] + _ZONES_MS
 
 
-def may_be_filed_so(categories: Sequence[str], kind: str, wanted_category: str) -> bool:
+def may_match_categories(categories: Sequence[str], kind: str, wanted_category: str) -> bool:
     """Tell by a record's categories on the ledger whether it can be of a type, and have the wanted ``category``."""
     needed = None if kind in ("DiagnosticReport", "Observation") else CATEGORY_OF.get(kind, (None,))[0]
     if kind == "Observation" and (code := wanted_category.rpartition("|")[2]) in ("laboratory", "vital-signs"):
@@ -392,9 +392,9 @@ def _moments(text: str, is_local: bool, name: str = "date") -> Span:
     return parse_span_ms(text, name)
 
 
-def _comparison(text: str, name: str) -> Comparison:
+def _comparison(text: str, name: str) -> DateComparison:
     prefix, date = (text[:2], text[2:]) if text[:2].isalpha() else ("eq", text)
     if prefix not in _PREFIXES:
         raise FhirError("fhir.not_enforced", name, f"dates support only the prefixes {', '.join(_PREFIXES)}")
     is_local = "T" not in date or not _ZONE.search(date)
-    return Comparison(prefix, _moments(date, is_local, name), is_local)
+    return DateComparison(prefix, _moments(date, is_local, name), is_local)

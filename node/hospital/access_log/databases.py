@@ -1,8 +1,8 @@
-"""Opens the SQLite files of a hospital's own log: one for each month, and one for the patients.
+"""Opens the SQLite files of a hospital's access log: one for each month, and one for the patients.
 
-A line is stored in the month in which it arrives, and a seal in the month in which it is made. Texts about people are
-encrypted (``cipher``). Release 0.5.0 wrote them as they are. Its small tables are encrypted when a file is opened, and
-its lines step by step. Readers accept both forms.
+An entry is stored in the month in which it arrives, and a checkpoint in the month in which it is made. Texts about
+people are encrypted (``cipher``). Release 0.5.0 wrote them as they are. Its small tables are encrypted when a file is
+opened, and its entries step by step. Readers accept both forms.
 """
 
 import sqlite3
@@ -17,7 +17,7 @@ from nacl.secret import Aead
 from nacl.utils import random
 
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
-from node.config import OWN_LOG_FILE
+from node.home import ACCESS_LOG_FILE
 from node.hospital.access_log.cipher import LogCipher, Stored
 from node.hospital.member.custodian import Custodian
 from storage.sqlite import FileSchema, compact
@@ -29,8 +29,9 @@ OFFICER = b"officer"
 _KEY = b"own-log"
 PEOPLE = "people.db"
 _OPEN_MONTHS_MAX = 4
-# The hashed entries of a seal's tree. With them, a proof needs neither the lines nor the secrets of other patients.
-# ``link`` is the seal that the value names: with the previous lines in a month's file, else with the newest.
+# The hashed leaves of a checkpoint's tree. With them, a proof needs neither the entries nor the secrets of other
+# patients. ``link`` is the checkpoint that the value names: with the previous entries in a month's file, else with the
+# newest.
 _ENTRIES = """
 CREATE TABLE IF NOT EXISTS entries (
     seal INTEGER, key_hash BLOB, value_hash BLOB NOT NULL, patient INTEGER NOT NULL, link INTEGER,
@@ -66,7 +67,8 @@ CREATE TABLE IF NOT EXISTS sources (
 );
 {_OF_OFFICER}
 """
-# ``unsettled`` has the keys of the lines whose seal is not confirmed yet. An index by seal would keep them for years.
+# ``unsettled`` has the keys of the entries whose checkpoint is not confirmed yet. An index by checkpoint would keep
+# them for years.
 _OF_MONTH = f"""{_ENTRIES}
 CREATE TABLE IF NOT EXISTS staff (
     number INTEGER PRIMARY KEY, id TEXT NOT NULL, name TEXT NOT NULL, source TEXT NOT NULL, UNIQUE (id, name, source)
@@ -119,18 +121,18 @@ COMMIT;
 """
 
 
-def month_of(time_ms: int) -> str:
+def month_file_name(time_ms: int) -> str:
     """Return the name of the file for a time."""
     return f"{datetime.fromtimestamp(max(time_ms, 0) // 1000, UTC):%Y-%m}.db"
 
 
-def value_of(patient: str) -> str:
+def normalise_patient_id(patient: str) -> str:
     """Return a patient's id without its system, letter case and leading zeros."""
     return patient.rpartition("|")[2].lower().lstrip("0")
 
 
 def _list_plain_parts(file: sqlite3.Connection, is_used: bool) -> None:
-    """Note what is left to do in a file. The part ``rest`` has the key of the last line that was encrypted."""
+    """Record what is left to do in a file. The part ``rest`` has the key of the last entry that was encrypted."""
     file.execute("CREATE TABLE plain (part TEXT PRIMARY KEY, patient INTEGER, time_ms INTEGER, place INTEGER)")
     if is_used:
         file.execute("INSERT INTO plain VALUES ('texts', 0, 0, 0), ('rest', 0, 0, 0)")
@@ -141,9 +143,9 @@ def _month_version_1(file: sqlite3.Connection) -> None:
 
 
 def _people_version_1(file: sqlite3.Connection) -> None:
-    """Leave only numbers in ``people``. Release 0.5.0 then reports an error, and adds no line."""
+    """Leave only row ids in ``people``. Release 0.5.0 then reports an error, and adds no entry."""
     _list_plain_parts(file, bool(file.execute("SELECT 1 FROM notes UNION SELECT 1 FROM sources").fetchone()))
-    file.create_function("value_of", 1, value_of)
+    file.create_function("value_of", 1, normalise_patient_id)
     for statement in (
         "CREATE TABLE plain_people (number INTEGER PRIMARY KEY, id TEXT, secret BLOB, value TEXT)",
         "INSERT INTO plain_people SELECT number, id, secret, value_of(id) FROM people",
@@ -172,9 +174,9 @@ def _people_version_3(file: sqlite3.Connection) -> None:
 
 
 def _month_version_2(file: sqlite3.Connection) -> None:
-    """Add each line's delivery, the lines that are marked as mistaken, and the times of each source on each day of UTC.
+    """Add each entry's delivery, the entries marked as mistaken, and each source's times on each UTC day.
 
-    A line has no delivery if it came through the gateway, or in several files. In ``days``, that is delivery 0.
+    An entry has no delivery if it came through the gateway, or in several files. In ``days``, that is delivery 0.
     """
     for statement in _OF_DELIVERIES.split(";"):
         file.execute(statement)
@@ -186,7 +188,7 @@ PEOPLE_SCHEMA = FileSchema(
 MONTH_SCHEMA = FileSchema(_OF_MONTH, (_month_version_1, _month_version_2))
 
 
-class LogFiles:
+class LogDatabases:
     """Opens the files when they are needed. Callers with several threads need a lock of their own."""
 
     def __init__(self, folder: Path, custodian: Custodian) -> None:
@@ -198,18 +200,18 @@ class LogFiles:
 
     @property
     def people(self) -> sqlite3.Connection:
-        """The file of the patients."""
+        """The connection to ``people.db``."""
         if PEOPLE not in self._open:
             file = self._open[PEOPLE] = PEOPLE_SCHEMA.open(self.folder / PEOPLE)
             with self._closing_after_error(file), file:
                 if _take_texts(file):
-                    _convert_texts(file, _TEXTS_OF_PEOPLE, self.cipher.hide)
+                    _convert_texts(file, _TEXTS_OF_PEOPLE, self.cipher.encrypt_text)
                     _convert_contents(file, lambda _: self.cipher.secrets, self.cipher.of_patient, self.cipher)
         return self._open[PEOPLE]
 
     @property
     def cipher(self) -> LogCipher:
-        """The log's keys. The patients' file has them, sealed to the member's current encryption key."""
+        """The log's keys. The patient database has them, wrapped for the member's current encryption key."""
         file, custodian = self.people, self._custodian
         if self._cipher is None:
             (sealed,) = file.execute("SELECT value FROM notes WHERE name = 'key'").fetchone() or (None,)
@@ -226,7 +228,7 @@ class LogFiles:
 
     def current(self, now_ms: int) -> sqlite3.Connection:
         """Return the file of the current month."""
-        return self._opened(month_of(now_ms))
+        return self._opened(month_file_name(now_ms))
 
     def _opened(self, name: str) -> sqlite3.Connection:
         """Return a month's file. The files that were used last stay open."""
@@ -238,7 +240,7 @@ class LogFiles:
     def months(self) -> list[str]:
         """Return the names of the months' files, oldest first."""
         names = (path.name for path in self.folder.glob("*.db"))
-        return sorted(name for name in names if OWN_LOG_FILE.match(name) and name != PEOPLE)
+        return sorted(name for name in names if ACCESS_LOG_FILE.match(name) and name != PEOPLE)
 
     @contextmanager
     def month(self, name: str) -> Iterator[sqlite3.Connection]:
@@ -269,7 +271,7 @@ class LogFiles:
             if file.execute("SELECT 1 FROM sqlite_master WHERE name = 'by_seal'").fetchone():
                 file.executescript(_REPLACE_SEAL_INDEX)
             if _take_texts(file):
-                _convert_texts(file, _TEXTS_OF_MONTH, self.cipher.hide)
+                _convert_texts(file, _TEXTS_OF_MONTH, self.cipher.encrypt_text)
         return file
 
     @contextmanager
@@ -290,8 +292,8 @@ class LogFiles:
         return self.people if name == PEOPLE else self._opened(name)
 
     def encrypt_some(self, month: str) -> bool:
-        """Encrypt the next lines of one of the ``plain_files``. Return whether there were any."""
-        hide = self.cipher.hide_details
+        """Encrypt the next entries of one of the ``plain_files``. Return whether there were any."""
+        hide = self.cipher.encrypt_details
         with self.month(month) as file:
             after = file.execute("SELECT patient, time_ms, place FROM plain").fetchone()
             if rows := after and file.execute(_NEXT_LINES, (*after, LINES_AT_ONCE)).fetchall():
@@ -308,14 +310,14 @@ class LogFiles:
         return is_done
 
     def unpack(self, secrets: Mapping[int, tuple[str, bytes]]) -> None:
-        """Give all files the form of release 0.5.0, with these ids and secrets by number."""
+        """Give all files the form of release 0.5.0, with these ids and secrets by row id."""
         cipher = self.cipher
         for month in self.months():
             with self.month(month) as file:
-                _convert_texts(file, _TEXTS_OF_MONTH, cipher.show)
+                _convert_texts(file, _TEXTS_OF_MONTH, cipher.decrypt_text)
                 after = (0, 0, 0)
                 while rows := file.execute(_NEXT_LINES, (*after, LINES_AT_ONCE)).fetchall():
-                    _set_details(file, [(*cipher.details(*row[:4]), *row[4:]) for row in rows])
+                    _set_details(file, [(*cipher.decrypt_details(*row[:4]), *row[4:]) for row in rows])
                     after = rows[-1][4:]
                 file.execute("ALTER TABLE lines DROP COLUMN delivery")
                 _set_version_0(file)
@@ -324,7 +326,7 @@ class LogFiles:
         ]
         with self.people as file:
             file.executemany("REPLACE INTO plain_people VALUES (?, ?, ?, '')", people)
-            _convert_texts(file, _TEXTS_OF_PEOPLE, cipher.show)
+            _convert_texts(file, _TEXTS_OF_PEOPLE, cipher.decrypt_text)
             _convert_contents(file, cipher.of_patient, lambda _: cipher.secrets, cipher)
             file.execute("DROP TABLE people")
             file.execute(next(line for line in _OF_PEOPLE.splitlines() if " people (" in line))

@@ -1,7 +1,7 @@
-"""Defines and reads the journals of logins: who has logged in, and who had a call signed for an office.
+"""Defines and reads the journals of logins: who has logged in, and who had a transaction signed in a staff role.
 
-Both have one line of JSON for each entry, in monthly files. ``node.hospital.sso.people`` writes them. An entry is
-sealed to the member's encryption key. Release 0.5.0 wrote plain entries, and readers accept both forms.
+Both have one line of JSON for each entry, in monthly files. ``node.hospital.sso.users`` writes them. An entry is
+encrypted to the member's encryption key. Release 0.5.0 wrote plain entries, and readers accept both forms.
 """
 
 import logging
@@ -41,7 +41,7 @@ class TokenClaims(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proof(msgspec.Struct, frozen=True, kw_only=True):
-    """One line. ``login`` and ``key`` are hexadecimal; ``said`` is the text of a JSON object (``TokenClaims``)."""
+    """The proof of one login. ``login`` and ``key`` are hexadecimal; ``said`` is ``TokenClaims`` as JSON text."""
 
     login: str
     key: str
@@ -53,8 +53,8 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True):
         return sha256(bytes.fromhex(self.key) + self.said.encode()).digest()
 
 
-def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) -> Proof | None:
-    """Return the proof of a login on the ledger; None if the files do not have it, or these secrets do not open it."""
+def find_login_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) -> Proof | None:
+    """Return the proof of a login on the ledger; None if the files lack it, or these secrets do not decrypt it."""
     sought = login.hex().encode()
     for path in sorted(folder.glob(FILES), reverse=True):
         with path.open("rb") as file:
@@ -62,21 +62,21 @@ def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) 
                 if sought in line:
                     # A full disk or a power cut may have cut off a line.
                     with suppress(ValueError):
-                        proof = msgspec.json.decode(opened_line(line, encryption_secrets), type=Proof)
+                        proof = msgspec.json.decode(decrypt_journal_entry(line, encryption_secrets), type=Proof)
                         if proof.digest == login:
                             return proof
     return None
 
 
-# --- Calls that were signed for an office -----------------------------------------------------------------------------
-# Who had the member's key sign a call, at the desk or as a privacy officer.
+# --- Transactions that were signed for a staff role -------------------------------------------------------------------
+# Who had the member's key sign a transaction, at the registration desk or as a privacy officer.
 
 
 JOURNAL = "offices"
 
 
-class Signature(msgspec.Struct, frozen=True, kw_only=True):
-    """A call that the member's key has signed for an office: one line of ``offices-YYYY-MM.jsonl``.
+class StaffSigningEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """A transaction that the member's key has signed for a staff role: one line of ``offices-YYYY-MM.jsonl``.
 
     ``sub`` and ``name`` come from the provider. ``login`` is the digest of the login's proof.
     """
@@ -95,29 +95,31 @@ def journal_path(folder: Path, journal: str, time_s: int) -> Path:
     return folder / f"{journal}-{datetime.fromtimestamp(time_s, UTC):%Y-%m}.jsonl"
 
 
-def signatures_since(folder: Path, since_s: int, encryption_secrets: Sequence[bytes]) -> list[Signature]:
+def signatures_since(folder: Path, since_s: int, encryption_secrets: Sequence[bytes]) -> list[StaffSigningEntry]:
     """Return the signatures after a time, the oldest first. This blocks on the disk.
 
-    One that does not open keeps its place and time, and its texts are ``DAMAGED``.
+    One that does not decrypt keeps its place and time, and its texts are ``DAMAGED``.
     """
-    found, first = list[Signature](), journal_path(folder, JOURNAL, since_s)
+    found, first = list[StaffSigningEntry](), journal_path(folder, JOURNAL, since_s)
     for path in sorted(path for path in folder.glob(f"{JOURNAL}-*.jsonl") if path >= first):
         for line in path.read_bytes().splitlines():
             # A full disk or a power cut may have cut off a line. Its signature was never handed out.
             with suppress(ValueError):
                 if (envelope := msgspec.json.decode(line, type=_Envelope)).time_s > since_s:
-                    entry = opened_line(line, encryption_secrets)
+                    entry = decrypt_journal_entry(line, encryption_secrets)
                     is_shut = bool(envelope.sealed) and entry == line
-                    found.append(_damaged(envelope.time_s) if is_shut else msgspec.json.decode(entry, type=Signature))
+                    found.append(
+                        _damaged(envelope.time_s) if is_shut else msgspec.json.decode(entry, type=StaffSigningEntry)
+                    )
     return found
 
 
-def _damaged(time_s: int) -> Signature:
+def _damaged(time_s: int) -> StaffSigningEntry:
     texts = dict.fromkeys(("office", "sub", "name", "login", "method", "transaction"), DAMAGED)
-    return Signature(time_s=time_s, **texts)
+    return StaffSigningEntry(time_s=time_s, **texts)
 
 
-# --- Sealing ----------------------------------------------------------------------------------------------------------
+# --- Encryption -------------------------------------------------------------------------------------------------------
 
 
 _SUBJECT = b"journal"
@@ -131,8 +133,8 @@ class _Envelope(msgspec.Struct, frozen=True, omit_defaults=True):
     time_s: int = 0
 
 
-def sealed_line(line: bytes, encryption_key: bytes) -> bytes:
-    """Return the JSON of an entry as it is stored."""
+def encrypt_journal_entry(line: bytes, encryption_key: bytes) -> bytes:
+    """Encrypt an entry's JSON for storage. An encrypted entry is returned unchanged."""
     try:
         envelope = msgspec.json.decode(line, type=_Envelope)
     except ValueError:
@@ -143,38 +145,38 @@ def sealed_line(line: bytes, encryption_key: bytes) -> bytes:
     return msgspec.json.encode(_Envelope(sealed, "" if envelope.time_s else envelope.login, envelope.time_s))
 
 
-def opened_line(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
-    """Return the entry in a line. Return the line itself if it is plain, or does not open."""
+def decrypt_journal_entry(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
+    """Return the entry in a line. Return the line itself if it is plain, or does not decrypt."""
     try:
         sealed = msgspec.json.decode(line, type=_Envelope).sealed
         return open_at_rest(encryption_secrets, sealed, _SUBJECT) if sealed else line
     except SealError:
         if encryption_secrets:
-            log.error("an entry in a journal of logins does not open; restore its file from a backup")
+            log.error("an entry in a login journal cannot be decrypted; restore its file from a backup")
     except ValueError:
         pass  # It was cut off.
     return line
 
 
-def is_intact(line: bytes, encryption_secrets: Sequence[bytes]) -> bool:
+def is_intact_journal_entry(line: bytes, encryption_secrets: Sequence[bytes]) -> bool:
     """Tell whether a line has a whole entry, and is found by that entry's login or time."""
-    entry = opened_line(line, encryption_secrets)
+    entry = decrypt_journal_entry(line, encryption_secrets)
     try:
         envelope = msgspec.json.decode(line, type=_Envelope)
         if envelope.time_s:
-            return msgspec.json.decode(entry, type=Signature).time_s == envelope.time_s
+            return msgspec.json.decode(entry, type=StaffSigningEntry).time_s == envelope.time_s
         return msgspec.json.decode(entry, type=Proof).login == envelope.login
     except ValueError:
         return False
 
 
-def seal_journals(folder: Path, encryption_key: bytes) -> None:
-    """Seal all plain entries."""
+def encrypt_journals(folder: Path, encryption_key: bytes) -> None:
+    """Encrypt all plain entries."""
     for path in folder.glob("*.jsonl"):
-        rewrite_lines(path, lambda line: sealed_line(line, encryption_key))
+        rewrite_lines(path, lambda line: encrypt_journal_entry(line, encryption_key))
 
 
-def unseal_journals(folder: Path, encryption_secrets: Sequence[bytes]) -> None:
-    """Make all entries plain, for release 0.5.0."""
+def decrypt_journals(folder: Path, encryption_secrets: Sequence[bytes]) -> None:
+    """Decrypt all entries, for release 0.5.0."""
     for path in folder.glob("*.jsonl"):
-        rewrite_lines(path, lambda line: opened_line(line, encryption_secrets))
+        rewrite_lines(path, lambda line: decrypt_journal_entry(line, encryption_secrets))

@@ -1,6 +1,6 @@
-"""Writes lines into a patient's list about other files: reads in a wrong one, and one that may be theirs.
+"""Logs notices for a patient: reads of their records in a wrong chart, and a chart that may be theirs.
 
-They have the form of an office's look, so that programs of 0.5.0 and 0.6.0 show and verify them.
+They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -8,37 +8,37 @@ from collections.abc import Iterator, Sequence
 from caretrace.keys.did import encode_did
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.block import single_events
-from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import MISFILED_READ, OFFICES_SOURCE, OTHER_FILE, Access, Line
 from node.hospital.member.context import MemberContext
-from node.hospital.people.staff import Staff
+from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import PEOPLE, Practitioner
-from node.ledger.views.trail import outcomes_of
+from node.ledger.views.trail import trail_outcomes
 
 
-class FileNotices:
-    """Adds such lines to this member's own log. Its methods block, and raise ``LogError`` if they store nothing."""
+class ChartNoticeLogger:
+    """Adds such entries to the access log. Methods block, and raise ``AccessLogError`` if they store nothing."""
 
-    def __init__(self, context: MemberContext, own_log: OwnLog, staff: Staff) -> None:
+    def __init__(self, context: MemberContext, own_log: AccessLog, staff: StaffListService) -> None:
         """Take names from ``staff``."""
         self._context = context
         self._own_log = own_log
         self._staff = staff
 
-    def of_namesake(self, patient: bytes, member: str) -> None:
-        """Tell a patient that a member has a file without a key that fits their name and birth date."""
+    def log_possible_match(self, patient: bytes, member: str) -> None:
+        """Tell a patient that a member has an unclaimed chart that matches their name and birth date."""
         name, what = self._staff.of(member).hospital or member, "name on a file without a key, which may be yours"
         self._add(patient, [(_line(self._context.wall_ms(), member, name, OTHER_FILE, what, ""), "")])
 
-    def of_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
-        """Tell a patient of each read of a record of theirs in another patient's file. A repetition adds nothing."""
+    def log_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
+        """Tell a patient of each read of a record of theirs in another patient's chart. A repetition adds nothing."""
         self._add(patient, [each for version in versions for each in self._reads(version)])
 
     def _reads(self, record: bytes) -> Iterator[tuple[Line, str]]:
-        """Yield a line for each time that a record was served, with the reader's role."""
+        """Yield an entry for each time that a record was served, with the reader's role."""
         ledger, what = self._context.ledger, "record, while it was in another file"
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
-        for _, _, time_ms, outcome in outcomes_of(ledger, record, ledger.head.height, after=after):
+        for _, _, time_ms, outcome in trail_outcomes(ledger, record, ledger.head.height, after=after):
             for event in single_events(outcome):
                 if isinstance(event, AccessServed) and event.record == record:
                     reader, name, role = PEOPLE.get(ledger.state, event.requester), "a user of that file", ""
@@ -49,7 +49,7 @@ class FileNotices:
 
     def _add(self, patient: bytes, lines: Sequence[tuple[Line, str]]) -> None:
         accesses = [Access(encode_did(patient), line, role) for line, role in lines]
-        self._own_log.take(accesses, self._context.wall_ms(), is_delivery=False)
+        self._own_log.ingest(accesses, self._context.wall_ms(), is_delivery=False)
 
 
 def _line(time_ms: int, who: str, name: str, act: str, what: str, purpose: str) -> Line:

@@ -1,6 +1,6 @@
-"""Receives messages of HL7 version 2 by MLLP, and acknowledges each one after it was carried out.
+"""Receives HL7 v2 messages over MLLP, and acknowledges each one after processing it.
 
-MLLP has no login and no encryption, and an admission lets clinicians read. So only the listed senders may connect.
+MLLP has no authentication or encryption, and an admission lets clinicians read. So only the listed senders may connect.
 """
 
 import ipaddress
@@ -21,18 +21,18 @@ MESSAGE_S = 60.0
 
 
 class FramingError(Exception):
-    """A sender does not keep to MLLP, or to its limits here."""
+    """A sender has violated MLLP framing, or a limit of this listener."""
 
 
-class Frame(NamedTuple):
+class MllpFrame(NamedTuple):
     """A message. If it is too large, ``content`` is only its beginning, and ``fault`` says so."""
 
     content: bytes
     fault: str = ""
 
 
-class Listener:
-    """Serves the senders of one hospital."""
+class MllpListener:
+    """Accepts MLLP connections from one hospital's HL7 senders."""
 
     def __init__(
         self,
@@ -67,14 +67,14 @@ class Listener:
 
     async def _converse(self, stream: trio.SocketStream, sender: str) -> None:
         if not any(ipaddress.ip_address(sender.partition("%")[0]) in each for each in self._senders):
-            raise FramingError("it is not in source.mllp_senders")
+            raise FramingError("the sender is not in source.mllp_senders")
         if self._connections == CONNECTIONS_MAX:
             raise FramingError(f"{CONNECTIONS_MAX} connections are open already")
         # Otherwise the connections of a sender that was switched off would stay open for good.
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._connections += 1
         try:
-            async with aclosing(messages_of(stream)) as messages:
+            async with aclosing(read_mllp_frames(stream)) as messages:
                 async for message in messages:
                     if answer := await self._answer(*message):
                         await stream.send_all(START + answer + END)
@@ -82,7 +82,7 @@ class Listener:
             self._connections -= 1
 
 
-async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, None]:
+async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[MllpFrame, None]:
     """Yield the messages of a connection until it ends.
 
     Raises:
@@ -96,11 +96,11 @@ async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, N
         if waiting and not waiting.startswith(START):
             raise FramingError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
         if (end := waiting.find(END[:1], searched)) >= 0:
-            yield Frame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
+            yield MllpFrame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
             waiting, searched, fault = waiting[end + 1 :], 0, ""
             continue
         if fault or len(waiting) - 1 > MESSAGE_BYTES_MAX:
-            # Read on to its end: a sender that gets no answer repeats the message, and sends no other.
+            # Read on to its end: a sender that gets no ACK repeats the message, and sends no other.
             del waiting[HEAD_BYTES:]
             fault = too_large
         searched = len(waiting)
@@ -108,7 +108,7 @@ async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, N
         with trio.move_on_at(deadline if waiting else math.inf):
             piece = bytes(await stream.receive_some())
         if not piece and waiting:
-            raise FramingError(fault or "a message was not sent to its end")
+            raise FramingError(fault or "a message is incomplete: its MLLP end byte did not arrive")
         if not piece:
             return
         waiting += piece

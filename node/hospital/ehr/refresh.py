@@ -1,4 +1,4 @@
-"""Asks the EHR again for allergies and medicines when somebody reads them. All readers of a file share one request."""
+"""Refreshes allergies and medications from the EHR when somebody reads them. A chart's readers share one request."""
 
 import logging
 from collections.abc import Sequence
@@ -8,10 +8,10 @@ import trio
 from typing_extensions import override
 
 from node.hospital.ehr.gap_messages import REREAD_S
-from node.hospital.ehr.progress import FileProgress
-from node.hospital.ehr.sync import Pulls
+from node.hospital.ehr.progress import ChartSyncState
+from node.hospital.ehr.sync import ChartSynchroniser
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import SingleJob
+from node.hospital.member.workers import SingleJobWorker
 from node.hospital.vault.errors import VaultError
 
 REREADS_AT_ONCE = 8
@@ -22,8 +22,8 @@ log = logging.getLogger("caretrace.source")
 
 
 @dataclass(slots=True)
-class _Reread:
-    """One request for a file. ``deadline`` is on trio's clock."""
+class _Refresh:
+    """One refresh of a chart. ``deadline`` is on trio's clock."""
 
     kinds: Sequence[str]
     began_ms: int
@@ -33,31 +33,31 @@ class _Reread:
     has_failed: bool = True
 
 
-class Rereads(SingleJob):
-    """Reads each file in a task of its own, so that a slow one holds up no other. The task outlasts its readers."""
+class OnReadRefresher(SingleJobWorker):
+    """Refreshes each chart in its own task, so that a slow one blocks no other. The task outlives its readers."""
 
     name = "source_reread"
     follows_blocks = False
 
-    def __init__(self, context: MemberContext, pulls: Pulls, fresh_seconds: int) -> None:
+    def __init__(self, context: MemberContext, pulls: ChartSynchroniser, fresh_seconds: int) -> None:
         """A copy counts as current for ``fresh_seconds``."""
         super().__init__(context)
         self._pulls, self._fresh_ms = pulls, fresh_seconds * 1000
-        self._rereads: dict[bytes, _Reread] = {}
+        self._rereads: dict[bytes, _Refresh] = {}
         self._unstarted: list[bytes] = []
         self._running = 0
         self._tasks: trio.Nursery | None = None
         self._limit = trio.CapacityLimiter(REREADS_AT_ONCE)
 
-    def outdated(self, patient: bytes, kinds: Sequence[str], progress: FileProgress) -> list[str]:
-        """Return the types whose copy is too old. After a slow answer, its age counts from the end of that answer."""
+    def outdated(self, patient: bytes, kinds: Sequence[str], progress: ChartSyncState) -> list[str]:
+        """Return the types whose copy is stale. After a slow refresh, the age counts from its end."""
         since_ms, last = self._context.wall_ms() - self._fresh_ms, self._rereads.get(patient)
         if last and (self.is_worth_waiting(patient) or (not last.has_failed and last.ended_ms >= since_ms)):
             since_ms = min(since_ms, last.began_ms)
         return progress.outdated(kinds, 0, since_ms)
 
     def start(self, patient: bytes, kinds: Sequence[str]) -> None:
-        """Have some types read, unless the file is being read or has just failed."""
+        """Start a refresh of ``kinds``, unless one for this chart is running or has just failed."""
         now_ms = self._context.wall_ms()
         self._rereads = {
             did: each
@@ -67,26 +67,26 @@ class Rereads(SingleJob):
         last = self._rereads.get(patient)
         if last and (last.has_failed or not last.ended.is_set()):
             return
-        self._rereads[patient] = _Reread(kinds, now_ms, trio.current_time() + REREAD_S)
+        self._rereads[patient] = _Refresh(kinds, now_ms, trio.current_time() + REREAD_S)
         self._unstarted.append(patient)
         if self._tasks:
             self._start_tasks(self._tasks)
         else:
-            self.want(None)
+            self.enqueue(None)
 
     async def wait(self, patient: bytes) -> None:
-        """Wait a moment for a file that is being read, but not beyond the deadline of its first reader."""
+        """Wait a moment for a running refresh, but not beyond the deadline of its first reader."""
         reread = self._rereads[patient]
         with trio.move_on_at(min(trio.current_time() + WAIT_S, reread.deadline)):
             await reread.ended.wait()
 
     def is_worth_waiting(self, patient: bytes) -> bool:
-        """Tell whether a file is being read, and its first reader still waits."""
+        """Tell whether a refresh is running, and its first reader still waits."""
         reread = self._rereads.get(patient)
         return reread is not None and not reread.ended.is_set() and trio.current_time() < reread.deadline
 
     def has_failed(self, patient: bytes) -> bool:
-        """Tell whether the last request for a file has ended without an answer."""
+        """Tell whether the last refresh of a chart has failed."""
         reread = self._rereads.get(patient)
         return reread is not None and reread.ended.is_set() and reread.has_failed
 
@@ -98,7 +98,7 @@ class Rereads(SingleJob):
 
     @override
     async def do(self) -> bool:
-        """Read the files that wait, and those that are wanted meanwhile."""
+        """Run the pending refreshes, and those that are requested meanwhile."""
         async with trio.open_nursery() as nursery:
             self._start_tasks(nursery)
         return True

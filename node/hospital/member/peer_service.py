@@ -1,4 +1,4 @@
-"""Declares a request between members' nodes: its name, its two messages, and its answer to a malformed request.
+"""Declares a request between members' nodes: its name, its two messages, and its response to a malformed request.
 
 Each service is declared in the file of its subject. Its name and bytes never change, because older releases use them.
 """
@@ -18,61 +18,63 @@ Answer = TypeVar("Answer")
 Part = TypeVar("Part")
 
 Handler = Callable[[str, bytes], Awaitable[bytes]]
-"""Gets the name of a peer and its encoded request, and returns the encoded answer."""
+"""Gets the name of a peer and its encoded request, and returns the encoded response."""
 
 
 @dataclass(frozen=True, slots=True)
-class Codec(Generic[T]):
+class MessageCodec(Generic[T]):
     """The bytes of a message that is not simply a ``Form``. ``decode`` raises ``DecodeError``."""
 
     decode: Callable[[bytes], T]
     encode: Callable[[T], bytes]
 
 
-RAW: Codec[bytes] = Codec(bytes, bytes)
+RAW: MessageCodec[bytes] = MessageCodec(bytes, bytes)
 """A message that is sent as it is, such as an id."""
 
 
-def or_empty(form: Form[T]) -> Codec[T | None]:
+def optional_codec(form: Form[T]) -> MessageCodec[T | None]:
     """Return the codec of a message in which no bytes mean None."""
-    return Codec(
+    return MessageCodec(
         lambda data: form.decode(data) if data else None, lambda value: b"" if value is None else encode(value)
     )
 
 
 @dataclass(frozen=True, slots=True)
 class PeerService(Generic[Request, Answer]):
-    """One kind of request.
+    """One type of request between members' nodes, with its codecs and timeout.
 
     Attributes:
-        if_malformed: returns the answer to a request that cannot be decoded. Without it, the answer has no bytes.
+        if_malformed: returns the response to a request that cannot be decoded. Without it, the response is empty.
     """
 
     name: str
-    request_form: Form[Request] | Codec[Request]
-    answer_form: Form[Answer] | Codec[Answer]
+    request_form: Form[Request] | MessageCodec[Request]
+    answer_form: Form[Answer] | MessageCodec[Answer]
     timeout_s: float
     if_malformed: Callable[[DecodeError], Answer] | None = None
     logger: str = "caretrace.custody"
 
     async def request(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer:
-        """Return a member's answer.
+        """Return a member's response.
 
         Raises:
-            PeerUnreachableError, DecodeError: it did not answer, or its answer is malformed.
+            PeerUnreachableError, DecodeError: it did not respond, or its response is malformed.
         """
         payload = _encode(self.request_form, request)
         answer = await peers.request(member, self.name, payload, self.timeout_s if timeout_s is None else timeout_s)
         return self.answer_form.decode(answer)
 
-    async def ask(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer | None:
-        """Return a member's answer. If there is none, or it is malformed, log the reason and return None."""
+    async def try_request(
+        self, peers: Peers, member: str, request: Request, timeout_s: float | None = None
+    ) -> Answer | None:
+        """Return a member's response. If there is none, or it is malformed, log the reason and return None."""
         try:
             return await self.request(peers, member, request, timeout_s)
         except (PeerUnreachableError, DecodeError) as error:
-            # Followers retry a member that is offline every few seconds, and the node's status shows it.
+            # Workers retry a member that is offline every few seconds, and the node's status shows it.
             level = logging.WARNING if isinstance(error, DecodeError) else logging.DEBUG
-            logging.getLogger(self.logger).log(level, "%s gave no answer to %s: %s", member, self.name, error)
+            logging.getLogger(self.logger).log(level, "%s sent no valid response to %s: %s", member, self.name, error)
             return None
 
     def handler(
@@ -93,8 +95,8 @@ class PeerService(Generic[Request, Answer]):
         return handle
 
 
-def handlers_of(*parts: object) -> dict[str, Handler]:
-    """Return the decorated methods of a node's parts, by the name of their service."""
+def collect_peer_handlers(*parts: object) -> dict[str, Handler]:
+    """Return the decorated methods of a node's components, by the name of their service."""
     return {
         method.service.name: getattr(part, name)
         for part in parts
@@ -104,5 +106,5 @@ def handlers_of(*parts: object) -> dict[str, Handler]:
     }
 
 
-def _encode(form: Form[Any] | Codec[Any], value: Any) -> bytes:
-    return form.encode(value) if isinstance(form, Codec) else encode(value)
+def _encode(form: Form[Any] | MessageCodec[Any], value: Any) -> bytes:
+    return form.encode(value) if isinstance(form, MessageCodec) else encode(value)

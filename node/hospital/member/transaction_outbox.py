@@ -1,7 +1,7 @@
-"""Signs calls again until they are committed, also after a restart.
+"""Signs and submits transactions again until they are committed, even after a restart.
 
-Use this only for calls whose keys the node has, and that the ledger refuses the second time, such as a recall. Then a
-call counts once even if this node is behind, or lacks the block that has it.
+Use this only for payloads whose keys the node has, and that the ledger refuses the second time, such as a recall. Then
+a payload takes effect once, even if this node is behind or lacks the block that has it.
 """
 
 import logging
@@ -31,21 +31,21 @@ from caretrace.protocol.transaction import (
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import NONCE_BYTES, payer_for
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower
-from node.ledger.execution.includable import Rejection
+from node.hospital.member.workers import Worker
+from node.ledger.execution.includable import TransactionRejection
 
 log = logging.getLogger("caretrace.custody")
 
 LIFETIME_S = 600
-_PASSING = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expired")
+_TRANSIENT = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expired")
 
 
-class OwedCalls(Follower[Path]):
-    """Stores one envelope for each call until a block has it. A key is the file of a call."""
+class TransactionOutbox(Worker[Path]):
+    """Stores each pending transaction in a file until a block includes it. A job is the path of such a file."""
 
     name = "owed_calls"
     retry_s = 5.0
-    # A ledger that is behind may lack the block with the call.
+    # A ledger that is behind may lack the block with the transaction.
     needs_current_ledger = True
 
     def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], bytes | None]) -> None:
@@ -58,16 +58,16 @@ class OwedCalls(Follower[Path]):
         self._seed_for = seed_for
         self._changing = trio.Lock()
 
-    async def submit(self, call: Value, seed: bytes) -> Transaction | Rejection:
-        """Sign, store and submit a call. If the same call is still pending, submit that one again."""
+    async def submit(self, call: Value, seed: bytes) -> Transaction | TransactionRejection:
+        """Sign, store and submit a payload. If the same payload is still pending, submit its transaction again."""
         path = self._path(call, public_key_of(seed))
         try:
             return await self._submit_first(path, call, seed)
         finally:
-            self.want(path)
+            self.enqueue(path)
 
     async def store(self, calls: Sequence[tuple[Value, bytes]]) -> list[Transaction]:
-        """Sign and store new calls with their seeds. They are submitted in the next round, if no block has them then.
+        """Sign payloads with their seeds, and store them. The next round submits those that no block has by then.
 
         Nobody waits for them, so they are not synced.
         """
@@ -76,13 +76,13 @@ class OwedCalls(Follower[Path]):
         if signed:
             async with self._changing:
                 await in_thread(partial(self._write, dict(zip(paths, signed, strict=True)), is_durable=False))
-        self.want(*paths)
+        self.enqueue(*paths)
         return signed
 
     def _path(self, call: Value, signer: bytes) -> Path:
         return self._folder / sha256(encode((DECLARED[type(call)].name, signer, call))).hexdigest()
 
-    async def _submit_first(self, path: Path, call: Value, seed: bytes) -> Transaction | Rejection:
+    async def _submit_first(self, path: Path, call: Value, seed: bytes) -> Transaction | TransactionRejection:
         async with self._changing:
             signed = self._read(path)
             was_owed = signed is not None and not self._context.ledger.contains(signed.id)
@@ -96,34 +96,34 @@ class OwedCalls(Follower[Path]):
         return answer
 
     @override
-    async def keys_due(self) -> list[Path]:
-        """Return the stored calls."""
+    async def pending_jobs(self) -> list[Path]:
+        """Return the files of the stored transactions."""
         return await in_thread(lambda: sorted(self._folder.glob("[0-9a-f]*")), reads_only=True)
 
     @override
     async def work(self, keys: Sequence[Path]) -> list[Path]:
-        """Remove the calls that are committed, and submit the others again."""
+        """Remove the transactions that are committed, and submit the others again."""
         unfinished = []
         async with self._changing:
             keys = await in_thread(lambda: [path for path in keys if not self._remove_committed(path)]) if keys else []
         for path in keys:
             try:
-                await self._look_at(path)
+                await self._resubmit(path)
                 if not await in_thread(path.exists, reads_only=True):
                     continue
             except OSError as error:
-                log.warning("cannot use the stored call %s: %s", path, error.strerror)
+                log.warning("cannot use the stored transaction %s: %s", path, error.strerror)
             unfinished.append(path)
         return unfinished
 
     def _remove_committed(self, path: Path) -> bool:
-        with suppress(OSError):  # ``_look_at`` meets the error again, and logs it.
+        with suppress(OSError):  # ``_resubmit`` meets the error again, and logs it.
             if (signed := self._read(path)) is None or self._context.ledger.contains(signed.id):
                 _remove(path)
                 return True
         return False
 
-    async def _look_at(self, path: Path) -> None:
+    async def _resubmit(self, path: Path) -> None:
         async with self._changing:
             signed = self._read(path)
             if signed is None or self._context.ledger.contains(signed.id):
@@ -133,14 +133,14 @@ class OwedCalls(Follower[Path]):
             if self._has_expired(signed):
                 seed = await in_thread(self._seed_for, signed.body.signers[0])
                 if seed is None:
-                    log.error("%s %s has failed: its key is no longer here", signed.method.name, signed.id.hex())
+                    log.error("%s %s has failed: this node no longer has its key", signed.method.name, signed.id.hex())
                     await in_thread(_remove, path)
                     return
                 expired, signed = signed, await self._sign(path, signed.arguments, seed)
                 log.info("%s %s has expired; it is now %s", signed.method.name, expired.id.hex(), signed.id.hex())
         (answer,) = await self._context.submit([signed.envelope])
-        # A key that was replaced meanwhile is refused too. That call is signed with the new key when it expires.
-        if seed is not None and not isinstance(answer, bytes) and answer.code not in _PASSING:
+        # A key that was replaced meanwhile is refused too. On expiry, that transaction is signed with the new key.
+        if seed is not None and not isinstance(answer, bytes) and answer.code not in _TRANSIENT:
             log.error("%s %s has failed: %s", signed.method.name, signed.id.hex(), answer.detail)
             await self._forget(path, signed)
 
@@ -169,7 +169,7 @@ class OwedCalls(Follower[Path]):
                 write_private(path, signed.envelope, replace=True, is_durable=is_durable)
         except OSError as error:
             # A full disk must not prevent a recall.
-            log.warning("cannot store a call in %s, so it is not signed again: %s", self._folder, error.strerror)
+            log.warning("cannot store a transaction in %s, so it will not be retried: %s", self._folder, error.strerror)
 
     def _read(self, path: Path) -> Transaction | None:
         try:
@@ -177,7 +177,7 @@ class OwedCalls(Follower[Path]):
         except (FileNotFoundError, NotADirectoryError):
             return None
         except DecodeError as error:
-            log.error("the stored call %s is damaged, and is not submitted: %s", path, error)
+            log.error("the stored transaction %s is damaged, and is not submitted: %s", path, error)
             return None
 
     async def _forget(self, path: Path, signed: Transaction) -> None:
@@ -187,5 +187,5 @@ class OwedCalls(Follower[Path]):
 
 
 def _remove(path: Path) -> None:
-    # Not synced: a call that comes back after a crash is looked up again.
+    # Not synced: a transaction that comes back after a crash is looked up again.
     path.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Asks the other hospitals whether a file without a key, which an emergency has found, may be one of their patients'.
+"""Asks the other hospitals whether an unclaimed chart, which an emergency has found, may be one of their patients'.
 
 Only the name and the birth date that the clinician has typed travel. The search has sent them to these hospitals too.
 """
@@ -18,19 +18,26 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
-from node.hospital.member.workers import Follower, unfinished_of
-from node.hospital.people.linked_charts import FileRelations, OpenSearch, OtherFiles
-from node.hospital.people.patient_index import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, is_clinician
+from node.hospital.member.workers import Worker, run_jobs_concurrently
+from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore, PendingMatchSearch
+from node.hospital.people.patient_search import (
+    FOUND_MAX,
+    REQUEST_TIMEOUT_S,
+    MatchedPatient,
+    PatientQuery,
+    PatientSearch,
+    is_clinician,
+)
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, Patient, acts_for
-from node.ledger.contracts.signers import acting_name, is_unclaimed
+from node.ledger.contracts.signers import active_member_name, is_unclaimed
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 log = logging.getLogger("caretrace.custody")
 
 
-class NamesakeRequest(Value, frozen=True):
-    """Repeats a practitioner's search, which has found ``file``, one without a key at the asking hospital."""
+class PatientMatchRequest(Value, frozen=True):
+    """Repeats a practitioner's search, which has found the unclaimed chart ``file`` at the asking hospital."""
 
     practitioner: Bytes32
     file: Bytes32
@@ -39,49 +46,56 @@ class NamesakeRequest(Value, frozen=True):
     birth_date: NameText
 
 
-class NamesakeAnswer(Value, frozen=True):
-    """The files that fit. One without a key may be claimed later, and get exclusions. ``height`` has them."""
+class PatientMatchResponse(Value, frozen=True):
+    """DIDs of the matching patients. Catch up to block ``height`` before reading their state.
+
+    Unclaimed charts are included, because they may be claimed later, and get exclusions.
+    """
 
     files: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
     height: Uint
 
 
-NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerService(
+NAMESAKES_SERVICE: PeerService[PatientMatchRequest, PatientMatchResponse | None] = PeerService(
     "custody.namesakes",
-    Form(NamesakeRequest, 4096),
-    Form(NamesakeAnswer | None, 1024),
+    Form(PatientMatchRequest, 4096),
+    Form(PatientMatchResponse | None, 1024),
     3 * REQUEST_TIMEOUT_S,
     lambda _: None,
 )
 
 
-class MoveNotice(Value, frozen=True):
-    """The number of the file ``old`` has moved to the file ``new``. ``height`` has both."""
+class MrnMoveNotice(Value, frozen=True):
+    """The MRN of the chart ``old`` has moved to the chart ``new``. Both are registered at ``height``."""
 
     old: Bytes32
     new: Bytes32
     height: Uint
 
 
-MOVES_SERVICE: PeerService[MoveNotice, bool] = PeerService(
-    "custody.namesake-moved", Form(MoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
+MOVES_SERVICE: PeerService[MrnMoveNotice, bool] = PeerService(
+    "custody.namesake-moved", Form(MrnMoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
 )
 
 
-class Namesakes(Follower[bytes]):
-    """Compares the files without a key that emergencies have found, and answers other hospitals about theirs.
+class PatientMatchWorker(Worker[bytes]):
+    """Matches the unclaimed charts that emergencies have found with other hospitals' patients, in both directions.
 
     Attributes:
-        send_notice: tells a patient with a key of a member's file that may be theirs. A repetition adds nothing.
-        on_found: called after a hospital has named a file that fits.
+        send_notice: tells a patient with a key of a member's chart that may be theirs. A repetition adds nothing.
+        on_found: called after a hospital has named a matching chart.
     """
 
     name = "namesakes"
 
     def __init__(
-        self, context: MemberContext, files: OtherFiles, search: PatientSearch, tell: Callable[[bytes, str], None]
+        self,
+        context: MemberContext,
+        files: ChartRelationStore,
+        search: PatientSearch,
+        tell: Callable[[bytes, str], None],
     ) -> None:
-        """``tell`` writes into a patient's list that a member has a file that may be theirs. It blocks."""
+        """``tell`` writes into a patient's list that a member has a chart that may be theirs. It blocks."""
         super().__init__(context)
         self._files = files
         self._search = search
@@ -91,29 +105,32 @@ class Namesakes(Follower[bytes]):
         search.on_emergency, search.on_move = self.on_emergency, self._on_move
 
     def _on_move(self, patient: bytes) -> None:
-        self.want(patient)
+        self.enqueue(patient)
         self.on_found()
 
-    async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
-        """Store that the files without a key among these must be compared, before the clinician learns of them."""
+    async def on_emergency(self, query: PatientQuery, practitioner: bytes, found: Sequence[MatchedPatient]) -> None:
+        """Store that the unclaimed charts among these must be compared, before the clinician learns of them."""
         keyless = {each.did for each in found if each.did and is_unclaimed(self._context.state, each.did)}
         if not (keyless and query.name and query.birth_date):
             return
-        typed, members = Query("", query.name, query.birth_date), {self._context.member, *self._search.hospitals()}
-        search = OpenSearch(typed, practitioner, frozenset(members))
+        typed, members = (
+            PatientQuery("", query.name, query.birth_date),
+            {self._context.member, *self._search.hospitals()},
+        )
+        search = PendingMatchSearch(typed, practitioner, frozenset(members))
 
         def note() -> list[bytes]:
             # A clinician's own hospital also shows patients who fit only by their family name.
-            fitting = [each.did for each in self._search.fitting(typed) if each.did and each.did in keyless]
+            fitting = [each.did for each in self._search.close_matches(typed) if each.did and each.did in keyless]
             for did in fitting:
                 self._files.change(did, partial(replace, search=search))
             return fitting
 
-        self.want(*await in_thread(note))
+        self.enqueue(*await in_thread(note))
 
     @override
-    async def keys_due(self) -> list[bytes]:
-        """Return the files that a hospital has not compared yet, or of whose move it must learn."""
+    async def pending_jobs(self) -> list[bytes]:
+        """Return the charts that a hospital has not compared yet, or of whose move it must learn."""
         return await in_thread(
             lambda: [did for did, each in self._files.all() if each.search or each.former - each.announced],
             reads_only=True,
@@ -121,51 +138,51 @@ class Namesakes(Follower[bytes]):
 
     def on_connected(self, _member: str) -> None:
         """Ask a hospital at once when it is back."""
-        self.want(*self.pending)
+        self.enqueue(*self.pending)
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Ask the hospitals about these files. Return those for which one has not answered."""
+        """Ask the hospitals about these charts. Return those for which one has not answered."""
         silent = set[str]()
         return [
             each for each in reversed(keys) if not all([await self._compare(each, silent), await self._announce(each)])
         ]
 
     async def _announce(self, patient: bytes) -> bool:
-        """Tell of a file in place of one that hospitals know as a namesake. Return whether all have stored that."""
+        """Announce the chart that replaces a possible match. Return whether all hospitals have stored that."""
         context, known = self._context, await in_thread(self._files.relations, patient, reads_only=True)
 
         async def tell(former: tuple[bytes, str]) -> bool:
             member, notice = (
-                acting_name(former[1], context.state),
-                MoveNotice(former[0], patient, context.ledger.head.height),
+                active_member_name(former[1], context.state),
+                MrnMoveNotice(former[0], patient, context.ledger.head.height),
             )
             if member == context.member:
                 return await self._note_move(notice)
-            return not member or bool(await MOVES_SERVICE.ask(context.peers, member, notice))
+            return not member or bool(await MOVES_SERVICE.try_request(context.peers, member, notice))
 
-        left = await unfinished_of(known.former - known.announced, tell)
+        left = await run_jobs_concurrently(known.former - known.announced, tell)
         await in_thread(self._files.change, patient, partial(replace, announced=known.former - {*left}))
         return not left
 
     @MOVES_SERVICE.handler
-    async def on_moved(self, peer: str, notice: MoveNotice) -> bool:
-        """Let a new file's exclusions apply like the old one's. Any hospital could name it in a search's answer too."""
+    async def on_moved(self, peer: str, notice: MrnMoveNotice) -> bool:
+        """Apply a new chart's exclusions like the old one's. Any hospital could also report it as a match."""
         if peer not in self._search.hospitals() or not await self._context.catch_up(notice.height):
             return False
         return isinstance(PEOPLE.get(self._context.state, notice.new), Patient) and await self._note_move(notice)
 
-    async def _note_move(self, notice: MoveNotice) -> bool:
+    async def _note_move(self, notice: MrnMoveNotice) -> bool:
         try:
-            await in_thread(self._files.note_move, notice.old, notice.new)
+            await in_thread(self._files.record_move, notice.old, notice.new)
         except VaultError as error:
-            log.error("the new file of a namesake cannot be stored: %s", error)
+            log.error("the new chart of a possible patient match cannot be stored: %s", error)
             return False
         self.on_found()
         return True
 
     async def _compare(self, patient: bytes, silent: set[str]) -> bool:
-        """Ask about one file, except the hospitals that were ``silent`` in this round. Return whether all answered."""
+        """Ask about one chart, except the hospitals that were ``silent`` in this round. Return whether all answered."""
         search = (await in_thread(self._files.relations, patient, reads_only=True)).search
         if search is None:
             return True
@@ -173,7 +190,7 @@ class Namesakes(Follower[bytes]):
         # The name of a patient who was forgotten must not stay here, or travel.
         members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
         height = self._context.ledger.head.height
-        request = NamesakeRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
+        request = PatientMatchRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
 
         async def ask(member: str) -> bool:
             files = None if member in silent else await self._ask(member, request)
@@ -183,17 +200,17 @@ class Namesakes(Follower[bytes]):
                 self.on_found()
             return files is not None
 
-        left = frozenset(await unfinished_of(search.members & members, ask))
+        left = frozenset(await run_jobs_concurrently(search.members & members, ask))
         silent |= left
 
-        def settled(now: FileRelations) -> FileRelations:
+        def settled(now: ChartRelations) -> ChartRelations:
             return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now
 
         await in_thread(self._files.change, patient, settled)
         return not left
 
-    async def _ask(self, member: str, request: NamesakeRequest) -> Sequence[bytes] | None:
-        """Return the files that fit at a hospital; None if it does not say."""
+    async def _ask(self, member: str, request: PatientMatchRequest) -> Sequence[bytes] | None:
+        """Return the matching charts at a hospital; None if it does not say."""
         context = self._context
         try:
             if member == context.member:
@@ -201,42 +218,42 @@ class Namesakes(Follower[bytes]):
             else:
                 answer = await NAMESAKES_SERVICE.request(context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
-            log.debug("%s has not compared a file without a key: %s", member, error)
-            # Release 0.6.0 cannot compare. It must not keep all sensitive records of such files closed.
+            log.debug("%s has not compared an unclaimed chart: %s", member, error)
+            # Release 0.6.0 cannot compare. It must not keep all sensitive records of such charts blocked.
             return () if str(error) == NO_SUCH_SERVICE else None
         if answer is None or not await context.catch_up(answer.height):
             return None
         return [did for did in answer.files if isinstance(PEOPLE.get(context.state, did), Patient)]
 
     @NAMESAKES_SERVICE.handler
-    async def on_request(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
+    async def on_request(self, peer: str, request: PatientMatchRequest) -> PatientMatchResponse | None:
         """Answer another hospital. Answer None if this node cannot tell now."""
         if not all(PEOPLE.get(self._context.state, each) for each in (request.practitioner, request.file)):
             await self._context.catch_up(request.height)
         is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
         return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
 
-    async def _answer(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
-        query = Query("", request.name, request.birth_date)
+    async def _answer(self, peer: str, request: PatientMatchRequest) -> PatientMatchResponse | None:
+        query = PatientQuery("", request.name, request.birth_date)
         try:
-            fitting = await in_thread(self._search.fitting, query, reads_only=True)
+            fitting = await in_thread(self._search.close_matches, query, reads_only=True)
             found = [each for each in fitting if each.did and each.did != request.file]
             if found and peer != self._context.member:
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
-                await self._search.note_for(peer, request.practitioner, query, found)
+                await self._search.log_disclosure(peer, request.practitioner, query, found)
             await in_thread(self._note_namesake, [each.did for each in found if each.did], peer, request.file)
             for did in (each.did for each in found if each.did and not is_unclaimed(self._context.state, each.did)):
                 if self.send_notice:
                     await self.send_notice(did, peer)
         except VaultError as error:
-            log.error("a question of %s about a file without a key cannot be answered: %s", peer, error)
+            log.error("cannot answer the request of %s to match an unclaimed chart: %s", peer, error)
             return None
         if found:
             self.on_found()
-        return NamesakeAnswer(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
+        return PatientMatchResponse(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
 
     def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
-        """Tell patients with a key of a member's file. Store it for the others: it may be newer than their search."""
+        """Tell patients with a key of a member's chart. Store it for the others: it may be newer than their search."""
         state = self._context.state
         person = PEOPLE.get(state, file)
         for did in patients:
@@ -248,6 +265,6 @@ class Namesakes(Follower[bytes]):
                 self._files.change(did, lambda known: replace(known, told_of=known.told_of | {member}))
 
 
-def _with_answer(member: str, files: set[bytes], known: FileRelations) -> FileRelations:
+def _with_answer(member: str, files: set[bytes], known: ChartRelations) -> ChartRelations:
     namesakes = tuple(dict.fromkeys((*known.namesakes, *sorted(files))))
     return replace(known, namesakes=namesakes, compared_by=known.compared_by | {member})

@@ -1,4 +1,4 @@
-"""Finds a patient's records by the keys of their facts, without opening the facts of the others.
+"""Finds a patient's records by the keys of their facts, without decrypting the facts of the others.
 
 The store has pages with short hashes of these keys (docs/spec/store.md, The index of facts). A hash only says which
 facts to open, and the facts decide. The pages are built again whenever they are missing, damaged or from a backup.
@@ -17,17 +17,17 @@ import msgspec
 from msgspec.structs import replace
 from typing_extensions import override
 
-from node.formats.analysis.identity_keys import Facts
+from node.formats.analysis.identity_keys import IdentityKeys
 from node.hospital.records.record_identity import index_keys
-from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.rows import INDEX
-from node.hospital.vault.store import synced_later
+from node.hospital.vault.store import deferred_sync
 
 log = logging.getLogger("caretrace.custody")
 
 FACTS = b"facts of "
-"""Begins the name under which the data keys have the facts of a version (``filing_plan``)."""
+"""Begins the name under which the data keys have the facts of a version (``fact_store``)."""
 PAGE_VERSIONS = 512
 UNSAVED_MAX = 32
 """With so many new or changed versions, the pages are written. Until then, their facts are opened one by one."""
@@ -45,12 +45,12 @@ class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
         first: the id of the record's first version.
         facts: None if the patient has asked the hospital to forget them.
         lifted: digests of the labels that do not go down to its parts.
-        is_joined: this version withdraws a double, which is no longer found.
+        is_joined: this version withdraws a duplicate, which is no longer found.
     """
 
     patient: bytes
     first: str
-    facts: Facts | None
+    facts: IdentityKeys | None
     lifted: frozenset[str] = frozenset()
     is_joined: bool = False
 
@@ -121,7 +121,7 @@ class _Head(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Page:
-    """Ids of versions, and sorted numbers that each have the hash of a key and the place of a version."""
+    """Ids of versions, and sorted integers that each have the hash of a key and the place of a version."""
 
     def __init__(self, ids: bytes, numbers: "array[int]") -> None:
         self.ids = ids
@@ -144,7 +144,7 @@ def _hashed(key: Key) -> int:
     return int.from_bytes(blake2b(text, digest_size=6).digest()) << _PLACE_BITS
 
 
-class StoredIndex(FactIndex):
+class StoredFactIndex(FactIndex):
     """The index of one patient. All methods but ``versions`` block on the disk.
 
     Attributes:
@@ -154,8 +154,8 @@ class StoredIndex(FactIndex):
         changing: the lock for opening, changing and saving it.
     """
 
-    def __init__(self, data_keys: DataKeys, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
-        """``find`` opens the facts of a version."""
+    def __init__(self, data_keys: DataKeyStore, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
+        """``find`` loads the facts of a version."""
         super().__init__()
         self.newest: bytes | None = None
         self.unopened: dict[int, list[bytes]] = {}
@@ -178,7 +178,7 @@ class StoredIndex(FactIndex):
         try:
             self._read(current)
         except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError, ValueError) as error:
-            log.warning("the index of a patient's records is built again: %s", error)
+            log.warning("the index of a patient's records is being rebuilt: %s", error)
         if head := self._head:
             self.newest, self.has_old_records = head.newest, head.has_old_records
             self.unopened = {size_bytes: [*records] for size_bytes, records in head.unopened.items()}
@@ -216,7 +216,7 @@ class StoredIndex(FactIndex):
         return self.versions(record)
 
     def all_records(self) -> list[str]:
-        """Return all records, the oldest first. This opens all facts."""
+        """Return all records, the oldest first. This loads all facts."""
         for number, page in enumerate(self._pages):
             for place in range(len(page.ids) // _ID_BYTES):
                 self._load(page.version(place), number * PAGE_VERSIONS + place)
@@ -232,15 +232,15 @@ class StoredIndex(FactIndex):
         return version in self._known
 
     def load_changed(self) -> None:
-        """Open the facts that the pages do not cover, because they have changed."""
+        """Load the facts that the pages do not cover, because they have changed."""
         for version in [*self._unsaved]:
             self._load(version, self._place_of(version))
 
-    def note_new(self, version: bytes) -> None:
-        """Note that a listed version is registered, and belongs into the pages."""
+    def mark_new(self, version: bytes) -> None:
+        """Mark that a listed version is registered, and belongs into the pages."""
         self._unsaved[version] = None
 
-    def note_change(self, version: bytes) -> None:
+    def mark_changed(self, version: bytes) -> None:
         """Store that the facts of a registered version are about to change.
 
         Raises:
@@ -248,7 +248,7 @@ class StoredIndex(FactIndex):
         """
         if self._head and not self._is_dropped and version not in self._head.changed:
             head = replace(self._head, changed=(*self._head.changed, version))
-            with synced_later():  # It is durable once the facts are.
+            with deferred_sync():  # It is durable once the facts are.
                 self._rows.put(self._name, msgspec.msgpack.encode(head))
             self._head = head
         if (place := self._place_of(version)) is not None:
@@ -274,13 +274,13 @@ class StoredIndex(FactIndex):
             has_old_records=self.has_old_records,
         )
         try:
-            with synced_later(), self._rows.store.together():
+            with deferred_sync(), self._rows.store.transaction():
                 for number in changed:
                     content = self._origin, pages[number].ids, pages[number].numbers.tobytes()
                     self._rows.put(self._page_name(number), msgspec.msgpack.encode(content))
                 self._rows.put(self._name, msgspec.msgpack.encode(head))
         except VaultError as error:
-            log.warning("the index of a patient's records was not stored, so filing is slower: %s", error)
+            log.warning("the index of a patient's records was not stored, so ingestion is slower: %s", error)
             return
         self._head, self._pages, self._unsaved = head, pages, {}
 

@@ -1,7 +1,7 @@
-"""Issues tokens to the hospital's programs, and tells their tokens from those of people.
+"""Issues tokens to the hospital's service clients (``gateway.programs``), and tells them from users' tokens.
 
-A program proves its identity with its own key (SMART Backend Services). Its tokens are random, and only this node
-knows them. After a restart, programs must request new ones.
+A service client authenticates with its own key (SMART Backend Services). Its tokens are random, and only this node
+knows them. After a restart, clients must request new ones.
 """
 
 import secrets
@@ -15,9 +15,10 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 
-from node.config import ConfigError, Home, ProgramSettings
-from node.hospital.sso.provider import KnownProvider, Proof
-from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, grants, is_scope
+from node.config import ConfigError, ServiceClientSettings
+from node.home import Home
+from node.hospital.sso.provider import CachedProvider, LoginCredential
+from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, is_smart_scope, scope_grants
 from node.hospital.sso.tokens import (
     LEEWAY_S,
     Login,
@@ -25,8 +26,8 @@ from node.hospital.sso.tokens import (
     TokenError,
     decode_claims,
     is_audience,
-    read_keys,
-    read_signed,
+    parse_jwks,
+    parse_unverified_jwt,
     verify_signature,
 )
 
@@ -38,11 +39,11 @@ _JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 _ACTS = "cruds"
 _TOKEN_BYTES = 32
 _ISSUED = "caretrace_"
-"""The beginning of a program's token. It tells one that has expired from a provider's opaque token."""
+"""The prefix of a service client's token. It distinguishes an expired one from a provider's opaque token."""
 
 
 class TokenRequestError(Exception):
-    """A program gets no token; ``code`` is an error code of OAuth (RFC 6749, 5.2)."""
+    """A token request is refused; ``code`` is an error code of OAuth (RFC 6749, 5.2)."""
 
     def __init__(self, code: str, detail: str) -> None:
         """Say why."""
@@ -51,16 +52,16 @@ class TokenRequestError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
-    """A program in the settings: its public keys, and the scopes that its tokens may have."""
+class ServiceClient:
+    """A service client in the settings: its public keys, and the scopes that its tokens may have."""
 
     keys: KeySet
     scopes: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class ProgramLogin:
-    """A program with a valid token."""
+class ServiceClientLogin:
+    """A service client with a valid token."""
 
     client: str
     token_id: str
@@ -68,20 +69,20 @@ class ProgramLogin:
     expires_s: int
 
 
-class Programs:
-    """Issues tokens to programs, and finds the program for a token."""
+class ServiceTokenIssuer:
+    """Issues tokens to service clients, and finds the client for a token."""
 
-    def __init__(self, programs: Mapping[str, Program], token_url: str, wall_s: Callable[[], float]) -> None:
+    def __init__(self, programs: Mapping[str, ServiceClient], token_url: str, wall_s: Callable[[], float]) -> None:
         """Accept assertions with the audience ``token_url``; ``wall_s`` is this machine's clock."""
         self._programs = programs
         self._token_url = token_url
         self._wall_s = wall_s
         self._since_s = int(wall_s())
         self._used: dict[tuple[str, str], float] = {}
-        self._issued: dict[str, ProgramLogin] = {}
+        self._issued: dict[str, ServiceClientLogin] = {}
 
-    def find(self, token: str) -> ProgramLogin | None:
-        """Return the program that a token belongs to; None if it is no program's token.
+    def find(self, token: str) -> ServiceClientLogin | None:
+        """Return the service client that a token belongs to; None for any other kind of token.
 
         Raises:
             TokenError: it has expired, or this node has not issued it.
@@ -90,15 +91,15 @@ class Programs:
         if found and self._wall_s() < found.expires_s:
             return found
         if token.startswith(_ISSUED):
-            detail = f"the program's token has expired, or is not of this node; get a new one at {self._token_url}"
+            detail = f"the client's token has expired, or is from another node; get a new one at {self._token_url}"
             raise TokenError("token.expired", detail)
         return None
 
     def issue(self, body: bytes) -> IssuedToken:
-        """Issue a token for a program's request, which is a form.
+        """Issue a token for a service client's request, which is a form.
 
         Raises:
-            TokenRequestError: the program does not prove its identity, or may not have these scopes.
+            TokenRequestError: the client does not prove its identity, or may not have these scopes.
         """
         form = _read_form(body)
         if form.get("grant_type") != "client_credentials":
@@ -114,48 +115,48 @@ class Programs:
         now_s = int(self._wall_s())
         self._issued = {token: login for token, login in self._issued.items() if login.expires_s > now_s}
         token = _ISSUED + secrets.token_urlsafe(_TOKEN_BYTES)
-        self._issued[token] = ProgramLogin(name, secrets.token_hex(16), scopes, now_s + TOKEN_S)
+        self._issued[token] = ServiceClientLogin(name, secrets.token_hex(16), scopes, now_s + TOKEN_S)
         return IssuedToken(access_token=token, token_type="bearer", expires_in=TOKEN_S, scope=" ".join(scopes))  # noqa: S106 - a type
 
     def _check(self, assertion: str) -> str:
-        """Return the program that has signed an assertion. Each assertion can be used once."""
-        signed = read_signed(assertion)
+        """Return the client that has signed an assertion. Each assertion can be used once."""
+        signed = parse_unverified_jwt(assertion)
         claims = decode_claims(signed.payload, RegisteredClaims)
         program = self._programs.get(claims.iss)
         if program is None or claims.sub != claims.iss:
-            raise _no_client("iss and sub must both be the name of a registered program")
+            raise _invalid_client("iss and sub must both be the name of a client in gateway.programs")
         verify_signature(signed, program.keys)
         if not is_audience((self._token_url,), claims.aud):
-            raise _no_client(f"aud must be {self._token_url}")
+            raise _invalid_client(f"aud must be {self._token_url}")
         now_s = self._wall_s()
         if claims.exp is None or claims.exp > now_s + ASSERTION_S_MAX + LEEWAY_S:
-            raise _no_client(f"exp must be at most {ASSERTION_S_MAX} s ahead")
+            raise _invalid_client(f"exp must be at most {ASSERTION_S_MAX} s ahead")
         if now_s > claims.exp + LEEWAY_S:
-            raise _no_client("it has expired; compare the clocks")
+            raise _invalid_client("it has expired; compare the clocks")
         if max(claims.iat or 0, claims.nbf or 0) > now_s + LEEWAY_S:
-            raise _no_client("it is not valid yet; compare the clocks")
-        self._take(claims.iss, claims.jti, claims.exp, claims.iat)
+            raise _invalid_client("it is not valid yet; compare the clocks")
+        self._mark_used(claims.iss, claims.jti, claims.exp, claims.iat)
         return claims.iss
 
-    def _take(self, name: str, jti: str, expires_s: float, made_s: float | None) -> None:
+    def _mark_used(self, name: str, jti: str, expires_s: float, made_s: float | None) -> None:
         """Mark an assertion as used. Attack: somebody who has seen it sends it again."""
         earliest_s = expires_s - ASSERTION_S_MAX - LEEWAY_S if made_s is None else made_s
         if earliest_s < self._since_s:
             # This node does not know which assertions were used before it started.
-            raise _no_client("it may be from before this node started: sign a new one, with iat")
+            raise _invalid_client("it may be from before this node started: sign a new one, with iat")
         if not jti:
-            raise _no_client("it has no jti")
+            raise _invalid_client("it has no jti")
         now_s = self._wall_s()
         self._used = {used: until_s for used, until_s in self._used.items() if until_s >= now_s}
         if (name, jti) in self._used:
-            raise _no_client("it was used before: sign a new one, with another jti")
+            raise _invalid_client("it was used before: sign a new one, with another jti")
         if sum(used[0] == name for used in self._used) >= TOKENS_EACH_MAX:
             detail = f"{name} has asked for {TOKENS_EACH_MAX} tokens within minutes; use those that are valid"
             raise TokenRequestError("temporarily_unavailable", detail)
         self._used[name, jti] = expires_s + LEEWAY_S
 
 
-def _no_client(detail: str) -> TokenRequestError:
+def _invalid_client(detail: str) -> TokenRequestError:
     return TokenRequestError("invalid_client", f"client_assertion: {detail}")
 
 
@@ -172,10 +173,10 @@ def _read_form(body: bytes) -> dict[str, str]:
 
 
 def _granted(asked: str, registered: tuple[str, ...]) -> tuple[str, ...]:
-    """Return those requested scopes that the program may have."""
+    """Return those requested scopes that the client may have."""
     scopes = tuple(dict.fromkeys(each for each in asked.split() if _is_covered(each, registered)))
     if not scopes:
-        raise TokenRequestError("invalid_scope", f"this program may have {' '.join(registered)}")
+        raise TokenRequestError("invalid_scope", f"this service client may request only {' '.join(registered)}")
     return scopes
 
 
@@ -183,42 +184,42 @@ def _is_covered(scope: str, registered: tuple[str, ...]) -> bool:
     # Attack: a laboratory that may store records asks for more, and opens other hospitals' records or forges accesses.
     if scope in NAMED_SCOPES:
         return scope in registered
-    if not is_scope(scope):
+    if not is_smart_scope(scope):
         return False
     kind = scope.partition("/")[2].partition(".")[0]
-    acts = [act for act in _ACTS if grants(scope, "system", kind, act)]
-    return bool(acts) and all(any(grants(each, "system", kind, act) for each in registered) for act in acts)
+    acts = [act for act in _ACTS if scope_grants(scope, "system", kind, act)]
+    return bool(acts) and all(any(scope_grants(each, "system", kind, act) for each in registered) for act in acts)
 
 
-def load_programs(home: Home, settings: Mapping[str, ProgramSettings]) -> dict[str, Program]:
-    """Read the keys of the programs in the settings.
+def load_service_clients(home: Home, settings: Mapping[str, ServiceClientSettings]) -> dict[str, ServiceClient]:
+    """Read the keys of the service clients in the settings.
 
     Raises:
-        ConfigError: a file cannot be read or is not a public key, or a scope is not valid for programs.
+        ConfigError: a file cannot be read or is not a public key, or a scope is not valid for service clients.
     """
-    return {name: _load_program(home, name, each) for name, each in settings.items()}
+    return {name: _load_client(home, name, each) for name, each in settings.items()}
 
 
-def _load_program(home: Home, name: str, settings: ProgramSettings) -> Program:
+def _load_client(home: Home, name: str, settings: ServiceClientSettings) -> ServiceClient:
     field = f"gateway.programs.{name}"
     for scope in settings.scopes:
-        if scope not in NAMED_SCOPES and not (is_scope(scope) and scope.startswith("system/")):
-            detail = f"{field}.scopes: {scope!r} is not a SMART scope for programs, such as system/*.c"
+        if scope not in NAMED_SCOPES and not (is_smart_scope(scope) and scope.startswith("system/")):
+            detail = f"{field}.scopes: {scope!r} is not a SMART scope for service clients, such as system/*.c"
             raise ConfigError("config.invalid", detail, f"{field}.scopes")
     path = home.resolve(settings.keys)
     try:
         with path.open("rb") as file:
-            return Program(_read_public(file.read(KEY_FILE_BYTES_MAX)), settings.scopes)
+            return ServiceClient(_read_public(file.read(KEY_FILE_BYTES_MAX)), settings.scopes)
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise ConfigError("config.invalid", f"{field}.keys: {path}: {reason}", f"{field}.keys") from None
 
 
 def _read_public(data: bytes) -> KeySet:
-    if b"PRIVATE KEY" in data or any(key.is_private for key in (read_keys(data) if data.lstrip()[:1] == b"{" else ())):
-        raise ValueError("this is a private key, which only the program may have; use its public key")
+    if b"PRIVATE KEY" in data or any(key.is_private for key in (parse_jwks(data) if data.lstrip()[:1] == b"{" else ())):
+        raise ValueError("this is a private key, which only the service client may have; use its public key")
     if data.lstrip()[:1] == b"{":
-        return read_keys(data)
+        return parse_jwks(data)
     try:
         key = load_pem_public_key(data)
     except (ValueError, JoseError):
@@ -231,19 +232,19 @@ def _read_public(data: bytes) -> KeySet:
 
 
 @dataclass(frozen=True, slots=True)
-class Authentication:
-    """Checks tokens. Without a ``provider``, only programs can have one."""
+class BearerAuthenticator:
+    """Checks tokens. Without a ``provider``, only service clients can have one."""
 
-    provider: KnownProvider | None
-    programs: Programs
+    provider: CachedProvider | None
+    programs: ServiceTokenIssuer
 
     async def find_login(
         self, header: str, *, is_id_token: bool = False, access_token: str = ""
-    ) -> Login | ProgramLogin:
-        """Return the person or program whose token is in a request's ``Authorization`` header.
+    ) -> Login | ServiceClientLogin:
+        """Return the person or service client whose token is in a request's ``Authorization`` header.
 
         ``is_id_token``: the pages for staff say that they send the ID token of their client. The
-        ``access_token`` of the same login then opens the provider's userinfo.
+        ``access_token`` of the same login then is used for the provider's userinfo.
 
         Raises:
             TokenError: the token is missing or not valid.
@@ -258,14 +259,14 @@ class Authentication:
             raise TokenError(
                 "token.issuer", "people cannot log in here: config.toml names no provider (gateway.issuer)"
             )
-        return await self.provider.check(Proof(token.strip(), is_id_token, access_token))
+        return await self.provider.check(LoginCredential(token.strip(), is_id_token, access_token))
 
 
-def may(login: Login | ProgramLogin, resource_type: str, acts: str) -> bool:
-    """Tell whether somebody's scopes grant one of these acts on a FHIR resource type; without a type, on any."""
+def has_scope_for(login: Login | ServiceClientLogin, resource_type: str, acts: str) -> bool:
+    """Tell whether a login's scopes grant one of these interactions on a FHIR type; without a type, on any."""
     context = "user" if isinstance(login, Login) else "system"
     return any(
-        grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
+        scope_grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
         for scope in login.scopes
         if scope not in NAMED_SCOPES
         for act in acts

@@ -1,4 +1,4 @@
-"""A member's acts on single packs: dispense, take back, put into quarantine, recall."""
+"""Operations on single packs: dispensing, returns, quarantine and recall."""
 
 import logging
 from collections import defaultdict
@@ -30,31 +30,31 @@ from caretrace.protocol.product_state import LOTS, REGULATORS, SERIES, UNITS, Ru
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.context import MemberContext
-from node.hospital.member.workers import Follower
-from node.hospital.supply_chain.operations import Mistakes
-from node.hospital.supply_chain.sending import Sending, Settlement, Submission
+from node.hospital.member.workers import Worker
+from node.hospital.supply_chain.operations import UndoService
+from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import Unit, is_placeholder
 from node.hospital.supply_chain.stock import (
     SALT_BYTES,
-    Handover,
     Pack,
-    Recipient,
-    Stock,
+    PackRecipient,
+    PharmacyHandover,
+    StockLocator,
     StockStore,
     TradeError,
-    in_calls,
+    chunk_runs,
+    consecutive_runs,
     runs_by_series,
-    runs_of,
 )
 from node.ledger.contracts.entries import acts_for
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.views.product import show_verdict
+from node.ledger.views.product import show_unit_verdict
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.trade")
 
 
-# --- Acts on single packs ---------------------------------------------------------------------------------------------
+# --- Operations on single packs ---------------------------------------------------------------------------------------
 
 
 TOGETHER_MAX = 32
@@ -72,11 +72,13 @@ def patient_commitment(patient: bytes, salt: bytes) -> bytes:
     return tagged_digest(b"CARETRACE/patient/1", patient, salt)
 
 
-class Counter:
-    """The acts of one member on single packs, and on lots that it makes or oversees."""
+class DispensingService:
+    """Dispenses, takes back, decommissions, quarantines and recalls packs for one member."""
 
-    def __init__(self, member: str, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending) -> None:
-        """Act for ``member``: find packs with ``stock``, and submit calls with ``sending``."""
+    def __init__(
+        self, member: str, ledger: Ledger, book: StockStore, stock: StockLocator, sending: TransactionSubmitter
+    ) -> None:
+        """Act for ``member``: find packs with ``stock``, and submit transactions with ``sending``."""
         self._member = member
         self._ledger = ledger
         self._book = book
@@ -86,10 +88,10 @@ class Counter:
     async def dispense(
         self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
     ) -> Submission:
-        """Give a pack to a patient, named by DID. The ledger gets a commitment to the DID, and the book its opening.
+        """Dispense a pack to a patient. The ledger gets a commitment to the DID, and the stock store its opening.
 
-        With ``implanted_by``, which is this member's name, the book also lists the pack as an implant.
-        ``given_s`` reports a pack that was given out while this node was cut off. From protocol version 3 on, a recall
+        With ``implanted_by``, which is this member's name, the stock store also lists the pack as an implant.
+        ``given_s`` reports a pack that was dispensed while this node was offline. From protocol version 3 on, a recall
         does not stop that.
 
         Raises:
@@ -100,18 +102,22 @@ class Counter:
         commitment = patient_commitment(patient, salt)
 
         async def note(_tx_id: bytes) -> None:
-            if self._book.given(commitment) is None:
-                given = Recipient(patient, salt, *unit)
-                self._book.note_patient(commitment, given)
+            if self._book.recipient_of(commitment) is None:
+                given = PackRecipient(patient, salt, *unit)
+                self._book.record_recipient(commitment, given)
                 if implanted_by is not None:
-                    self._book.note_implants(implanted_by, [(commitment, given)])
-                    self._book.note_scanned([] if is_placeholder(pack.serial) else [commitment])
+                    self._book.record_implants(implanted_by, [(commitment, given)])
+                    self._book.mark_scanned([] if is_placeholder(pack.serial) else [commitment])
 
         call = Dispense(held.holding, unit.series, unit.number, commitment)
         if given_s is not None and version_in_force(self._ledger.state) >= 3:
             late = DispenseLate(held.holding, unit.series, unit.number, commitment, given_s)
-            return Submission(await self._sending.as_holder("product.dispense/2", late, [held.key], note), held.holding)
-        return Submission(await self._sending.as_holder("product.dispense", call, [held.key], note), held.holding)
+            return Submission(
+                await self._sending.submit_as_holder("product.dispense/2", late, [held.key], note), held.holding
+            )
+        return Submission(
+            await self._sending.submit_as_holder("product.dispense", call, [held.key], note), held.holding
+        )
 
     async def issue(self, packs: Sequence[Pack], ward: str) -> list[Submission]:
         """Dispense packs to a ward. All are checked first, so that one unusable pack stops the others too.
@@ -138,14 +144,14 @@ class Counter:
             raise refused[0]
         return done
 
-    def give_part(self, pack: Pack, patient: bytes) -> None:
-        """Note that a patient got a part of a pack, so that a recall finds them. The pack stays here.
+    def dispense_partially(self, pack: Pack, patient: bytes) -> None:
+        """Record that a patient got a part of a pack, so that a recall finds them. The pack stays here.
 
         Raises:
             TradeError: this member does not hold the pack, or it may not be dispensed.
         """
         self.check_usable(pack)
-        self._book.note_part(*self._stock.unit(pack), patient)
+        self._book.record_partial_dispensing(*self._stock.unit(pack), patient)
 
     def check_usable(self, pack: Pack) -> None:
         """Check a pack as the ledger does before it is dispensed.
@@ -157,7 +163,7 @@ class Counter:
         held = self._stock.holding_of(unit)
         if held.entry.is_closed:
             raise TradeError("product.in_container", f"take {pack} out of its container first", "serial")
-        shown = show_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
+        shown = show_unit_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
         if (code := _REFUSALS.get(shown.verdict)) is not None:
             raise TradeError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
 
@@ -170,9 +176,9 @@ class Counter:
         unit, holder = self._stock.unit(pack), self.dispensed_by(pack)
 
         async def note(tx_id: bytes) -> None:
-            self._book.note_holding(derived_id(tx_id), [unit.series])
+            self._book.record_holding(derived_id(tx_id), [unit.series])
 
-        tx_id = await self._sending.as_holder("product.take_back", TakeBack(*unit), [holder], note)
+        tx_id = await self._sending.submit_as_holder("product.take_back", TakeBack(*unit), [holder], note)
         return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
 
     def dispensed_by(self, pack: Pack) -> bytes:
@@ -187,20 +193,22 @@ class Counter:
         return dispensed.holder
 
     async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Submission]:
-        """Take packs out of use for good, with one call for each holding and series.
+        """Decommission packs, with one transaction for each holding and series.
 
         Raises:
             TradeError: this member does not hold one of them.
         """
         done = []
         found = await trio.to_thread.run_sync(self._stock.parts, packs)
-        parts = [(replace(each, runs=some), key) for each, key in found for some in in_calls(each.runs)]
+        parts = [(replace(each, runs=some), key) for each, key in found for some in chunk_runs(each.runs)]
         for part, key in parts:
 
             async def note(tx_id: bytes, part: Part = part) -> None:
-                self._book.note_ending(derived_id(tx_id), part.series, part.runs)
+                self._book.record_decommissioning(derived_id(tx_id), part.series, part.runs)
 
-            tx_id = await self._sending.as_holder("product.decommission", Decommission(part, ending), [key], note)
+            tx_id = await self._sending.submit_as_holder(
+                "product.decommission", Decommission(part, ending), [key], note
+            )
             done.append(Submission(tx_id, part.holding))
         return done
 
@@ -220,11 +228,11 @@ class Counter:
             raise TradeError("product.not_holder", "this member has shipped it, and nobody has received it", "serial")
         held = self._stock.find(unit, arriving=True)
         if held is None:
-            return Submission(await self._sending.in_own_name("product.scan", Scan(None, *unit)))
+            return Submission(await self._sending.submit_as_member("product.scan", Scan(None, *unit)))
         call = Scan(held.holding, *unit)
-        return Submission(await self._sending.as_holder("product.scan", call, [held.key]), held.holding)
+        return Submission(await self._sending.submit_as_holder("product.scan", call, [held.key]), held.holding)
 
-    async def put_aside(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
+    async def quarantine(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
         """Put packs into quarantine: those that are held here, or any of a lot that this member makes or oversees.
 
         Raises:
@@ -232,16 +240,17 @@ class Counter:
         """
         # Looking up a long list takes a second. Use a thread, so that the node can vote meanwhile.
         named = await trio.to_thread.run_sync(self._places_to_put_aside, packs)
-        # The ledger refuses a call if one of its units is already in quarantine. Leave these out, unless all are.
+        # The ledger refuses a transaction if one of its units is already in quarantine. Leave these out, unless all
+        # are.
         new = [(place, series, without(runs, self._series(series).quarantined)) for place, series, runs in named]
         done = []
         for place, series, runs in new if any(runs for *_, runs in new) else named:
-            for some in in_calls(runs):
+            for some in chunk_runs(runs):
                 call = Quarantine(None if place is None else place[0], series, some, reason)
                 if place is None:
-                    tx_id = await self._sending.in_own_name("product.quarantine", call)
+                    tx_id = await self._sending.submit_as_member("product.quarantine", call)
                 else:
-                    tx_id = await self._sending.as_holder("product.quarantine", call, [place[1]])
+                    tx_id = await self._sending.submit_as_holder("product.quarantine", call, [place[1]])
                 done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
@@ -250,7 +259,7 @@ class Counter:
         places: dict[tuple[tuple[bytes, bytes] | None, bytes], list[int]] = defaultdict(list)
         for unit in map(self._stock.unit, packs):
             places[self._place_to_put_aside(unit), unit.series].append(unit.number)
-        return [(place, series, runs_of(numbers)) for (place, series), numbers in places.items()]
+        return [(place, series, consecutive_runs(numbers)) for (place, series), numbers in places.items()]
 
     def _place_to_put_aside(self, unit: Unit) -> tuple[bytes, bytes] | None:
         """Return the holding of a unit and its key; None if this member has to act in its own name.
@@ -277,9 +286,9 @@ class Counter:
         """Decide about packs in quarantine, as their maker or a regulator.
 
         Raises:
-            TradeError: this node rejects the call.
+            TradeError: this node rejects the transaction.
         """
-        return Submission(await self._sending.in_own_name("product.resolve", Resolve(quarantine, finding)))
+        return Submission(await self._sending.submit_as_member("product.resolve", Resolve(quarantine, finding)))
 
     async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Submission]:
         """Recall a lot, or only some packs of it, as its maker or a regulator.
@@ -290,27 +299,29 @@ class Counter:
             TradeError: one of the packs was never commissioned.
         """
         if not packs or is_placeholder(packs[0].serial):
-            return [Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, None, (), level)))]
+            return [
+                Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, None, (), level)))
+            ]
         named = await trio.to_thread.run_sync(lambda: runs_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
         return [
-            Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, series, some, level)))
+            Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, series, some, level)))
             for series, runs in (new if any(new.values()) else named).items()
-            for some in in_calls(runs)
+            for some in chunk_runs(runs)
         ]
 
 
 # --- At the pharmacy counter ------------------------------------------------------------------------------------------
-# Gives packs out at the pharmacy counter, notes who did it, and reports later what was given out while cut off.
+# Dispenses packs at the pharmacy counter, records who did it, and reports later what was dispensed while offline.
 
 
 WARD = "Counter"
-"""The ward that gets packs which are given out without a patient's code."""
+"""The ward that gets packs which are dispensed without a patient's code."""
 REPORT_EVERY_S = 10
 
 
-class Handovers(Follower[Unit]):
-    """The acts of pharmacists. Only the book has their DIDs: the ledger does not learn them.
+class PharmacyHandoverWorker(Worker[Unit]):
+    """Records what pharmacists dispense and undo. Their DIDs stay in the stock store, off the ledger.
 
     Attributes:
         is_connected: tells whether the node reaches a quorum. Only then does it report the packs of an outage.
@@ -324,10 +335,10 @@ class Handovers(Follower[Unit]):
         self,
         context: MemberContext,
         book: StockStore,
-        stock: Stock,
-        counter: Counter,
-        mistakes: Mistakes,
-        settlement: Settlement,
+        stock: StockLocator,
+        counter: DispensingService,
+        mistakes: UndoService,
+        settlement: CommitWaiter,
     ) -> None:
         """Dispense with ``counter``, and undo with ``mistakes``."""
         super().__init__(context)
@@ -340,13 +351,13 @@ class Handovers(Follower[Unit]):
         self._reporting = trio.Lock()
 
     async def give(self, pack: Pack, pharmacist: bytes, patient: bytes | None, now_s: int, *, later: bool) -> None:
-        """Give a pack out and wait for the ledger. With ``later``, only note it for ``work``.
+        """Dispense a pack and wait for the ledger. With ``later``, only record it for ``work``.
 
         Raises:
             TradeError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
         unit, recipient = self._stock.unit(pack), patient or self._book.ward(WARD)
-        noted = Handover(
+        noted = PharmacyHandover(
             gtin=pack.gtin,
             serial=pack.serial,
             series=unit.series,
@@ -357,21 +368,21 @@ class Handovers(Follower[Unit]):
             recipient=recipient,
         )
         if later:
-            self._book.note_handover(noted)
-            self.want(unit)
+            self._book.record_handover(noted)
+            self.enqueue(unit)
             return
         done = await self._counter.dispense(pack, recipient)
-        self._book.note_handover(replace(noted, tx_id=done.transaction))
+        self._book.record_handover(replace(noted, tx_id=done.transaction))
         await self._settlement.wait_for(done.transaction)
 
     async def undo(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
-        """Return a pack to stock that was given out by mistake.
+        """Return a pack to stock that was dispensed by mistake.
 
         Raises:
             TradeError: this member has not dispensed it, or the ledger refused it or did not answer in time.
         """
         unit = self._stock.unit(pack)
-        noted = Handover(
+        noted = PharmacyHandover(
             gtin=pack.gtin,
             serial=pack.serial,
             series=unit.series,
@@ -387,14 +398,14 @@ class Handovers(Follower[Unit]):
                 dispensing = self._own_dispensing(unit)
                 self._book.close_handover(unit, dispensing or b"")
                 if dispensing is None:
-                    self._book.note_handover(noted)
+                    self._book.record_handover(noted)
                     return
         for done in await self._mistakes.undo([pack]):
-            self._book.note_handover(replace(noted, tx_id=done.transaction))
+            self._book.record_handover(replace(noted, tx_id=done.transaction))
             await self._settlement.wait_for(done.transaction)
 
-    def current(self, unit: Unit) -> Handover | None:
-        """Return how a pack was given out; None if it is in stock, or was not given out at this counter."""
+    def current(self, unit: Unit) -> PharmacyHandover | None:
+        """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
         return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
 
@@ -403,21 +414,21 @@ class Handovers(Follower[Unit]):
         return dispensed.transaction if dispensed is not None and self._book.is_own(dispensed.holder) else None
 
     @override
-    async def keys_due(self) -> list[Unit]:
-        """Return the packs that were given out while cut off, and that the ledger has neither accepted nor refused."""
+    async def pending_jobs(self) -> list[Unit]:
+        """Return the packs that were dispensed while offline, and that the ledger has neither accepted nor refused."""
         return [Unit(each.series, each.number) for each in self._book.unreported() if each.refusal is None]
 
     @override
     async def work(self, keys: Sequence[Unit]) -> set[Unit]:
-        """Report the packs. A refused pack stays in the book, with the reason."""
+        """Report the packs. A refused pack stays in the stock store, with the reason."""
         for unit in keys:
             async with self._reporting:
                 for each in self._book.unreported(unit):  # It may have been undone meanwhile.
                     if each.refusal is None and self.is_connected():
                         await self._report(each, unit)
-        return {*await self.keys_due()}
+        return {*await self.pending_jobs()}
 
-    async def _report(self, handover: Handover, unit: Unit) -> None:
+    async def _report(self, handover: PharmacyHandover, unit: Unit) -> None:
         pack = Pack(handover.gtin, handover.serial)
         try:
             # An earlier attempt may have been committed after its time limit.
@@ -425,14 +436,16 @@ class Handovers(Follower[Unit]):
                 done = await self._counter.dispense(pack, handover.recipient, given_s=handover.time_s)
                 await self._settlement.wait_for(done.transaction)
         except TradeError as error:
-            log.warning("%s of %s was given out, but is not reported: %s", pack, pack.gtin, error)
+            log.warning(
+                "%s of %s was dispensed offline, and could not be reported to the ledger: %s", pack, pack.gtin, error
+            )
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
                 self._book.close_handover(unit, None, error.code)
-                self._book.note_part(*unit, handover.recipient)  # A recall must still find the patient.
+                self._book.record_partial_dispensing(*unit, handover.recipient)  # A recall must still find the patient.
         if dispensing := self._own_dispensing(unit):
             booked = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-            given = booked and self._book.given(booked.patient)
+            given = booked and self._book.recipient_of(booked.patient)
             if not given or given.patient != handover.recipient:
                 # Somebody else has booked the pack out meanwhile. A recall must still find who really got it.
-                self._book.note_part(*unit, handover.recipient)
+                self._book.record_partial_dispensing(*unit, handover.recipient)
             self._book.close_handover(unit, dispensing)

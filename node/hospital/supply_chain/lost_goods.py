@@ -1,4 +1,4 @@
-"""Recovers the packs that this member has commissioned and its book does not know, as after a restoration.
+"""Recovers packs that this member has commissioned but its stock store lacks, such as after a restore.
 
 The ledger does not show who has received a shipment, so goods that have arrived since cannot be found this way.
 """
@@ -8,32 +8,33 @@ from collections.abc import Container
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product_state import HOLDINGS, SERIES
 from caretrace.protocol.transaction import derived_id
-from node.hospital.supply_chain.serials import Serials
+from node.hospital.supply_chain.serials import SerialListStore
 from node.hospital.supply_chain.stock import StockStore
-from node.hospital.vault.inventory import ACCEPTED, MISSING, Loss
+from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
 from node.ledger.contracts.product import lot_of
 
-_ADVICE = "they cannot be shipped or dispensed without their key: put back a newer trade/book.db, if you have one"
+_ADVICE = "they cannot be shipped or dispensed without their key: restore a newer trade/book.db, if you have one"
 _ADVICE_FOR_REST = (
-    "some were packed, shipped or dispensed since: put back a newer trade/book.db, or give those up and get the "
+    "some were packed, shipped or dispensed since: restore a newer trade/book.db, or give those up and get the "
     f"others back with: cat {MISSING} >> {ACCEPTED}"
 )
 
 
-class LostGoods:
-    """Compares one member's book with the ledger."""
+class LostStockRecovery:
+    """Compares one member's stock store with the ledger."""
 
-    def __init__(self, member: str, book: StockStore, serials: Serials) -> None:
+    def __init__(self, member: str, book: StockStore, serials: SerialListStore) -> None:
         """Compare nothing yet."""
         self._member = member
         self._book = book
         self._serials = serials
         self._settled: set[bytes] = set()
 
-    def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[Loss]:
-        """Put lost commissions back into the book, and return those that stay lost. This blocks on the disk.
+    def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[DataLoss]:
+        """Put lost commissions back into the stock store, and return those that stay lost. This blocks on the disk.
 
-        If some packs have left a commission, the others return once that loss is ``accepted``. So it stays named.
+        If some packs have left a commission, the others return once that loss is ``accepted``. Until then it is
+        reported.
         """
         found = []
         for series in sorted({*self._serials.series()} - self._settled):
@@ -46,9 +47,9 @@ class LostGoods:
             held, advice = HOLDINGS.get(state, holding), _ADVICE
             if held and self._book.regain_key(series, held.holder):
                 if held.transaction == entry.transaction or line in accepted:
-                    self._book.note_holding(holding, [series])
+                    self._book.record_holding(holding, [series])
                     continue
                 advice = _ADVICE_FOR_REST
             what = f"trade/book.db lacks {entry.count} packs of {lot.gtin}, lot {lot.lot}, that were commissioned here"
-            found.append(Loss(line, what, advice))
+            found.append(DataLoss(line, what, advice))
         return found

@@ -1,7 +1,7 @@
-"""A member's own book of its goods, and what the member holds now according to book and ledger.
+"""A member's private stock store (``book.db``), and what the member holds according to it and the ledger.
 
 ``StockStore`` has what the ledger must not know: the keys that hold the goods, the labels of containers, and the terms
-of shipments. ``Stock`` uses these keys to find packs and containers on the ledger.
+of shipments. ``StockLocator`` uses these keys to find packs and containers on the ledger.
 """
 
 import hmac
@@ -36,9 +36,9 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.signatures import public_key_of
 from node.hospital.member.custodian import Custodian
-from node.hospital.supply_chain.serials import Serials, Unit, is_placeholder
+from node.hospital.supply_chain.serials import SerialListStore, Unit, is_placeholder
 from node.ledger.contracts.product import lot_of
-from node.ledger.views.rendering import show_time_ms, show_time_s
+from node.ledger.views.rendering import format_time_ms, format_time_s
 from storage.ledger import Ledger
 from storage.sqlite import FileSchema
 
@@ -56,7 +56,7 @@ DELIVERY_BYTES_MAX = 1 << 20
 _Text = Annotated[str, msgspec.Meta(max_length=128)]
 
 
-class Parties(Value, frozen=True):
+class ShipmentParties(Value, frozen=True):
     """Sender, receiver and time (seconds since 1970) of a shipment, and its order, invoice or despatch numbers."""
 
     sender: MemberName
@@ -66,71 +66,73 @@ class Parties(Value, frozen=True):
     salt: Bytes16
 
     def digest(self) -> bytes:
-        """Commit to it."""
+        """Return the salted commitment to these fields."""
         return tagged_digest(b"CARETRACE/parties/1", encode(self))
 
 
-class Price(Value, frozen=True):
+class ShipmentPrice(Value, frozen=True):
     """The agreed price as text; empty if none was given."""
 
     price: _Text
     salt: Bytes16
 
     def digest(self) -> bytes:
-        """Commit to it."""
+        """Return the salted commitment to the price."""
         return tagged_digest(b"CARETRACE/price/1", encode(self))
 
 
-class Terms(Value, frozen=True):
+class ShipmentTerms(Value, frozen=True):
     """The opening of a shipment's commitment. For earlier shipments of the goods, it has only the price's digest."""
 
-    parties: Parties
-    price: Price | Bytes32
+    parties: ShipmentParties
+    price: ShipmentPrice | Bytes32
 
     def commitment(self) -> bytes:
         """Return the commitment that is on the ledger."""
-        price = self.price.digest() if isinstance(self.price, Price) else self.price
+        price = self.price.digest() if isinstance(self.price, ShipmentPrice) else self.price
         return tagged_digest(b"CARETRACE/terms/1", self.parties.digest(), price)
 
-    def without_price(self) -> "Terms":
+    def without_price(self) -> "ShipmentTerms":
         """Return the terms that later receivers of the goods may see."""
-        return Terms(self.parties, self.price.digest()) if isinstance(self.price, Price) else self
+        return ShipmentTerms(self.parties, self.price.digest()) if isinstance(self.price, ShipmentPrice) else self
 
 
 class EarlierShipment(Value, frozen=True):
     """An earlier shipment of the same goods, with its terms."""
 
     shipment: Bytes32
-    terms: Terms
+    terms: ShipmentTerms
 
 
-class Label(Value, frozen=True):
+class ContainerLabel(Value, frozen=True):
     """The SSCC of a container."""
 
     holding: Bytes32
     sscc: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{18}\Z")]
 
 
-class Delivery(Value, frozen=True):
+class ShipmentNotice(Value, frozen=True):
     """The message from the sender's node to the receiver's about a shipment on the ledger."""
 
     shipment: Bytes32
-    terms: Terms
-    labels: Annotated[tuple[Label, ...], msgspec.Meta(max_length=LABELS_MAX)]
+    terms: ShipmentTerms
+    labels: Annotated[tuple[ContainerLabel, ...], msgspec.Meta(max_length=LABELS_MAX)]
     lineage: Annotated[tuple[EarlierShipment, ...], msgspec.Meta(max_length=LINEAGE_MAX)]
 
 
-TERMS: Form[Terms] = Form(Terms, 16 * 1024)
-DELIVERY: Form[Delivery] = Form(Delivery, DELIVERY_BYTES_MAX)
+TERMS: Form[ShipmentTerms] = Form(ShipmentTerms, 16 * 1024)
+DELIVERY: Form[ShipmentNotice] = Form(ShipmentNotice, DELIVERY_BYTES_MAX)
 
 
-def new_terms(sender: str, receiver: str, time_s: int, documents: tuple[str, ...], price: str) -> Terms:
+def new_shipment_terms(
+    sender: str, receiver: str, time_s: int, documents: tuple[str, ...], price: str
+) -> ShipmentTerms:
     """Create terms with random salts, so that nobody can guess them from the commitment."""
-    parties = Parties(sender, receiver, time_s, documents, random(SALT_BYTES))
-    return Terms(parties, Price(price, random(SALT_BYTES)))
+    parties = ShipmentParties(sender, receiver, time_s, documents, random(SALT_BYTES))
+    return ShipmentTerms(parties, ShipmentPrice(price, random(SALT_BYTES)))
 
 
-# --- The book ---------------------------------------------------------------------------------------------------------
+# --- The stock store --------------------------------------------------------------------------------------------------
 
 
 SEED_BYTES = 32
@@ -173,8 +175,8 @@ _SCHEMA = FileSchema(_TABLES, [methodcaller("execute", table) for table in _LATE
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 
 
-class MissedPeriod(NamedTuple):
-    """Block times whose recalls may be unanswered. With ``only_packs``, those of whole lots are answered."""
+class MissedRecallPeriod(NamedTuple):
+    """Block times whose recalls may be unhandled. With ``only_packs``, recalls of whole lots are handled."""
 
     after_ms: int
     until_ms: int
@@ -192,7 +194,7 @@ class OutboxMessage(NamedTuple):
     not_after_s: int
 
 
-class Recipient(NamedTuple):
+class PackRecipient(NamedTuple):
     """The DID of the person who got a unit, and the salt that hides it on the ledger."""
 
     patient: bytes
@@ -202,7 +204,7 @@ class Recipient(NamedTuple):
 
 
 class LotImplant(NamedTuple):
-    """A patient's device whose serial number is unknown, the hospital that implanted it, and when it noted that."""
+    """A patient's device whose serial number is unknown, the hospital that implanted it, and when it recorded that."""
 
     patient: bytes
     gtin: str
@@ -211,8 +213,8 @@ class LotImplant(NamedTuple):
     time_ms: int
 
 
-class Handover(msgspec.Struct, frozen=True, kw_only=True):
-    """A pharmacist's act at the counter: ``give`` or ``undo``.
+class PharmacyHandover(msgspec.Struct, frozen=True, kw_only=True):
+    """A pharmacist's operation at the counter: ``give`` or ``undo``.
 
     ``tx_id`` is None while a pack is not reported, and empty if it was undone before that.
     """
@@ -230,14 +232,14 @@ class Handover(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StockStore:
-    """The SQLite file of the book. Its keys are sealed to the member's encryption key.
+    """The SQLite file ``book.db``. The keys in it are wrapped for the member's encryption key.
 
-    Only the ledger decides whether a holding exists and who has it. So the node notes the result of a call here before
-    it sends the call, and a crash loses nothing.
+    Only the ledger decides whether a holding exists and who has it. So the node records the result of a transaction
+    here before it sends the transaction, and a crash loses nothing.
     """
 
     def __init__(self, path: Path, custodian: Custodian) -> None:
-        """Open the book of a member, or create it."""
+        """Open the stock store of a member, or create it."""
         self._file = _SCHEMA.open(path)
         self._lock = Lock()
         self._custodian = custodian
@@ -247,7 +249,7 @@ class StockStore:
         self._file.close()
 
     def adopt(self, path: Path) -> None:
-        """Add a predecessor's keys, goods and implants from its book. What is in this book stays."""
+        """Add a predecessor's keys, goods and implants from its stock store. Existing rows stay."""
         with self._lock, _SCHEMA.attached(self._file, path):
             for (table,) in self._file.execute("SELECT name FROM main.sqlite_master WHERE type = 'table'").fetchall():
                 if table not in _NOT_ADOPTED:
@@ -284,13 +286,13 @@ class StockStore:
         """Return the seed of a key of this member.
 
         Raises:
-            SealError: the file was changed, or sealed to another member's key.
+            SealError: the file was changed, or the seed is wrapped for another member's key.
         """
         ((sealed,),) = self._rows("SELECT sealed FROM keys WHERE public = ?", public)
         return open_at_rest(self._custodian.encryption_secrets, sealed, public)
 
     def damaged_keys(self) -> list[bytes]:
-        """Return the keys whose seeds do not open."""
+        """Return the keys whose seeds cannot be unwrapped."""
         damaged = []
         for public, sealed in self._rows("SELECT CAST(public AS BLOB), CAST(coalesce(sealed, '') AS BLOB) FROM keys"):
             try:
@@ -303,10 +305,10 @@ class StockStore:
         """Return the series of which this member has, has decommissioned or has implanted packs."""
         return sorted({*self.series(), *self.ended_series(), *self.implanted_series()})
 
-    def note_holding(
+    def record_holding(
         self, holding: bytes, series: Iterable[bytes], lineage: Iterable[bytes] = (), sscc: str | None = None
     ) -> None:
-        """Note a holding, with the series of the units directly in it, the shipments that brought them, and a label."""
+        """Record a holding, with the series directly in it, the shipments that brought them, and a label."""
         with self._lock, self._file:
             self._file.execute(
                 "INSERT INTO holdings VALUES (?, ?) ON CONFLICT DO UPDATE SET sscc = coalesce(excluded.sscc, sscc)",
@@ -316,19 +318,19 @@ class StockStore:
             self._file.executemany("INSERT OR IGNORE INTO lineage VALUES (?, ?)", [(holding, each) for each in lineage])
 
     def holdings(self) -> list[bytes]:
-        """Return all holdings that were ever noted."""
+        """Return all holdings that were ever recorded."""
         return [row[0] for row in self._rows("SELECT holding FROM holdings")]
 
     def knows(self, holding: bytes) -> bool:
-        """Return whether a holding was ever noted."""
+        """Return whether a holding was ever recorded."""
         return bool(self._rows("SELECT 1 FROM holdings WHERE holding = ?", holding))
 
     def holdings_with(self, series: bytes) -> list[bytes]:
-        """Return the holdings that had units of a series directly in them when they were noted."""
+        """Return the holdings that had units of a series directly in them when they were recorded."""
         return [row[0] for row in self._rows("SELECT holding FROM places WHERE series = ?", series)]
 
     def forget_place(self, series: bytes, holding: bytes) -> None:
-        """Note that a holding has no unit of a series any more. A holding never gains units."""
+        """Record that a holding has no unit of a series any more. A holding never gains units."""
         self._write("DELETE FROM places WHERE series = ? AND holding = ?", [(series, holding)])
 
     def labelled(self, sscc: str) -> list[bytes]:
@@ -340,27 +342,27 @@ class StockStore:
         rows = self._rows("SELECT sscc FROM holdings WHERE holding = ?", holding)
         return rows[0][0] if rows else None
 
-    def labels(self, holdings: Iterable[bytes]) -> tuple[Label, ...]:
+    def labels(self, holdings: Iterable[bytes]) -> tuple[ContainerLabel, ...]:
         """Return the labels of these holdings, without those that have none."""
         found = ((holding, self.label_of(holding)) for holding in holdings)
-        return tuple(Label(holding, sscc) for holding, sscc in found if sscc is not None)
+        return tuple(ContainerLabel(holding, sscc) for holding, sscc in found if sscc is not None)
 
     def lineage_of(self, holding: bytes) -> list[bytes]:
         """Return the shipments that brought the contents of a holding."""
         return [row[0] for row in self._rows("SELECT shipment FROM lineage WHERE holding = ?", holding)]
 
-    def note_terms(self, shipments: Iterable[EarlierShipment]) -> None:
-        """Note the terms of shipments. Terms that are already stored stay, because they may include the price."""
+    def record_terms(self, shipments: Iterable[EarlierShipment]) -> None:
+        """Record the terms of shipments. Terms that are already stored stay, because they may include the price."""
         rows = [(each.shipment, encode(each.terms)) for each in shipments]
         self._write("INSERT OR IGNORE INTO shipments VALUES (?, ?)", rows)
 
-    def terms_of(self, shipment: bytes) -> Terms | None:
+    def terms_of(self, shipment: bytes) -> ShipmentTerms | None:
         """Return the terms of a shipment, if this member knows them."""
         rows = self._rows("SELECT terms FROM shipments WHERE shipment = ?", shipment)
         return TERMS.decode(rows[0][0]) if rows else None
 
-    def note_arrival(self, shipment: bytes, time_ms: int) -> None:
-        """Note when a shipment, or the first part of it, arrived here."""
+    def record_arrival(self, shipment: bytes, time_ms: int) -> None:
+        """Record when a shipment, or the first part of it, arrived here."""
         statement = (
             "INSERT INTO arrivals VALUES (?, ?) ON CONFLICT DO UPDATE SET time_ms = min(time_ms, excluded.time_ms)"
         )
@@ -372,60 +374,60 @@ class StockStore:
         return rows[0][0] if rows else None
 
     def shipments(self) -> list[bytes]:
-        """Return all shipments that were noted."""
+        """Return all shipments that were recorded."""
         return [row[0] for row in self._rows("SELECT shipment FROM shipments")]
 
-    def note_patient(self, commitment: bytes, given: Recipient) -> None:
-        """Note who gets a unit. This opens the commitment on the ledger."""
+    def record_recipient(self, commitment: bytes, given: PackRecipient) -> None:
+        """Record who gets a unit. This opens the commitment on the ledger."""
         self._write("INSERT INTO patients VALUES (?, ?, ?, ?, ?)", [(commitment, *given)])
 
-    def given(self, commitment: bytes) -> Recipient | None:
+    def recipient_of(self, commitment: bytes) -> PackRecipient | None:
         """Return who got a unit here; None if nobody did."""
         rows = self._rows("SELECT patient, salt, series, number FROM patients WHERE commitment = ?", commitment)
-        return Recipient(*rows[0]) if rows else None
+        return PackRecipient(*rows[0]) if rows else None
 
-    def given_of(self, series: bytes) -> list[tuple[bytes, Recipient]]:
-        """Return who got units of a series here, by commitment. Some of these calls may be pending or refused."""
+    def recipients_of_series(self, series: bytes) -> list[tuple[bytes, PackRecipient]]:
+        """Return who got units of a series here, by commitment. Some dispensings may be pending or refused."""
         rows = self._rows("SELECT commitment, patient, salt, series, number FROM patients WHERE series = ?", series)
-        return [(row[0], Recipient(*row[1:])) for row in rows]
+        return [(row[0], PackRecipient(*row[1:])) for row in rows]
 
-    def note_handover(self, handover: Handover) -> None:
-        """Note an act at the counter. A pack waits for its report only once."""
+    def record_handover(self, handover: PharmacyHandover) -> None:
+        """Record an operation at the counter. A pack waits for its report only once."""
         self._write(
             "INSERT OR IGNORE INTO handovers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", [msgspec.structs.astuple(handover)]
         )
 
-    def handovers(self, unit: Unit) -> list[Handover]:
-        """Return the acts at the counter about a unit."""
+    def handovers(self, unit: Unit) -> list[PharmacyHandover]:
+        """Return the operations at the counter about a unit."""
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE series = ? AND number = ?", *unit)]
 
-    def unreported(self, unit: Unit | None = None) -> list[Handover]:
-        """Return the packs that were given out while cut off and are not on the ledger: all, or only this one."""
+    def unreported(self, unit: Unit | None = None) -> list[PharmacyHandover]:
+        """Return the packs that were dispensed while offline and are not on the ledger: all, or only this one."""
         if unit is not None:
             return [each for each in self.handovers(unit) if each.tx_id is None]
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE tx_id IS NULL")]
 
     def close_handover(self, unit: Unit, tx_id: bytes | None, refusal: str | None = None) -> None:
-        """Note the result of a unit's report: its transaction, or the code of its refusal."""
+        """Record the result of a unit's report: its transaction, or the code of its refusal."""
         statement = "UPDATE OR REPLACE handovers SET tx_id = ?, refusal = ? WHERE series = ? AND number = ?"
         self._write(f"{statement} AND tx_id IS NULL", [(tx_id, refusal, *unit)])
 
-    def note_ending(self, ending: bytes, series: bytes, runs: Runs) -> None:
-        """Note units that this member takes out of use, and the id of that call."""
+    def record_decommissioning(self, ending: bytes, series: bytes, runs: Runs) -> None:
+        """Record units that this member takes out of use, and the id of that transaction."""
         rows = [(series, run.first, run.count, ending) for run in runs]
         self._write("INSERT OR IGNORE INTO endings VALUES (?, ?, ?, ?)", rows)
 
     def endings(self, unit: Unit) -> list[bytes]:
-        """Return the ids of this member's calls that take a unit out of use. Some may be pending or refused."""
+        """Return the ids of this member's decommissionings of a unit. Some may be pending or refused."""
         query = "SELECT ending FROM endings WHERE series = ? AND first <= ? AND first + count > ?"
         return [row[0] for row in self._rows(query, unit.series, unit.number, unit.number)]
 
     def endings_of(self, series: bytes) -> list[bytes]:
-        """Return the same for all units of a series."""
+        """Return the ids of this member's decommissionings in a series."""
         return [row[0] for row in self._rows("SELECT DISTINCT ending FROM endings WHERE series = ?", series)]
 
-    def note_part(self, series: bytes, number: int, patient: bytes) -> None:
-        """Note that a patient got a part of a pack, which stays here."""
+    def record_partial_dispensing(self, series: bytes, number: int, patient: bytes) -> None:
+        """Record that a patient got a part of a pack, which stays here."""
         self._write("INSERT OR IGNORE INTO parts VALUES (?, ?, ?)", [(series, number, patient)])
 
     def parts_of(self, series: bytes) -> list[tuple[int, bytes]]:
@@ -443,27 +445,27 @@ class StockStore:
         rows = self._rows("SELECT name FROM wards WHERE ward = ?", recipient)
         return rows[0][0] if rows else None
 
-    def note_implants(self, hospital: str, implants: Iterable[tuple[bytes, Recipient]]) -> None:
-        """Note devices that a hospital has implanted, by their commitments."""
+    def record_implants(self, hospital: str, implants: Iterable[tuple[bytes, PackRecipient]]) -> None:
+        """Record devices that a hospital has implanted, by their commitments."""
         rows = [(commitment, *given, hospital) for commitment, given in implants]
         self._write("INSERT OR IGNORE INTO implants VALUES (?, ?, ?, ?, ?, ?)", rows)
 
     def implanted_series(self, patient: bytes | None = None) -> list[bytes]:
-        """Return the series that have implants which this member follows: all of them, or those of one patient."""
+        """Return the series that have implants which this member tracks: all of them, or those of one patient."""
         query = "SELECT DISTINCT series FROM implants WHERE patient = ifnull(?, patient) ORDER BY series"
         return [row[0] for row in self._rows(query, patient)]
 
-    def implants(self, series: bytes, patient: bytes | None = None) -> list[tuple[bytes, Recipient, str]]:
-        """Return the implants of a series that this member follows, each with its commitment and its hospital."""
+    def implants(self, series: bytes, patient: bytes | None = None) -> list[tuple[bytes, PackRecipient, str]]:
+        """Return the implants of a series that this member tracks, each with its commitment and its hospital."""
         query = "SELECT * FROM implants WHERE series = ? AND patient = ifnull(?, patient) ORDER BY number"
-        return [(row[0], Recipient(*row[1:5]), row[5]) for row in self._rows(query, series, patient)]
+        return [(row[0], PackRecipient(*row[1:5]), row[5]) for row in self._rows(query, series, patient)]
 
-    def note_scanned(self, commitments: Iterable[bytes]) -> None:
-        """Note that the serial numbers of implants came from the devices themselves."""
+    def mark_scanned(self, commitments: Iterable[bytes]) -> None:
+        """Record that the serial numbers of implants came from the devices themselves."""
         self._write("INSERT OR IGNORE INTO scanned VALUES (?)", [(each,) for each in commitments])
 
     def is_scanned(self, commitment: bytes) -> bool:
-        """Tell whether that is known of an implant."""
+        """Tell whether an implant's serial number was scanned from the device."""
         return bool(self._rows("SELECT 1 FROM scanned WHERE commitment = ?", commitment))
 
     def lot_implants(self, patient: bytes | None = None) -> list[LotImplant]:
@@ -479,7 +481,7 @@ class StockStore:
             self._file.executemany("INSERT OR IGNORE INTO lot_implants VALUES (?, ?, ?, ?, ?)", add)
 
     def product(self, gtin: str) -> Product | None:
-        """Return what this member calls a product; None if it has not named it."""
+        """Return this member's name for a product; None if it has not named it."""
         rows = self._rows("SELECT name, strength FROM products WHERE gtin = ?", gtin)
         return Product(gtin=gtin, name=rows[0][0], strength=rows[0][1]) if rows else None
 
@@ -496,12 +498,12 @@ class StockStore:
                 "INSERT OR REPLACE INTO products VALUES (?, ?, ?)", map(msgspec.structs.astuple, put)
             )
 
-    def note_task(self, task: bytes, pharmacist: bytes, time_s: int) -> None:
-        """Note who has done a task of a recall, and when. The first note stays."""
+    def mark_task_done(self, task: bytes, pharmacist: bytes, time_s: int) -> None:
+        """Record who has done a task of a recall, and when. The first entry stays."""
         self._write("INSERT OR IGNORE INTO recall_tasks VALUES (?, ?, ?)", [(task, pharmacist, time_s)])
 
     def reopen_task(self, task: bytes) -> None:
-        """Note that a task of a recall is not done after all."""
+        """Record that a task of a recall is not done after all."""
         self._write("DELETE FROM recall_tasks WHERE task = ?", [(task,)])
 
     def task_done(self, task: bytes) -> tuple[bytes, int] | None:
@@ -518,8 +520,8 @@ class StockStore:
         """Return each series whose units this member has taken out of use, for example to make other packs."""
         return [row[0] for row in self._rows("SELECT DISTINCT series FROM endings")]
 
-    def note_report(self, lot: bytes, member: str, report: bytes) -> None:
-        """Note how much of a recalled lot a member reports. The newest report counts."""
+    def record_report(self, lot: bytes, member: str, report: bytes) -> None:
+        """Record how much of a recalled lot a member reports. The newest report counts."""
         self._write("INSERT OR REPLACE INTO reports VALUES (?, ?, ?)", [(lot, member, report)])
 
     def reports(self, lot: bytes) -> list[tuple[str, bytes]]:
@@ -527,7 +529,7 @@ class StockStore:
         return [(row[0], row[1]) for row in self._rows("SELECT member, report FROM reports WHERE lot = ?", lot)]
 
     def renew_report(self, lot: bytes, report: bytes, members: Iterable[str], service: str, not_after_s: int) -> None:
-        """Note how much of a recalled lot this member has, and store messages about it for other members."""
+        """Record how much of a recalled lot this member has, and store messages about it for other members."""
         rows = [(member, service, lot, report, not_after_s) for member in members]
         with self._lock, self._file:
             self._file.execute("INSERT OR REPLACE INTO own_reports VALUES (?, ?)", (lot, report))
@@ -544,12 +546,12 @@ class StockStore:
 
     @property
     def answered_ms(self) -> int | None:
-        """The block time up to which this member has answered all recalls, except in missed periods. None at first."""
+        """The block time up to which this member has handled all recalls, except in missed periods. None at first."""
         time_ms: int | None = self._rows("SELECT max(time_ms) FROM answered")[0][0]
         return time_ms
 
-    def note_answered(self, time_ms: int) -> None:
-        """Note that this member has answered all recalls up to this block time. A later time stays."""
+    def mark_recalls_handled(self, time_ms: int) -> None:
+        """Record that this member has handled all recalls up to this block time. A later time stays."""
         with self._lock, self._file:
             self._move_answered(time_ms)
 
@@ -559,16 +561,16 @@ class StockStore:
             "DELETE FROM answered WHERE rowid != (SELECT rowid FROM answered ORDER BY time_ms DESC LIMIT 1)"
         )
 
-    def missed_periods(self, head_ms: int) -> list[MissedPeriod]:
+    def missed_periods(self, head_ms: int) -> list[MissedRecallPeriod]:
         """Store the time from ``answered_ms`` to the newest block as a missed period. Return all missed periods."""
         with self._lock, self._file:
             self._file.execute("INSERT INTO missed SELECT time_ms, NULL, 0 FROM answered WHERE time_ms < ?", (head_ms,))
             self._file.execute("UPDATE missed SET until_ms = ? WHERE until_ms IS NULL", (head_ms,))
             self._move_answered(head_ms)
-            return [MissedPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
+            return [MissedRecallPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
 
-    def replace_period(self, period: MissedPeriod, rest: MissedPeriod | None) -> None:
-        """Note that the recalls of a missed period are answered, except those of ``rest``."""
+    def replace_period(self, period: MissedRecallPeriod, rest: MissedRecallPeriod | None) -> None:
+        """Record that the recalls of a missed period are handled, except those of ``rest``."""
         with self._lock, self._file:
             self._file.execute("DELETE FROM missed WHERE (after_ms, until_ms, only_packs) = (?, ?, ?)", period)
             self._file.executemany("INSERT INTO missed VALUES (?, ?, ?)", [rest] if rest else [])
@@ -582,7 +584,7 @@ class StockStore:
         """Return the pending messages, the oldest first."""
         return [OutboxMessage(*row) for row in self._rows("SELECT * FROM outbox ORDER BY number")]
 
-    def note_sent(self, number: int) -> None:
+    def remove_from_outbox(self, number: int) -> None:
         """Remove a message that was sent, or can no longer be sent."""
         self._write("DELETE FROM outbox WHERE number = ?", [(number,)])
 
@@ -595,16 +597,16 @@ class StockStore:
             return self._file.execute(query, keys).fetchall()
 
 
-def _handover(row: tuple[Any, ...]) -> Handover:
-    return Handover(**dict(zip(Handover.__struct_fields__, row, strict=True)))
+def _handover(row: tuple[Any, ...]) -> PharmacyHandover:
+    return PharmacyHandover(**dict(zip(PharmacyHandover.__struct_fields__, row, strict=True)))
 
 
 # --- The stock: packs and containers that this member holds -----------------------------------------------------------
-# The book says where to look, and the ledger says what is true.
+# The stock store says where to look, and the ledger says what is true.
 
 
 class TradeError(Exception):
-    """This act is not possible.
+    """A supply chain operation is not possible.
 
     Attributes:
         code: stable, one of ``caretrace.protocol.refusals``.
@@ -612,7 +614,7 @@ class TradeError(Exception):
     """
 
     def __init__(self, code: str, detail: str, field: str = "") -> None:
-        """Give the code, the reason in words, and the field."""
+        """Give the code, the message, and the field."""
         super().__init__(detail)
         self.code = code
         self.field = field
@@ -645,18 +647,18 @@ class OwnHolding(NamedTuple):
     key: bytes
 
 
-class Selection(NamedTuple):
+class SelectedGoods(NamedTuple):
     """Goods that were found, and the keys that hold them."""
 
     goods: Goods
     keys: tuple[bytes, ...]
 
 
-class Stock:
+class StockLocator:
     """Finds what this member holds."""
 
-    def __init__(self, ledger: Ledger, book: StockStore, serials: Serials) -> None:
-        """Look up holdings in the book, and check them on the ledger."""
+    def __init__(self, ledger: Ledger, book: StockStore, serials: SerialListStore) -> None:
+        """Look up holdings in the stock store, and check them on the ledger."""
         self._ledger = ledger
         self._book = book
         self._serials = serials
@@ -730,7 +732,7 @@ class Stock:
         for holding in reversed(self._book.holdings_with(unit.series)):
             entry = HOLDINGS.get(state, holding)
             if entry is None:
-                continue  # The call that creates it is still pending, or was refused.
+                continue  # The transaction that creates it is still pending, or was refused.
             runs = entry.runs_of(unit.series)
             if not runs:
                 self._book.forget_place(unit.series, holding)
@@ -744,7 +746,7 @@ class Stock:
         if dispensed is not None:
             detail = f"{pack} was dispensed by transaction {dispensed.transaction.hex()}"
             if self._book.is_own(dispensed.holder):
-                detail = f"{detail} of this member on {show_time_ms(dispensed.time_ms)}: was it scanned twice?"
+                detail = f"{detail} of this member on {format_time_ms(dispensed.time_ms)}: was it scanned twice?"
             return TradeError("product.already_dispensed", detail, "serial")
         where = ARRIVING if self.find(unit, arriving=True) is not None else "is not here"
         return TradeError("product.not_holder", f"{pack} {where}", "serial")
@@ -825,17 +827,17 @@ class Stock:
             return None
         return transfer.receiver if arriving and self._book.is_own(transfer.receiver) else None
 
-    def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> Selection:
-        """Return packs and containers in the form that a call needs, with the keys that must sign it.
+    def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
+        """Return packs and containers in the form that a transaction needs, with the keys that must sign it.
 
         Raises:
-            TradeError: this member does not hold some of them, or more keys hold them than may sign one call.
+            TradeError: this member does not hold some of them, or more keys hold them than may sign one transaction.
         """
         parts = self.parts(packs)
         boxes = [self.container(sscc) for sscc in dict.fromkeys(containers)]
         keys = tuple(dict.fromkeys((*(key for _, key in parts), *(box.key for box in boxes))))
-        check_keys(keys)
-        return Selection(Goods(tuple(part for part, _ in parts), tuple(box.holding for box in boxes)), keys)
+        check_signer_count(keys)
+        return SelectedGoods(Goods(tuple(part for part, _ in parts), tuple(box.holding for box in boxes)), keys)
 
     def parts(self, packs: Iterable[Pack]) -> list[tuple[Part, bytes]]:
         """Group packs by holding and series, and return each group with the key that holds it.
@@ -850,7 +852,9 @@ class Stock:
             if last is None or not holds(last.entry.runs_of(unit.series), unit.number):
                 last = self.holding_of(unit)
             numbers[last.holding, unit.series, last.key].append(unit.number)
-        return [(Part(holding, series, runs_of(found)), key) for (holding, series, key), found in numbers.items()]
+        return [
+            (Part(holding, series, consecutive_runs(found)), key) for (holding, series, key), found in numbers.items()
+        ]
 
     def inside(self, holdings: Iterable[bytes]) -> Iterator[tuple[bytes, HoldingEntry]]:
         """Yield holdings, and all holdings inside them."""
@@ -863,7 +867,7 @@ class Stock:
                 waiting += entry.holdings
 
 
-# --- Goods in the form that calls need --------------------------------------------------------------------------------
+# --- Goods in the form that transactions need -------------------------------------------------------------------------
 
 
 def check_expiry(lot: LotEntry, expiry: str) -> None:
@@ -873,12 +877,12 @@ def check_expiry(lot: LotEntry, expiry: str) -> None:
         TradeError: they differ.
     """
     if not gs1.is_expiry(expiry, lot.expiry_s):
-        detail = f"lot {lot.lot} expires on {show_time_s(lot.expiry_s)[:10]}, and the pack shows {expiry} (YYMMDD)"
+        detail = f"lot {lot.lot} expires on {format_time_s(lot.expiry_s)[:10]}, and the pack shows {expiry} (YYMMDD)"
         raise TradeError("product.wrong_expiry", detail, "expiry")
 
 
-def check_keys(keys: Sequence[bytes]) -> None:
-    """Check that the keys of some goods may sign one call.
+def check_signer_count(keys: Sequence[bytes]) -> None:
+    """Check that the keys of some goods may sign one transaction.
 
     Raises:
         TradeError: there are too many.
@@ -888,8 +892,8 @@ def check_keys(keys: Sequence[bytes]) -> None:
         raise TradeError("product.too_many_keys", detail)
 
 
-def goods_of(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
-    """Return units of a holding, by series, and holdings in it, in the form that a call needs."""
+def goods_in_holding(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
+    """Return units of a holding, by series, and holdings in it, in the form that a transaction needs."""
     return Goods(tuple(Part(holding, series, each) for series, each in sorted(runs.items()) if each), holdings)
 
 
@@ -898,10 +902,10 @@ def runs_by_series(units: Iterable[Unit]) -> dict[bytes, Runs]:
     numbers: dict[bytes, list[int]] = defaultdict(list)
     for unit in units:
         numbers[unit.series].append(unit.number)
-    return {series: runs_of(each) for series, each in numbers.items()}
+    return {series: consecutive_runs(each) for series, each in numbers.items()}
 
 
-def runs_of(numbers: Iterable[int]) -> Runs:
+def consecutive_runs(numbers: Iterable[int]) -> Runs:
     """Return numbers as runs, each number once."""
     ordered = sorted(set(numbers))
     runs: list[Run] = []
@@ -913,6 +917,6 @@ def runs_of(numbers: Iterable[int]) -> Runs:
     return tuple(runs)
 
 
-def in_calls(runs: Runs) -> Iterator[Runs]:
-    """Split runs into groups that fit into one call."""
+def chunk_runs(runs: Runs) -> Iterator[Runs]:
+    """Split runs into groups that fit into one transaction."""
     return (runs[first : first + RUNS_MAX] for first in range(0, len(runs), RUNS_MAX))

@@ -1,6 +1,6 @@
-"""The keys of records and labels, and values under names from other systems, as rows of the custody store.
+"""Stores data keys, label keys and named values as rows of the custody store.
 
-Each is sealed to the member's encryption key, so the files of the store alone open nothing. All calls block on a disk.
+Each is encrypted to the member's encryption key, so the store's files alone reveal nothing. All calls block on a disk.
 """
 
 import logging
@@ -25,10 +25,10 @@ from caretrace.keys.encryption import (
 )
 from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, encode
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
-from node.hospital.vault.lru_cache import Recent
-from node.hospital.vault.row_encryption import OwnSeals
-from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, tags_of
-from node.hospital.vault.store import SecretRows, Store
+from node.hospital.vault.lru_cache import BoundedCache
+from node.hospital.vault.row_encryption import AtRestCipher
+from node.hospital.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, tag_range
+from node.hospital.vault.store import CustodyStore, ErasableRows
 
 log = logging.getLogger("caretrace.custody")
 
@@ -54,16 +54,16 @@ _DATA_KEY: Form[DataKey] = Form(DataKey, 256)
 _OWN_KEY_BYTES_MAX = len(encode(DataKey(bytes(DATA_KEY_BYTES), bytes(BLOB_ID_BYTES), UINT_MAX))) + SEAL_BYTES
 """The key of a copy is longer, because it has a location."""
 POINTERS_MAX = 16_384
-"""So many opened pointers stay in memory. One read needs its pointer several times, and the ledger keeps it anyway."""
+"""How many decrypted pointers are cached. A read needs its pointer several times; the ledger keeps it anyway."""
 KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
-"""So many opened values of up to this size stay in memory. Each decision about a file needs its patient's numbers."""
+"""How many decrypted values are cached, and their maximum size. Each decision about a chart needs its MRNs."""
 
 
-class SealedRows(SecretRows):
-    """Rows of one kind whose contents are also sealed to the member's encryption key, and bound to their names."""
+class EncryptedRows(ErasableRows):
+    """Rows of one kind whose contents are also encrypted to the member's encryption key, and bound to their names."""
 
-    def __init__(self, store: Store, kind: str, seals: OwnSeals) -> None:
-        """Use ``DataKeys.rows``."""
+    def __init__(self, store: CustodyStore, kind: str, seals: AtRestCipher) -> None:
+        """Use ``DataKeyStore.rows``."""
         super().__init__(store, kind)
         self._seals = seals
 
@@ -72,7 +72,7 @@ class SealedRows(SecretRows):
         """Return a content; None if there is none.
 
         Raises:
-            RowDamagedError, DataKeyDamagedError: it does not open.
+            RowDamagedError, DataKeyDamagedError: it cannot be decrypted.
         """
         sealed = super().get(name)
         return None if sealed is None else self._open(name, sealed)
@@ -80,55 +80,55 @@ class SealedRows(SecretRows):
     @override
     def put(self, name: bytes, content: bytes) -> None:
         """Store a content. An earlier one is destroyed within a minute."""
-        super().put(name, self._seals.seal(content, name))
+        super().put(name, self._seals.encrypt(content, name))
 
     @override
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all names and contents, in no order. Those that do not open are logged and left out."""
+        """Yield all names and contents, in no order. Those that cannot be decrypted are logged and left out."""
         for name, sealed in super().items():
             try:
                 yield name, self._open(name, sealed)
             except DataKeyDamagedError as error:
-                log.error("a row of the store does not open: %s", error)
+                log.error("a row of the store cannot be decrypted: %s", error)
 
     def _open(self, name: bytes, sealed: bytes) -> bytes:
         try:
-            return self._seals.open(sealed, name)
+            return self._seals.decrypt(sealed, name)
         except SealError as error:
             raise DataKeyDamagedError(f"{self._name(name)}: {error}") from None
 
 
-class DataKeys:
+class DataKeyStore:
     """The data keys of one member, by record.
 
     Attributes:
-        store: their store. Use ``store.together()`` to make several writes one transaction.
+        store: their store. Use ``store.transaction()`` to make several writes one transaction.
     """
 
     def __init__(
         self,
-        store: Store,
+        store: CustodyStore,
         encryption_key: bytes,
         encryption_secrets: Sequence[bytes],
         version: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Seal to ``encryption_key``; open with its secret, or with those of keys before it (X25519, 32 bytes each).
+        """Encrypt to ``encryption_key``; decrypt with its secret, or an earlier key's (X25519, 32 bytes each).
 
-        ``version`` returns the network's protocol version, which decides the form of new seals.
+        ``version`` returns the network's protocol version, which decides the format of new ciphertexts.
         """
         self.store = store
-        self._seals = OwnSeals(encryption_key, encryption_secrets, version)
+        self._seals = AtRestCipher(encryption_key, encryption_secrets, version)
         self._public = encryption_key
         self._secrets = encryption_secrets
-        self._copies = SecretRows(store, _COPY)
+        self._copies = ErasableRows(store, _COPY)
         self._known_key = b""
-        self._pointers = Recent[tuple[bytes, bytes], Location | str](POINTERS_MAX)
-        # By the stored bytes, so that a value that was changed or damaged is opened again.
-        self._opened_known = lru_cache(KNOWN_MAX)(self._seals.open)
+        self._pointers = BoundedCache[tuple[bytes, bytes], Location | str](POINTERS_MAX)
+        # By the stored bytes, so that a value that was changed or damaged is decrypted again.
+        self._opened_known = lru_cache(KNOWN_MAX)(self._seals.decrypt)
 
-    def rows(self, kind: str) -> SealedRows:
-        """Return the sealed rows of a kind, for a feature that must list or erase its secrets."""
-        return SealedRows(self.store, kind, self._seals)
+    def rows(self, kind: str) -> EncryptedRows:
+        """Return the encrypted rows of a kind, for a feature that must list or erase its secrets."""
+        return EncryptedRows(self.store, kind, self._seals)
 
     def keep(self, record: bytes, data_key: DataKey) -> None:
         """Store the key of a record whose ciphertext is here.
@@ -136,12 +136,12 @@ class DataKeys:
         Raises:
             VaultFullError: nothing changed.
         """
-        with self.store.together():
+        with self.store.transaction():
             self._write(record.hex(), encode(data_key), record)
             if data_key.copy:
-                self.note_copy(record)
+                self.mark_as_copy(record)
 
-    def note_copy(self, record: bytes) -> None:
+    def mark_as_copy(self, record: bytes) -> None:
         """List a record among the ``copies``."""
         if self._copies.get(record) is None:
             self._copies.put(record, b"\x01")
@@ -160,7 +160,7 @@ class DataKeys:
 
         Raises:
             BlobNotFoundError: this member has no key of that record.
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         content = self._read(record)
         try:
@@ -187,21 +187,21 @@ class DataKeys:
             sealed = self.store.get(record.hex()) or self.store.get(f"{record.hex()}{_PENDING}") or b""
             if len(sealed) > _OWN_KEY_BYTES_MAX and (copy := self.get(record).copy):
                 return copy
-        return self.open_pointer(pointer, commitment)
+        return self.decrypt_pointer(pointer, commitment)
 
     def describe(self, record: bytes, pointer: bytes, commitment: bytes) -> Location:
         """Like ``locate``, for a caller that needs only details and size. A custodian reads no row for them."""
         with suppress(SealError):
-            return self.open_pointer(pointer, commitment)
+            return self.decrypt_pointer(pointer, commitment)
         return self.locate(record, pointer, commitment)
 
-    def seal_pointer(self, location: Location, commitment: bytes) -> bytes:
-        """Return the pointer of a new record. It stays open in memory, because the index for searches needs it soon."""
+    def encrypt_pointer(self, location: Location, commitment: bytes) -> bytes:
+        """Return a new record's encrypted pointer. Its plaintext is cached, because the search index needs it soon."""
         pointer = seal_pointer(self._public, location, commitment)
         self._pointers.put((pointer, commitment), location)
         return pointer
 
-    def open_pointer(self, pointer: bytes, commitment: bytes) -> Location:
+    def decrypt_pointer(self, pointer: bytes, commitment: bytes) -> Location:
         """Return the location that this member, or a predecessor, has registered.
 
         Raises:
@@ -214,22 +214,22 @@ class DataKeys:
         return found
 
     def _location_in(self, pointer: bytes, commitment: bytes) -> Location | str:
-        """Return the location in a pointer, or why it does not open."""
+        """Return the location in a pointer, or why it cannot be decrypted."""
         try:
             return open_pointer(self._secrets, pointer, commitment)
         except SealError as error:
             return str(error)
 
     def begin_erasure(self, record: bytes) -> None:
-        """Note at once, also within ``store.together()``, that a record's file goes before its key."""
+        """Store at once, also within ``store.transaction()``, that a record's file goes before its key."""
         self.store.add({f"{ERASING}-{record.hex()}": b"\x01"})
 
     def half_erased(self) -> set[bytes]:
         """Return the records between ``begin_erasure`` and ``destroy``."""
-        return {record for record, _ in SecretRows(self.store, ERASING).items()}
+        return {record for record, _ in ErasableRows(self.store, ERASING).items()}
 
     def destroy(self, record: bytes) -> None:
-        """Overwrite and remove a record's key: its ciphertext can never be opened again."""
+        """Overwrite and remove a record's key: its ciphertext can never be decrypted again."""
         name = record.hex()
         self.store.erase(name, f"{name}{_PENDING}", f"{_COPY}-{name}", f"{ERASING}-{name}")
 
@@ -245,7 +245,7 @@ class DataKeys:
         """Return the label key of a patient; None if there is none yet.
 
         Raises:
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         with suppress(BlobNotFoundError):
             return self._open(f"{_LABEL}-{patient.hex()}", patient)
@@ -256,7 +256,7 @@ class DataKeys:
 
         Raises:
             VaultFullError: a new key could not be stored.
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         return self._first(f"{_LABEL}-{patient.hex()}", fresh, patient)
 
@@ -274,20 +274,20 @@ class DataKeys:
 
     def labelled_patients(self) -> list[bytes]:
         """Return the patients whose label keys are here."""
-        return [*{patient for patient, _ in SecretRows(self.store, _LABEL).items()}]
+        return [*{patient for patient, _ in ErasableRows(self.store, _LABEL).items()}]
 
-    def find_known(self, name: bytes) -> bytes | None:
+    def get_value(self, name: bytes) -> bytes | None:
         """Return the value that was stored under a name from another system; None if there is none.
 
         Raises:
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         with suppress(BlobNotFoundError):
-            # Looking must not create the key of the names: it also happens on a full disk.
+            # A lookup must not create the key of the names: it also happens on a full disk.
             return self._open(self._known(name), name, may_stay=True) if self.find_names_key() else None
         return None
 
-    def keep_known(self, name: bytes, content: bytes) -> None:
+    def put_value(self, name: bytes, content: bytes) -> None:
         """Store a value under a name from another system. It replaces an earlier value.
 
         Raises:
@@ -295,7 +295,7 @@ class DataKeys:
         """
         self._write(self._known(name), content, name)
 
-    def forget_known(self, name: bytes) -> None:
+    def erase_value(self, name: bytes) -> None:
         """Overwrite and remove the value under a name. It is no error if there is none."""
         if self.find_names_key():  # Without this key, no value was ever stored.
             self.store.erase(self._known(name))
@@ -326,7 +326,7 @@ class DataKeys:
         """
         if not self._known_key:
             # The names first: another thread may store the key and the first name at this moment.
-            has_names = any(self.store.scan(*tags_of(_KNOWN)))
+            has_names = any(self.store.scan(*tag_range(_KNOWN)))
             try:
                 self._known_key = self._open(NAMES_KEY, b"")
             except BlobNotFoundError:
@@ -342,11 +342,11 @@ class DataKeys:
         """Return a secret, which is ``fresh`` if there was none. Two threads that ask at once get the same."""
         with suppress(BlobNotFoundError):
             return self._open(name, subject)
-        self.store.add({name: self._seals.seal(fresh, subject)})
+        self.store.add({name: self._seals.encrypt(fresh, subject)})
         return self._open(name, subject)
 
     def _write(self, name: str, secret: bytes, subject: bytes) -> None:
-        self.store.change({name: self._seals.seal(secret, subject)})
+        self.store.change({name: self._seals.encrypt(secret, subject)})
 
     def _read(self, record: bytes) -> bytes:
         # Try the final name again at the end, because another thread may have confirmed the record in between.
@@ -359,7 +359,7 @@ class DataKeys:
         try:
             if (sealed := self.store.get(name)) is None:
                 raise BlobNotFoundError(f"{name} is not in this vault")
-            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._seals.open
+            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._seals.decrypt
             return unseal(sealed, subject)
         except (RowDamagedError, SealError) as error:
             raise DataKeyDamagedError(f"{name}: {error}") from None

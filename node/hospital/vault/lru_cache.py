@@ -9,8 +9,8 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 
-class Recent(Generic[K, V]):
-    """At most a number of values by their keys. Any thread may use it."""
+class BoundedCache(Generic[K, V]):
+    """A thread-safe cache with a maximum number of entries."""
 
     def __init__(self, count_max: int) -> None:
         """Begin empty."""
@@ -30,7 +30,7 @@ class Recent(Generic[K, V]):
         """Return a value; None if there is none."""
         return self._values.get(key)
 
-    def take(self, key: K) -> V | None:
+    def pop(self, key: K) -> V | None:
         """Like ``get``, and drop the value."""
         with self._changing:
             return self._values.pop(key, None)

@@ -1,8 +1,8 @@
-"""Notices that the disk of a folder is not mounted.
+"""Detects that the disk of a folder is not mounted.
 
 Such a folder is empty or missing. A node that used it would write below the mount point, and confirm that it has
-destroyed keys that still exist. So the node puts a marker into each folder, and a note about it into its home. If there
-is a note but no marker, the disk is missing.
+destroyed keys that still exist. So the node puts a marker into each folder, and a ``.used`` file into its home. If that
+file exists but the marker does not, the disk is missing.
 """
 
 import errno
@@ -16,9 +16,10 @@ from pathlib import Path
 from typing_extensions import override
 
 from caretrace.keys.private_file import write_private
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.vault.errors import DiskMissingError
-from node.hospital.vault.folder import FileWriter, Folder
+from node.hospital.vault.folder import AtomicFileWriter, PrivateFolder
 from storage.files import make_folder
 
 log = logging.getLogger("caretrace.custody")
@@ -33,8 +34,8 @@ UNPACKED_KEYS = "caretrace.unpacked"
 
 
 @dataclass(frozen=True, slots=True)
-class Mount:
-    """A folder, and the note in the home that says that the node has used it."""
+class MountGuard:
+    """Checks that a folder's disk is mounted. ``note`` is the folder's ``.used`` file in the home."""
 
     path: Path
     note: Path
@@ -62,7 +63,7 @@ class Mount:
             return False
         make_folder(self.path)
         try:
-            # Write the marker first, because a note without a marker means that the disk is missing.
+            # Write the marker first, because a ``.used`` file without a marker means that the disk is missing.
             if not self._is_marked():
                 write_private(self.path / MARKER, MARKER_TEXT, replace=True)
             if not self.note.exists():
@@ -72,24 +73,26 @@ class Mount:
         return True
 
 
-def mounts_of(home: Home, config: Config) -> dict[str, Mount]:
+def mount_guards(home: Home, config: Config) -> dict[str, MountGuard]:
     """Return the folders ``datakeys``, ``trade`` and, unless it is in an object store, ``vault`` of a home."""
     paths = {"datakeys": config.data_keys, "trade": config.trade}
     if isinstance(config.vault, str):
         paths["vault"] = config.vault
-    return {name: Mount(home.resolve(path), home.path / f"{name}.used") for name, path in paths.items()}
+    return {name: MountGuard(home.resolve(path), home.path / f"{name}.used") for name, path in paths.items()}
 
 
 def written_folders(home: Home, config: Config) -> dict[str, Path]:
     """Return the folders beside the ledger to which a node must be able to write, by name."""
-    folders = {name: mount.path for name, mount in mounts_of(home, config).items()} | {"own_log": home.own_log_folder}
+    folders = {name: mount.path for name, mount in mount_guards(home, config).items()} | {
+        "own_log": home.access_log_folder
+    }
     return folders | ({"store": home.resolve(config.store)} if config.store else {})
 
 
-class MountedFolder(Folder):
+class MountedFolder(PrivateFolder):
     """A folder that can only be used while its disk is mounted. Each call may raise ``DiskMissingError``."""
 
-    def __init__(self, mount: Mount) -> None:
+    def __init__(self, mount: MountGuard) -> None:
         """Open the folder; if its disk is missing, touch nothing."""
         self._mount = mount
         self.path = mount.path
@@ -102,7 +105,7 @@ class MountedFolder(Folder):
                 raise
 
     @override
-    def begin(self, name: str) -> FileWriter:
+    def begin(self, name: str) -> AtomicFileWriter:
         """Begin a file of any length."""
         with self._mounted():
             return super().begin(name)

@@ -18,11 +18,11 @@ from caretrace.protocol.study import StudyTerms
 KeyKind = Literal["organisation", "node", "service", "encryption"]
 
 
-class Entry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
+class StateEntry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True, gc=False):
     """A value in the state, encoded as an array of its fields."""
 
 
-class MemberEntry(Entry, frozen=True, kw_only=True):
+class MemberEntry(StateEntry, frozen=True, kw_only=True):
     """A member: its four keys, its node's addresses, its roles (none if removed), and its last key change."""
 
     name: str
@@ -35,7 +35,7 @@ class MemberEntry(Entry, frozen=True, kw_only=True):
     rekeyed_ms: int | None
 
 
-class KeyEntry(Entry, frozen=True):
+class KeyEntry(StateEntry, frozen=True):
     """The owner of a member's key. The entry stays after ``retired_ms``, so that nobody uses the key again."""
 
     kind: KeyKind
@@ -43,7 +43,7 @@ class KeyEntry(Entry, frozen=True):
     retired_ms: int | None
 
 
-class Patient(Entry, frozen=True, tag="patient", kw_only=True):
+class Patient(StateEntry, frozen=True, tag="patient", kw_only=True):
     """A patient: the sponsor, the current keys, and the newest consent and record, which lead to the older ones."""
 
     member: str
@@ -53,7 +53,7 @@ class Patient(Entry, frozen=True, tag="patient", kw_only=True):
     newest_record: bytes | None
 
 
-class Practitioner(Entry, frozen=True, tag="practitioner", kw_only=True):
+class Practitioner(StateEntry, frozen=True, tag="practitioner", kw_only=True):
     """A practitioner: the member that enrolled them, the current keys, the role, and the enrolment's period in seconds.
 
     ``previous`` is the practitioner whom the member enrolled before this one.
@@ -72,7 +72,7 @@ class Practitioner(Entry, frozen=True, tag="practitioner", kw_only=True):
 Person = Patient | Practitioner
 
 
-class RecordEntry(Entry, frozen=True, kw_only=True):
+class RecordEntry(StateEntry, frozen=True, kw_only=True):
     """A record: its patient, its custodian, its public description, and the patient's previous record."""
 
     patient: bytes
@@ -87,7 +87,7 @@ class RecordEntry(Entry, frozen=True, kw_only=True):
     previous: bytes | None
 
 
-class ConsentEntry(Entry, frozen=True, kw_only=True):
+class ConsentEntry(StateEntry, frozen=True, kw_only=True):
     """A consent, or an exclusion if ``is_exclusion`` is set, and the patient's previous one."""
 
     patient: bytes
@@ -109,8 +109,8 @@ class ConsentEntry(Entry, frozen=True, kw_only=True):
         return IdKind.EXCLUSION if self.is_exclusion else IdKind.CONSENT
 
 
-class ActiveConsent(Entry, frozen=True, kw_only=True):
-    """A line in a grantee's list: a consent that was not ended, its last second, and its provisions' number."""
+class ActiveConsent(StateEntry, frozen=True, kw_only=True):
+    """An entry in a grantee's index: a consent that was not ended, its last second, and its count of provisions."""
 
     consent: bytes
     is_exclusion: bool
@@ -118,10 +118,10 @@ class ActiveConsent(Entry, frozen=True, kw_only=True):
     provision_count: int
 
 
-class AccessEntry(Entry, frozen=True, kw_only=True):
+class AccessEntry(StateEntry, frozen=True, kw_only=True):
     """A permit to read: the requester and their key, the consent, study or emergency, its end, and whether it was used.
 
-    Without consent, study and case, it is the patient's own reading.
+    Without consent, study and case, the requester reads as the patient.
     """
 
     record: bytes
@@ -138,7 +138,7 @@ class AccessEntry(Entry, frozen=True, kw_only=True):
     case: bytes | None
 
 
-class StudyEntry(Entry, frozen=True, kw_only=True):
+class StudyEntry(StateEntry, frozen=True, kw_only=True):
     """The newest version of a study.
 
     Its researcher, terms, approval and number of participants, and the previous study.
@@ -238,32 +238,33 @@ def load_validators(state: StateReader) -> ValidatorSet:
     return validators
 
 
-def load_active(state: StateReader, index_key: bytes) -> tuple[ActiveConsent, ...]:
+def load_active_consents(state: StateReader, index_key: bytes) -> tuple[ActiveConsent, ...]:
     """Return the list at a key of any of the five tables of active consents. All five have the same form."""
     return FOR_EVERYONE.get_at(state, index_key)
 
 
 # --- Moves ------------------------------------------------------------------------------------------------------------
 # A consent is for a person at one hospital. After a move, another organisation receives what the patient shares. So
-# whatever permits the person by name sleeps until the patient agrees. Denials never sleep (docs/adr/0072).
+# whatever permits the person by name is suspended ("asleep") until the patient agrees. Denials are never suspended
+# (docs/adr/0072).
 
 
-class Move(Entry, frozen=True):
-    """A practitioner's last move: the member before it, its time, and its number, counted from 1."""
+class PractitionerMove(StateEntry, frozen=True):
+    """A practitioner's last move: the member before it, its time, and its serial, counted from 1."""
 
     before: str
     time_ms: int
     number: int
 
 
-class PatientMoves(Entry, frozen=True):
+class PatientMoves(StateEntry, frozen=True):
     """A patient's earlier hospitals, the latest first, and the members that list the patient's sealed research rule."""
 
     before: tuple[str, ...]
     listing: tuple[str, ...]
 
 
-MOVES = Table(Key("move").by_id("practitioner"), Move, "The last move of a practitioner to another member")
+MOVES = Table(Key("move").by_id("practitioner"), PractitionerMove, "The last move of a practitioner to another member")
 ARRIVAL_COUNTS = Table(
     Key("arrivals").by_name("member"), int, "How often a practitioner has come to a member from another one", default=0
 )
@@ -286,8 +287,8 @@ PATIENT_MOVES = Table(
 )
 
 
-def asleep_until_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
-    """Return the time up to which a patient's permits of a practitioner sleep; 0 if none do."""
+def grants_suspended_up_to_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
+    """Return the time up to which a patient's grants to a moved practitioner are suspended; 0 if none are."""
     move = MOVES.get(state, practitioner)
     return 0 if move is None or FOLLOWED.get(state, patient, practitioner) == move.number else move.time_ms
 
@@ -298,12 +299,12 @@ def former_hospitals(state: StateReader, patient: bytes) -> tuple[str, ...]:
 
 
 # --- Successors -------------------------------------------------------------------------------------------------------
-# Nothing is rewritten when a member leaves: its people and records keep its name, and so do receipts and trails. So
-# never compare the names of members: ask here. Only a removed member has a successor, and it never returns, so each way
-# ends.
+# Nothing is rewritten when a member leaves: its people and records keep its name, and so do receipts and audit trails.
+# So never compare the names of members: use these functions. Only a removed member has a successor, and it never
+# returns, so every chain of successors ends.
 
 
-class SuccessorEntry(Entry, frozen=True):
+class SuccessorEntry(StateEntry, frozen=True):
     """The member that took over, and the block in which it did."""
 
     member: str
@@ -329,29 +330,29 @@ def successors_of(member: str, state: StateReader) -> tuple[str, ...]:
     return found
 
 
-def present_name(member: str, state: StateReader) -> str:
+def current_member_name(member: str, state: StateReader) -> str:
     """Return the member that does this member's work now: itself, or its last successor."""
     while (entry := SUCCESSORS.get(state, member)) is not None:
         member = entry.member
     return member
 
 
-def all_names(member: str, state: StateReader) -> tuple[str, ...]:
-    """Return the name of a current member, and then the names of those whose work it does."""
+def member_and_predecessors(member: str, state: StateReader) -> tuple[str, ...]:
+    """Return the name of a current member, and then the names of its predecessors."""
     return (member, *PREDECESSORS.get(state, member))
 
 
 def acts_for(acting: str, member: str, state: StateReader) -> bool:
-    """Tell whether ``acting`` is ``member``, or does its work now. For equal names, this reads nothing."""
-    return acting == member or present_name(member, state) == acting
+    """Tell whether ``acting`` is ``member``, or its last successor. For equal names, this reads nothing."""
+    return acting == member or current_member_name(member, state) == acting
 
 
-def are_one(one: str, other: str, state: StateReader) -> bool:
+def are_same_member(one: str, other: str, state: StateReader) -> bool:
     """Tell whether two names mean the same hospital now.
 
     Attack: after a merger, two people of one hospital count as independent of each other.
     """
-    return one == other or present_name(one, state) == present_name(other, state)
+    return one == other or current_member_name(one, state) == current_member_name(other, state)
 
 
 # --- Proposals --------------------------------------------------------------------------------------------------------
@@ -363,14 +364,14 @@ OPEN_PROPOSALS_PER_MEMBER_MAX = 2
 OPEN_PROPOSALS_MAX = 100
 
 
-class Ballot(Entry, frozen=True):
+class Ballot(StateEntry, frozen=True):
     """A member's vote, which cannot be changed."""
 
     member: str
     approve: bool
 
 
-class ProposalEntry(Entry, frozen=True, kw_only=True):
+class ProposalEntry(StateEntry, frozen=True, kw_only=True):
     """A proposal: its author, the change, the time limit, the votes, its result, and the time of the result.
 
     ``evidence`` is the evidence that it refers to, if any. ``previous`` is the previous proposal.
@@ -396,7 +397,7 @@ class ProposalEntry(Entry, frozen=True, kw_only=True):
         return sum(not ballot.approve and ballot.member in voters for ballot in self.ballots)
 
 
-class Proposals(Entry, frozen=True):
+class ProposalIndex(StateEntry, frozen=True):
     """The newest proposal, from which the older ones can be found, and the open ones in order."""
 
     newest: bytes | None
@@ -404,6 +405,6 @@ class Proposals(Entry, frozen=True):
 
 
 PROPOSAL_LIST = Table(
-    Key("proposals"), Proposals, "The newest proposal, and all that are open", default=Proposals(None, ())
+    Key("proposals"), ProposalIndex, "The newest proposal, and all that are open", default=ProposalIndex(None, ())
 )
 PROPOSALS = Table(Key("proposal").by_id("proposal"), ProposalEntry, "A proposal, with the votes on it")

@@ -1,4 +1,4 @@
-"""What a rule is: its input, its result, how it refuses a call, and how ``@rule`` declares it."""
+"""What a rule is: its input, its result, how it refuses a transaction, and how ``@rule`` declares it."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -13,10 +13,11 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.transaction import Transaction, derived_id
 
 
-class Call(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A call with verified signatures and a verified payer. ``time_ms`` and ``version`` belong to the block.
+class ExecutionContext(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A rule's input: a transaction with verified signatures and payer, and the facts of its block.
 
-    ``validators`` is the set that decides this block. Changes made by this block are in the state.
+    Rules name this parameter ``call``. ``time_ms`` and ``version`` belong to the block. ``validators`` is the set that
+    decides this block. Changes made by this block are in the state.
     """
 
     tx_id: bytes
@@ -37,17 +38,17 @@ class Call(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return self.time_ms // 1000
 
 
-class Changes(msgspec.Struct, frozen=True, gc=False):
-    """The result of a call: values by key (None removes an entry), and events for the trail."""
+class StateChanges(msgspec.Struct, frozen=True, gc=False):
+    """The result of a transaction: values by key (None removes an entry), and events for the trail."""
 
     writes: Writes
     events: tuple[Event, ...]
 
 
 class ContractError(Exception):
-    """A rule refuses the call. The ledger stores the refusal as the call's outcome.
+    """A rule refuses the transaction. The ledger stores the refusal as the transaction's outcome.
 
-    A rule gives facts, never a text: ``ContractError("team.too_many", "team", most=8)``. Programs write the text from
+    A rule gives facts, never a text: ``ContractError("team.too_many", "team", most=8)``. Clients format the text from
     ``caretrace.protocol.refusals`` when they show the refusal.
 
     Attributes:
@@ -58,7 +59,7 @@ class ContractError(Exception):
     """
 
     def __init__(self, code: str, field: str = "", *, events: tuple[Event, ...] = (), **data: Datum) -> None:
-        """Refuse the call; ``data`` are the facts that the text of this code needs."""
+        """Refuse the transaction; ``data`` are the facts that the text of this code needs."""
         super().__init__(" ".join(filter(None, (code, field, *(f"{name}={value!r}" for name, value in data.items())))))
         self.code = code
         self.field = field
@@ -66,7 +67,7 @@ class ContractError(Exception):
         self.data = data
 
 
-class Overlay:
+class StateOverlay:
     """Reads from the previous state, and collects writes. To undo the writes, drop the overlay.
 
     Attributes:
@@ -85,11 +86,11 @@ class Overlay:
         return dict(self._writes)
 
 
-Execute = Callable[[Call, StateReader], Changes]
+Execute = Callable[[ExecutionContext, StateReader], StateChanges]
 
 
 class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Says whose consents decide about a call, and for whom: a practitioner or a member, perhaps for a study."""
+    """Whose consents decide about a transaction, and for whom: a practitioner or a member, perhaps for a study."""
 
     patient: bytes
     practitioner: bytes | None
@@ -97,41 +98,41 @@ class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     study: bytes | None = None
 
 
-Makes = Callable[[Transaction], bytes]
-Lacks = Callable[[Any, StateReader], bytes | None]
+CreatedIdFinder = Callable[[Transaction], bytes]
+MissingIdFinder = Callable[[Any, StateReader], bytes | None]
 ChecksConsents = Callable[[Transaction, StateReader, int], ConsentCheck | None]
 PatientAskedAbout = Callable[[Any, StateReader], bytes | None]
 InEmergency = Callable[[Any, StateReader], bool]
 
 
-class Rule(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """The rule of a call, and the facts that are needed to choose a block's transactions.
+class ContractRule(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """The rule of a transaction, and the facts that are needed to choose a block's transactions.
 
     Attributes:
-        execute: decides a call and returns what it changes.
-        registers_signer: the call registers its first signer, who can make no other call earlier.
-        makes: returns the id of the thing that a call creates, if an urgent call may need it.
-        lacks: returns the id of the thing that an urgent call is about, if the state does not have it. The call waits
-            while a pending call would create it.
-        checks_consents: returns whose consents decide the call at a block time; None if nobody's. A block limits how
-            many provisions are read for the calls of one member.
-        patient_asked_about: returns the patient whose records the call requests, if the state knows them. The number of
-            refusals for one patient is limited.
-        in_emergency: tells whether such a call opens or names an emergency. These refusals are counted separately.
-        reads: returns the number of records in the call, if there can be several. Limits count each of them.
+        execute: decides a transaction and returns what it changes.
+        registers_signer: the transaction registers its first signer, who can sign no earlier one.
+        makes: returns the id of the object that a transaction creates, if an urgent one may need it.
+        lacks: returns the id of the object that an urgent transaction is about, if the state does not have it. The
+            transaction waits while a pending one would create it.
+        checks_consents: returns whose consents decide the transaction at a block time; None if nobody's. A block limits
+            how many provisions are read for the transactions of one member.
+        patient_asked_about: returns the patient whose records the transaction requests, if the state knows them. The
+            number of refusals for one patient is limited.
+        in_emergency: tells whether it opens or names an emergency. These refusals are counted separately.
+        reads: returns the number of its records, if there can be several. Limits count each of them.
     """
 
     execute: Execute
     registers_signer: bool = False
-    makes: Makes | None = None
-    lacks: Lacks | None = None
+    makes: CreatedIdFinder | None = None
+    lacks: MissingIdFinder | None = None
     checks_consents: ChecksConsents | None = None
     patient_asked_about: PatientAskedAbout | None = None
     in_emergency: InEmergency | None = None
     reads: Callable[[Any], int] | None = None
 
 
-DECLARED: dict[str, Rule] = {}
+DECLARED: dict[str, ContractRule] = {}
 """The rules by method, as far as their modules are imported. ``node.ledger.contracts.registry`` imports all of them."""
 
 
@@ -139,19 +140,19 @@ def rule(
     arguments: type[Value],
     *,
     registers_signer: bool = False,
-    makes: Makes | None = None,
-    lacks: Lacks | None = None,
+    makes: CreatedIdFinder | None = None,
+    lacks: MissingIdFinder | None = None,
     checks_consents: ChecksConsents | None = None,
     patient_asked_about: PatientAskedAbout | None = None,
     in_emergency: InEmergency | None = None,
     reads: Callable[[Any], int] | None = None,
 ) -> Callable[[Execute], Execute]:
-    """Declare the rule for a call with these arguments. The other parameters are the attributes of ``Rule``."""
+    """Declare the rule for a transaction with these arguments. The other parameters are those of ``ContractRule``."""
 
     def declare(execute: Execute) -> Execute:
         name = METHODS[arguments].name
         assert name not in DECLARED, f"{name} has two rules"
-        DECLARED[name] = Rule(
+        DECLARED[name] = ContractRule(
             execute=execute,
             registers_signer=registers_signer,
             makes=makes,
@@ -166,14 +167,14 @@ def rule(
     return declare
 
 
-def reads_of(transaction: Transaction) -> int:
-    """Return how many records a call is about."""
+def record_count_of(transaction: Transaction) -> int:
+    """Return how many records a transaction is about."""
     reads = DECLARED[transaction.method.name].reads
     return 1 if reads is None else reads(transaction.arguments)
 
 
-def missing(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None]) -> Lacks:
-    """Return ``lacks`` for a call that is about one entry of a table. ``id_of`` finds its id in the arguments."""
+def missing_entry_finder(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None]) -> MissingIdFinder:
+    """Return a ``lacks`` function for a transaction about one table entry, whose id ``id_of`` finds in the payload."""
 
     def lacks(arguments: Any, state: StateReader) -> bytes | None:
         needed = id_of(arguments)
@@ -182,6 +183,6 @@ def missing(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None])
     return lacks
 
 
-def first_made(transaction: Transaction) -> bytes:
+def first_created_id(transaction: Transaction) -> bytes:
     """Return the id of the first thing that a transaction creates."""
     return derived_id(transaction.id)

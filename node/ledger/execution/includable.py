@@ -1,8 +1,8 @@
 """Which transactions may become pending, and which of them a block may contain. Both are pure, and share their checks.
 
 What a block may contain depends only on the previous block's state, not on earlier transactions of the same block: if
-those make a call invalid, its outcome is a refusal. The caller verifies signatures. A backup compares a block's time
-with its clock once, when the header arrives (docs/spec/block.md, Valid).
+those make a transaction invalid, its outcome is a refusal. The caller verifies signatures. A backup compares a block's
+time with its clock once, when the header arrives (docs/spec/block.md, Valid).
 """
 
 import re
@@ -36,18 +36,25 @@ from caretrace.protocol.transaction import (
     derived_id,
 )
 from caretrace.protocol.versions import FORM
-from node.ledger.contracts.consent import check_delegate, check_guardians_exclusion
+from node.ledger.contracts.consent import check_delegate_not_bypassing, check_guardians_exclusion
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, MemberEntry, Patient, former_hospitals
-from node.ledger.contracts.protocol import header_version, is_fence, version_at, version_in_force
+from node.ledger.contracts.protocol import header_version, is_upgrade_fence, version_at, version_in_force
 from node.ledger.contracts.registry import RULES
-from node.ledger.contracts.rule import Call, ContractError, reads_of
-from node.ledger.contracts.signers import is_removed, load_officers, load_speaker
-from node.ledger.execution.quotas import NO_CLAIM, Claim, Quotas, refusals_in, refusals_left, room_for
-from node.ledger.execution.transition import Parent
+from node.ledger.contracts.rule import ContractError, ExecutionContext, record_count_of
+from node.ledger.contracts.signers import is_removed, load_key_owner, load_officers
+from node.ledger.execution.quotas import (
+    NO_DEMAND,
+    BlockQuotas,
+    QuotaDemand,
+    count_refusals,
+    refusals_left,
+    room_for_signer_refusals,
+)
+from node.ledger.execution.transition import ParentLedger
 
 # --- Admission: may a transaction become pending? ---------------------------------------------------------------------
-# ``admit`` checks what needs no state. ``Intake`` then calls the other checks. This guarantees nothing: each block is
-# checked again.
+# ``admit_transaction`` checks what needs no state. ``TransactionRelay`` then calls the other checks. This guarantees
+# nothing: each block is checked again.
 
 _STEP = re.compile(r"\[(\d+|\.\.\.)\]")
 _FIELDS = {"tx.version": "version", "tx.method_unknown": "method", "tx.signers": "signers"}
@@ -74,7 +81,7 @@ class AdmissionError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Rejection:
+class TransactionRejection:
     """Why this node did not accept an envelope: a stable code, a text, and the wrong argument."""
 
     code: str
@@ -82,11 +89,11 @@ class Rejection:
     field: str = ""
 
 
-Submit = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes | Rejection]]]
+Submit = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes | TransactionRejection]]]
 """Submits envelopes, and returns the id or the rejection of each."""
 
 
-def admit(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False) -> Transaction:
+def admit_transaction(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False) -> Transaction:
     """Decode untrusted bytes as a transaction of this network that may be included now.
 
     Without ``verify``, the caller must check the signatures; it checks many together.
@@ -100,7 +107,7 @@ def admit(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False)
         raise AdmissionError(error.code, _FIELDS.get(error.code) or _field_at_fault(envelope), str(error)) from None
     if transaction.body.chain_id != chain_id:
         raise AdmissionError("tx.other_network", "chain_id")
-    code = window_refusal(transaction.body.not_after_s, now_s)
+    code = expiry_refusal_code(transaction.body.not_after_s, now_s)
     if code:
         raise AdmissionError(code, "not_after_s")
     if verify:
@@ -111,7 +118,7 @@ def admit(envelope: bytes, chain_id: bytes, now_s: int, *, verify: bool = False)
     return transaction
 
 
-def window_refusal(not_after_s: int, time_s: int) -> str:
+def expiry_refusal_code(not_after_s: int, time_s: int) -> str:
     """Return why a time is outside a transaction's window, as a code; empty if it is inside."""
     if time_s > not_after_s:
         return "tx.expired"
@@ -119,21 +126,21 @@ def window_refusal(not_after_s: int, time_s: int) -> str:
 
 
 def check_method(transaction: Transaction, state: StateReader) -> None:
-    """Check that the current protocol version has the call.
+    """Check that the current protocol version has the transaction's method.
 
     Raises:
-        AdmissionError: the call only exists in a later version; older programs cannot even decode it.
+        AdmissionError: the method only exists in a later version; older releases cannot even decode it.
     """
     since = transaction.method.since
     if since and since > version_in_force(state):
-        raise AdmissionError("tx.method_unknown", "method", f"this call exists from protocol version {since} on")
-    # Its refusal would be in the patient's trail, which programs of 0.5.0 could then no longer prove.
+        raise AdmissionError("tx.method_unknown", "method", f"this method requires protocol version {since} or later")
+    # Its refusal would be in the patient's trail, which release 0.5.0 could then no longer verify.
     if (
         since > FORM
-        and (speaker := load_speaker(state, transaction.body.signers[0]))
+        and (speaker := load_key_owner(state, transaction.body.signers[0]))
         and isinstance(speaker[1], Patient)
     ):
-        raise AdmissionError("tx.method_unknown", "method", "patients cannot make this call")
+        raise AdmissionError("tx.method_unknown", "method", "patients cannot submit this transaction")
 
 
 def check_payer(transaction: Transaction, state: StateReader) -> None:
@@ -143,12 +150,12 @@ def check_payer(transaction: Transaction, state: StateReader) -> None:
         AdmissionError: there is no such member, or none of the signers may.
     """
     body = transaction.body
-    code = payer_refusal(body, MEMBERS.get(state, body.payer), state)
+    code = payer_refusal_code(body, MEMBERS.get(state, body.payer), state)
     if code:
         raise AdmissionError(code, "payer")
 
 
-def check_denials(transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int) -> None:
+def check_denial_limit(transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int) -> None:
     """Check that the requester was not refused too often, as far as the ledger knows.
 
     Raises:
@@ -160,21 +167,21 @@ def check_denials(transaction: Transaction, state: StateReader, parameters: Para
         raise AdmissionError("access.denied_too_often", "")
 
 
-def check_own_exclusion(transaction: Transaction, state: StateReader, time_s: int) -> None:
-    """Check that a client's call neither gets around a delegate's exclusion nor excludes a guardian, in any version.
+def check_delegate_exclusions(transaction: Transaction, state: StateReader, time_s: int) -> None:
+    """Check, in any version, that a client neither bypasses a delegate's exclusion nor excludes a guardian.
 
-    Calls from peers are not checked: a primary that leaves out an includable call is replaced.
+    Transactions from peers are not checked: a primary that leaves out an includable transaction is replaced.
 
     Raises:
-        AdmissionError: it does. Released programs send a call again unless the code begins with ``tx.``.
+        AdmissionError: it does. Released clients resubmit a transaction unless the code begins with ``tx.``.
     """
     arguments, key = transaction.arguments, transaction.body.signers[0]
-    if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_speaker(state, key)):
+    if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_key_owner(state, key)):
         try:
-            check_delegate(arguments, signer[0], state, time_s)
+            check_delegate_not_bypassing(arguments, signer[0], state, time_s)
         except ContractError as error:
             raise AdmissionError("tx.binds_delegate", error.field) from None
-    elif isinstance(arguments, Exclude) and arguments.patient and (signer := load_speaker(state, key)):
+    elif isinstance(arguments, Exclude) and arguments.patient and (signer := load_key_owner(state, key)):
         try:
             check_guardians_exclusion(arguments, signer[0], state, time_s)
         except ContractError as error:
@@ -185,7 +192,7 @@ def _has_limited_refusals(transaction: Transaction, state: StateReader) -> bool:
     return RULES[transaction.method.name].patient_asked_about is not None and version_in_force(state) < 3
 
 
-def check_room_for_refusal(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> None:
+def check_room_for_refusal(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> None:
     """Check that a client's request will not be refused so often that the ledger blocks permitted requests too.
 
     From protocol version 3 on, the ledger blocks nothing. Requests from peers are not checked: their node has accepted
@@ -197,27 +204,30 @@ def check_room_for_refusal(transaction: Transaction, ledger: Parent, genesis: Ge
     state, parameters = ledger.state, genesis.parameters
     if not _has_limited_refusals(transaction, state):
         return
-    room, reads = room_for(transaction, state, parameters, time_ms // 1000), reads_of(transaction)
+    room, reads = (
+        room_for_signer_refusals(transaction, state, parameters, time_ms // 1000),
+        record_count_of(transaction),
+    )
     if room is None or reads <= room:
         return
-    refusals, why = _try_out(transaction, ledger, genesis, time_ms)
+    refusals, why = _dry_run(transaction, ledger, genesis, time_ms)
     if refusals <= max(0, room):
         return
     if reads > 1:
-        # With this code, programs request the records in smaller groups, and so get the permitted ones.
+        # With this code, clients request the records in smaller groups, and so get the permitted ones.
         raise AdmissionError("access.too_many", "", f"{refusals} of these {reads} records would be refused")
     raise AdmissionError("access.denied_too_often", "", f"{why}; the ledger records no more such refusals for now")
 
 
-def is_permitted(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> bool:
-    """Tell whether the ledger would permit a request to read now, so that it needs no call that is still pending."""
-    return _try_out(transaction, ledger, genesis, time_ms) == (0, "")
+def would_permit_read(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> bool:
+    """Tell whether the ledger would permit a read request now, so that it depends on no pending transaction."""
+    return _dry_run(transaction, ledger, genesis, time_ms) == (0, "")
 
 
-def _try_out(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> tuple[int, str]:
-    """Run a call's rule, and change nothing. Return how many reads it refuses, and why if it refuses the whole call."""
+def _dry_run(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> tuple[int, str]:
+    """Dry-run a transaction's rule. Return how many reads it refuses, and the reason if it refuses all of it."""
     body = transaction.body
-    call = Call(
+    call = ExecutionContext(
         tx_id=transaction.id,
         signers=body.signers,
         payer=body.payer,
@@ -231,12 +241,12 @@ def _try_out(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms
         version=version_in_force(ledger.state),
     )
     try:
-        return refusals_in(RULES[body.method].execute(call, ledger.state).events), ""
+        return count_refusals(RULES[body.method].execute(call, ledger.state).events), ""
     except ContractError as error:
-        return refusals_in(error.events), REFUSALS[error.code].text(error.data)
+        return count_refusals(error.events), REFUSALS[error.code].text(error.data)
 
 
-def payer_refusal(body: Body, payer: MemberEntry | None, state: StateReader) -> str:
+def payer_refusal_code(body: Body, payer: MemberEntry | None, state: StateReader) -> str:
     """Return why no signer may use the paying member's quota, as a code; empty if one may.
 
     Its own patients and practitioners may, as first signers, and its service key and officers. So nobody can use
@@ -248,11 +258,11 @@ def payer_refusal(body: Body, payer: MemberEntry | None, state: StateReader) -> 
     signers = body.signers
     if payer.service_key in signers and payer.roles:
         return ""
-    did, person = load_speaker(state, signers[0]) or (b"", None)
+    did, person = load_key_owner(state, signers[0]) or (b"", None)
     if (
         person is None
         or person.signing_key != signers[0]
-        or (person.member != payer.name and not _is_owed(body, did, state))
+        or (person.member != payer.name and not _former_hospital_pays(body, did, state))
     ):
         if {payer.service_key, *load_officers(payer, state).all_keys()}.isdisjoint(signers):
             return "tx.payer_unbound"
@@ -260,7 +270,7 @@ def payer_refusal(body: Body, payer: MemberEntry | None, state: StateReader) -> 
     return "" if payer.roles or isinstance(person, Patient) or not is_removed(payer.name, state) else "member.removed"
 
 
-def _is_owed(body: Body, signer: bytes, state: StateReader) -> bool:
+def _former_hospital_pays(body: Body, signer: bytes, state: StateReader) -> bool:
     """Tell whether a patient's earlier hospital pays. A revocation that was signed before a move is carried out."""
     return METHODS[body.method].urgent and body.payer in former_hospitals(state, signer)
 
@@ -327,7 +337,7 @@ class BlockInvalidError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class TransactionSelection:
     """What a primary does with pending transactions: include them now, drop them with a code, or leave them pending."""
 
     included: tuple[Transaction, ...]
@@ -335,10 +345,10 @@ class Selection:
     left: tuple[Transaction, ...]
 
 
-class Screen:
+class InclusionChecker:
     """Checks the transactions of one block in their order, and counts how much of its limits they use."""
 
-    def __init__(self, parent: Parent, genesis: Genesis, time_ms: int) -> None:
+    def __init__(self, parent: ParentLedger, genesis: Genesis, time_ms: int) -> None:
         """Check for a block of this time that follows ``parent``."""
         self._parent = parent
         self._state = parent.state
@@ -349,14 +359,14 @@ class Screen:
         self._members: dict[str, MemberEntry | None] = {}
         self._of_payer: dict[str, int] = {}
         self._ids: set[bytes] = set()
-        self._quotas = Quotas(parent.state, genesis.parameters, time_ms, self._version)
+        self._quotas = BlockQuotas(parent.state, genesis.parameters, time_ms, self._version)
         self.size_bytes = 0
 
     def offer(self, transaction: Transaction) -> str:
         """Count a transaction as the next one if it may be. Otherwise return why not, as a code."""
         code = self._alone(transaction)
         if not code:
-            claim = self._quotas.claim(transaction)
+            claim = self._quotas.demand_of(transaction)
             code = self._limit(transaction, claim)
             if not code:
                 self._take(transaction, claim)
@@ -364,11 +374,11 @@ class Screen:
 
     def refusal(self, transaction: Transaction) -> str:
         """Return why a transaction may not come next, as a code; empty if it may."""
-        return self._alone(transaction) or self._limit(transaction, self._quotas.claim(transaction))
+        return self._alone(transaction) or self._limit(transaction, self._quotas.demand_of(transaction))
 
     def take(self, transaction: Transaction) -> None:
         """Count the next transaction without a check."""
-        self._take(transaction, self._quotas.claim(transaction))
+        self._take(transaction, self._quotas.demand_of(transaction))
 
     def _alone(self, transaction: Transaction) -> str:
         """Return why no block of this time may have a transaction, however much room it has."""
@@ -377,37 +387,37 @@ class Screen:
             return "tx.other_network"
         if transaction.method.since > self._version:
             return "tx.method_unknown"
-        code = window_refusal(body.not_after_s, self._time_s)
+        code = expiry_refusal_code(body.not_after_s, self._time_s)
         if code:
             return code
         if transaction.id in self._ids or self._parent.is_replay(transaction.id, body.not_after_s):
             return "tx.replayed"
         if body.payer not in self._members:
             self._members[body.payer] = MEMBERS.get(self._state, body.payer)
-        return payer_refusal(body, self._members[body.payer], self._state)
+        return payer_refusal_code(body, self._members[body.payer], self._state)
 
-    def _limit(self, transaction: Transaction, claim: Claim) -> str:
+    def _limit(self, transaction: Transaction, claim: QuotaDemand) -> str:
         parameters = self._parameters
         if len(self._ids) >= parameters.block_tx_max:
             return "block.count_full"
         if self.size_bytes + len(transaction.envelope) > parameters.block_bytes_max:
             return "block.bytes_full"
-        # Attack: a patient asks for her own records, 64 in each call, and a block makes 14,000 permits.
+        # Attack: a patient asks for her own records, 64 in each transaction, and a block makes 14,000 permits.
         taken = self._of_payer.get(transaction.body.payer)
         if taken and taken + claim.reads > parameters.payer_tx_per_block_max:
             return "block.payer_full"
-        return "" if claim is NO_CLAIM else self._quotas.refusal(claim)
+        return "" if claim is NO_DEMAND else self._quotas.refusal(claim)
 
-    def _take(self, transaction: Transaction, claim: Claim) -> None:
+    def _take(self, transaction: Transaction, claim: QuotaDemand) -> None:
         self._ids.add(transaction.id)
         self.size_bytes += len(transaction.envelope)
         payer = transaction.body.payer
         self._of_payer[payer] = self._of_payer.get(payer, 0) + claim.reads
-        if claim is not NO_CLAIM:
+        if claim is not NO_DEMAND:
             self._quotas.take(claim)
 
 
-def check_block(header: Header, transactions: Sequence[Transaction], parent: Parent, genesis: Genesis) -> None:
+def check_block(header: Header, transactions: Sequence[Transaction], parent: ParentLedger, genesis: Genesis) -> None:
     """Check a block against the state before it.
 
     Raises:
@@ -416,30 +426,30 @@ def check_block(header: Header, transactions: Sequence[Transaction], parent: Par
     _check_header(header, parent, genesis)
     leaves = [transaction.leaf for transaction in transactions]
     if header.tx_count != len(leaves) or header.tx_root != list_tree.root(leaves):
-        raise BlockInvalidError("the header states other transactions than the block holds")
+        raise BlockInvalidError("the header's tx_root or tx_count does not match the transactions")
     is_early = header.time_ms < parent.head.header.time_ms + genesis.parameters.idle_block_s * 1000
     if parent.reopenings:
         if leaves:
-            raise BlockInvalidError("the block that carries a recovery out holds transactions")
-    elif is_fence(header.version):
+            raise BlockInvalidError("the block that applies a recovery must contain no transactions")
+    elif is_upgrade_fence(header.version):
         if leaves:
-            raise BlockInvalidError("the first block of a protocol version holds transactions")
-    elif is_early and not leaves and not is_fence(parent.head.header.version):
-        raise BlockInvalidError("an empty block before its parent is old enough")
-    screen = Screen(parent, genesis, header.time_ms)
+            raise BlockInvalidError("the first block of a protocol version must contain no transactions")
+    elif is_early and not leaves and not is_upgrade_fence(parent.head.header.version):
+        raise BlockInvalidError("the block is empty, but idle_block_s has not passed since its parent")
+    screen = InclusionChecker(parent, genesis, header.time_ms)
     may_be_urgent = True
     for position, transaction in enumerate(transactions):
         if transaction.method.urgent and not may_be_urgent:
-            raise BlockInvalidError(f"transaction {position} is urgent and stands after one that is not")
+            raise BlockInvalidError(f"transaction {position} is urgent but comes after one that is not")
         may_be_urgent = transaction.method.urgent
         code = screen.offer(transaction)
         if code:
             raise BlockInvalidError(f"transaction {position} is not includable: {code}")
     if header.tx_bytes != screen.size_bytes:
-        raise BlockInvalidError("the header states another size than its transactions have")
+        raise BlockInvalidError("the header's tx_bytes does not match the size of the transactions")
 
 
-def _check_header(header: Header, parent: Parent, genesis: Genesis) -> None:
+def _check_header(header: Header, parent: ParentLedger, genesis: Genesis) -> None:
     head = parent.head
     validators = parent.validators
     for name, stated, expected in (
@@ -453,30 +463,31 @@ def _check_header(header: Header, parent: Parent, genesis: Genesis) -> None:
         ("history_root", header.history_root, parent.history.root()),
     ):
         if stated != expected:
-            raise BlockInvalidError(f"{name} of the header is not what follows from its parent")
+            raise BlockInvalidError(f"{name} of the header does not follow from the parent block")
     if header.time_ms <= head.header.time_ms:
         raise BlockInvalidError("time_ms of the header is not after its parent's")
     if validators.position(header.proposer) is None:
         raise BlockInvalidError("proposer of the header is not a validator")
 
 
-def select(
+def select_transactions(
     waiting: Sequence[Transaction],
-    parent: Parent,
+    parent: ParentLedger,
     genesis: Genesis,
     time_ms: int,
     size: int = 0,
     is_ordinary: Callable[[Transaction], bool] = lambda _: False,
-) -> Selection:
+) -> TransactionSelection:
     """Choose the pending transactions for a block of this time: urgent ones first, otherwise in their order.
 
-    Some stay pending although they would fit: calls of a person whose registration is also pending, and urgent calls
-    about something that another pending call creates. Before those calls they would only be refused.
+    Some stay pending although they would fit: transactions of a person whose registration is also pending, and urgent
+    transactions about something that another pending transaction creates. Before those transactions they would only be
+    refused.
 
-    Once the block has ``size`` calls, it takes an ordinary one only if that is its payer's first.
+    Once the block has ``size`` transactions, it takes an ordinary one only if that is its payer's first.
     """
     made = _made_by(waiting)
-    screen = Screen(parent, genesis, time_ms)
+    screen = InclusionChecker(parent, genesis, time_ms)
     included: list[Transaction] = []
     dropped: list[tuple[Transaction, str]] = []
     left: list[Transaction] = []
@@ -499,7 +510,7 @@ def select(
             left.append(transaction)
         else:
             dropped.append((transaction, code))
-    return Selection(_servings_after_requests(included, parent.state), tuple(dropped), tuple(left))
+    return TransactionSelection(_servings_after_requests(included, parent.state), tuple(dropped), tuple(left))
 
 
 def _servings_after_requests(included: Sequence[Transaction], state: StateReader) -> tuple[Transaction, ...]:
@@ -519,21 +530,21 @@ def _servings_after_requests(included: Sequence[Transaction], state: StateReader
     return tuple(included[place] for place in order)
 
 
-def passed_over(
-    waiting: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: Parent, genesis: Genesis
+def find_censored_transactions(
+    waiting: Sequence[Transaction], block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis
 ) -> list[Transaction]:
     """Return the transactions that an honest primary would have included, of those pending when the block was drafted.
 
-    The block had room for them, or gave another member more turns than the one that pays. Urgent calls only compete
-    with urgent ones. ``parent`` may be the block's own state: a call that the block itself made possible was not left
-    out for long.
+    The block had room for them, or gave another member more turns than the one that pays. Urgent transactions only
+    compete with urgent ones. ``parent`` may be the block's own state: a transaction that the block itself made possible
+    was not left out for long.
     """
     kinds = {transaction.method.urgent for transaction in waiting}
     rooms = {urgent: _Room(block, time_ms, parent, genesis, urgent=urgent) for urgent in kinds}
     return [
         transaction
         for transaction in waiting
-        if rooms[transaction.method.urgent].was_due(transaction) and _lacked(transaction, parent) is None
+        if rooms[transaction.method.urgent].was_due(transaction) and _missing_id(transaction, parent) is None
     ]
 
 
@@ -541,16 +552,16 @@ class _Room:
     """The room that a block had left for one more ordinary or urgent transaction."""
 
     def __init__(
-        self, block: Sequence[Transaction], time_ms: int, parent: Parent, genesis: Genesis, *, urgent: bool
+        self, block: Sequence[Transaction], time_ms: int, parent: ParentLedger, genesis: Genesis, *, urgent: bool
     ) -> None:
-        self._new_screen = partial(Screen, parent, genesis, time_ms)
+        self._new_screen = partial(InclusionChecker, parent, genesis, time_ms)
         self._ahead = [each for each in block if each.method.urgent] if urgent else block
         self._turns = Counter([each.body.payer for each in block if each.method.urgent is urgent])
         self._most_turns = max(self._turns.values(), default=0)
         self._is_full = len(self._ahead) >= genesis.parameters.block_tx_max
 
     @cached_property
-    def _screen(self) -> Screen:
+    def _screen(self) -> InclusionChecker:
         screen = self._new_screen()
         for transaction in self._ahead:
             screen.take(transaction)
@@ -559,7 +570,7 @@ class _Room:
     def was_due(self, transaction: Transaction) -> bool:
         had_fewer_turns = self._most_turns > self._turns[transaction.body.payer] + 1
         if self._is_full and not had_fewer_turns:
-            return False  # True for nearly all transactions under full load, and needs no look into the state.
+            return False  # True for nearly all transactions under full load, and needs no state lookup.
         code = self._screen.refusal(transaction)
         return not code or (code in ("block.count_full", "block.bytes_full") and had_fewer_turns)
 
@@ -580,12 +591,12 @@ def _is_made_by_another(transaction: Transaction, made: set[bytes]) -> bool:
     return not RULES[transaction.method.name].registers_signer and transaction.body.signers[0] in made
 
 
-def _comes_too_early(transaction: Transaction, made: set[bytes], parent: Parent) -> bool:
-    """Return whether an urgent call is about something that another pending call creates."""
+def _comes_too_early(transaction: Transaction, made: set[bytes], parent: ParentLedger) -> bool:
+    """Return whether an urgent transaction is about something that another pending transaction creates."""
     # Attack: an enrolment that will be refused delays a revocation. Things that already exist never wait.
-    return _lacked(transaction, parent) in made
+    return _missing_id(transaction, parent) in made
 
 
-def _lacked(transaction: Transaction, parent: Parent) -> bytes | None:
+def _missing_id(transaction: Transaction, parent: ParentLedger) -> bytes | None:
     lacks = RULES[transaction.method.name].lacks
     return None if lacks is None else lacks(transaction.arguments, parent.state)

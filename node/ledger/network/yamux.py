@@ -68,7 +68,7 @@ class MuxerStream(IMuxedStream):
         self.muxed_conn: Muxer = muxer
         self.stream_id = stream_id
         self.may_grow = False
-        """Whether the window follows the line. A small one limits the rate on a long line, but saves memory."""
+        """Whether the window adapts to the connection. A small one saves memory, but is slow at high latency."""
         self._received = bytearray()
         self._window_bytes = WINDOW_BYTES
         self._updated_s = float("-inf")
@@ -91,7 +91,7 @@ class MuxerStream(IMuxedStream):
         """
         while not self._received:
             if self._is_reset:
-                raise MuxedStreamReset("the stream was broken off")
+                raise MuxedStreamReset("the stream was reset")
             if self._remote_ended:
                 raise MuxedStreamEOF("the peer ended the stream")
             await self._something_changed.wait()
@@ -113,7 +113,7 @@ class MuxerStream(IMuxedStream):
             more_bytes += self._window_bytes
             self._window_bytes *= 2
         self._may_receive_bytes += more_bytes
-        self.muxed_conn.answer(WINDOW_UPDATE, 0, self.stream_id, more_bytes)
+        self.muxed_conn.send_control(WINDOW_UPDATE, 0, self.stream_id, more_bytes)
 
     @override
     async def write(self, data: bytes) -> None:
@@ -157,9 +157,9 @@ class MuxerStream(IMuxedStream):
 
     def _send(self, data: bytes | memoryview) -> None:
         if self._is_reset:
-            raise MuxedStreamReset("the stream was broken off")
+            raise MuxedStreamReset("the stream was reset")
         if self._ended:
-            raise MuxedStreamClosed("the stream was ended here")
+            raise MuxedStreamClosed("the stream was closed locally")
         self._may_send_bytes -= len(data)
         for start in range(0, len(data), DATA_BYTES_MAX):
             self.muxed_conn.send_data(self.stream_id, data[start : start + DATA_BYTES_MAX])
@@ -169,19 +169,19 @@ class MuxerStream(IMuxedStream):
         """End our direction; the peer can still send."""
         if not self._ended and not self._is_reset:
             self._ended = True
-            self.muxed_conn.answer(WINDOW_UPDATE, FIN, self.stream_id, 0)
+            self.muxed_conn.send_control(WINDOW_UPDATE, FIN, self.stream_id, 0)
             self._forget_if_over()
 
     @override
     async def reset(self) -> None:
         """Reset the stream in both directions."""
-        self.break_off()
+        self.reset_nowait()
 
-    def break_off(self) -> None:
+    def reset_nowait(self) -> None:
         """Reset the stream, without waiting."""
         if not self._is_reset and not (self._ended and self._remote_ended):
-            self.muxed_conn.answer(WINDOW_UPDATE, RST, self.stream_id, 0)
-        self.on_broken_off()
+            self.muxed_conn.send_control(WINDOW_UPDATE, RST, self.stream_id, 0)
+        self.on_reset()
 
     def on_data(self, data: memoryview) -> None:
         """Keep data that arrived."""
@@ -201,13 +201,13 @@ class MuxerStream(IMuxedStream):
             self._wake()
 
     def on_remote_end(self) -> None:
-        """Note that the peer sends no more."""
+        """Record that the peer sends no more."""
         self._remote_ended = True
         self._forget_if_over()
         self._wake()
 
-    def on_broken_off(self) -> None:
-        """Note that the stream or its connection has ended."""
+    def on_reset(self) -> None:
+        """Record that the stream or its connection has ended."""
         self._is_reset = True
         self._received.clear()
         self.muxed_conn.streams.pop(self.stream_id, None)
@@ -300,7 +300,7 @@ class Muxer(IMuxedConn):
 
     @property
     def received_bytes(self) -> int:
-        """How many bytes have arrived. They show life long before a slow line has brought a whole Noise message."""
+        """How many bytes have arrived. On a slow connection, they show liveness long before a whole Noise message."""
         return self._tcp.received_bytes if self._tcp is not None else 0
 
     @property
@@ -340,7 +340,9 @@ class Muxer(IMuxedConn):
         except MuxerFaultError as error:
             self.abort(str(error), PROTOCOL_ERROR)
         except NoiseInvalidMessage:
-            self.abort("bytes were changed on the way", PROTOCOL_ERROR)  # Perhaps not by the peer.
+            self.abort(
+                "a message failed authentication: it was changed in transit", PROTOCOL_ERROR
+            )  # Perhaps not by the peer.
         except IOException:
             self.abort("connection lost", None)
 
@@ -361,7 +363,7 @@ class Muxer(IMuxedConn):
         self.closed.set()
         self._accepted.close()
         for stream in list(self.streams.values()):
-            stream.on_broken_off()
+            stream.on_reset()
         self._room.set()
         self._reading.cancel()
         self._outgoing_changed.set()
@@ -379,7 +381,7 @@ class Muxer(IMuxedConn):
         stream = MuxerStream(self, self._next_stream_id)
         self._next_stream_id += 2
         self.streams[stream.stream_id] = stream
-        self.answer(WINDOW_UPDATE, SYN, stream.stream_id, 0)
+        self.send_control(WINDOW_UPDATE, SYN, stream.stream_id, 0)
         return stream
 
     @override
@@ -395,16 +397,16 @@ class Muxer(IMuxedConn):
             raise MuxedConnUnavailable(self.close_reason) from None
 
     def ping(self) -> None:
-        """Ping the peer; its answer sets ``latency_s``."""
+        """Ping the peer; its response sets ``latency_s``."""
         self._ping_number = (self._ping_number + 1) % 2**32
         self._ping_sent_at = trio.current_time()
-        self.answer(PING, SYN, 0, self._ping_number)
+        self.send_control(PING, SYN, 0, self._ping_number)
 
-    def answer(self, kind: int, flags: int, stream_id: int, length: int) -> None:
+    def send_control(self, kind: int, flags: int, stream_id: int, length: int) -> None:
         """Queue a frame without data; it is never delayed."""
         self._outgoing += HEADER.pack(0, kind, flags, stream_id, length)
         if len(self._outgoing) > _UNREAD_ANSWERS_BYTES_MAX:
-            self.abort("asked for answers without reading them", None)
+            self.abort("triggered control frames without reading them", None)
         self._outgoing_changed.set()
 
     def send_data(self, stream_id: int, data: bytes | memoryview) -> None:
@@ -453,7 +455,7 @@ class Muxer(IMuxedConn):
             while end - start >= HEADER.size and not self.closed.is_set():
                 version, kind, flags, stream_id, length = HEADER.unpack_from(view, start)
                 if version != 0 or kind > GO_AWAY:
-                    raise MuxerFaultError("sent a frame that Yamux does not know")
+                    raise MuxerFaultError("sent a Yamux frame of an unknown version or type")
                 if kind == DATA:
                     if length > WINDOW_BYTES:
                         raise MuxerFaultError("sent more than its window")
@@ -484,26 +486,26 @@ class Muxer(IMuxedConn):
         if flags & FIN:
             stream.on_remote_end()
         if flags & RST:
-            stream.on_broken_off()
+            stream.on_reset()
 
     def _on_new_stream(self, stream_id: int) -> None:
         if stream_id in self.streams or stream_id == 0 or stream_id % 2 == self._next_stream_id % 2:
-            raise MuxerFaultError("opened a stream under a number that is not its own")
+            raise MuxerFaultError("opened a stream with an invalid stream id")
         if sum(1 for known in self.streams if known % 2 == stream_id % 2) >= self._streams_max:
-            self.answer(WINDOW_UPDATE, RST, stream_id, 0)
+            self.send_control(WINDOW_UPDATE, RST, stream_id, 0)
             return
         stream = MuxerStream(self, stream_id)
         try:
             self._accepted.send_nowait(stream)
         except trio.WouldBlock:
-            self.answer(WINDOW_UPDATE, RST, stream_id, 0)
+            self.send_control(WINDOW_UPDATE, RST, stream_id, 0)
             return
         self.streams[stream_id] = stream
-        self.answer(WINDOW_UPDATE, ACK, stream_id, 0)
+        self.send_control(WINDOW_UPDATE, ACK, stream_id, 0)
 
     def _on_ping(self, flags: int, number: int) -> None:
         if flags & SYN:
-            self.answer(PING, ACK, 0, number)
+            self.send_control(PING, ACK, 0, number)
         elif flags & ACK and number == self._ping_number:
             self.latency_s = trio.current_time() - self._ping_sent_at
 

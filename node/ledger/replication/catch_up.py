@@ -27,14 +27,14 @@ from caretrace.protocol.codec import UINT_MAX, DecodeError, encode
 from caretrace.protocol.epochs import EpochError, ReopenedLink, ReopeningError
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import Transaction, decode_transaction
-from node.ledger.network.peers import NO_SUCH_SERVICE, Carrier, PeerFaultError, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Chain, NewBlock
-from node.ledger.replication.driver import Driver
-from node.ledger.replication.pace import Pace
+from node.ledger.network.peers import NO_SUCH_SERVICE, PeerFaultError, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.replication.chain import Blockchain, NewBlock
+from node.ledger.replication.driver import ConsensusDriver
+from node.ledger.replication.pace import AdaptiveBatchSize
 from node.ledger.replication.wire import (
-    BLOCKS_ANSWER,
     BLOCKS_BYTES_MAX,
     BLOCKS_REQUEST,
+    BLOCKS_RESPONSE,
     BLOCKS_SERVICE,
     HEADS_TOPIC,
     HEIGHT,
@@ -42,8 +42,8 @@ from node.ledger.replication.wire import (
     NEXT_BLOCKS_SERVICE,
     NEXT_HEIGHT_SERVICE,
     REOPENINGS_MAX,
-    BlocksAnswer,
     BlocksRequest,
+    BlocksResponse,
     NewHead,
 )
 from node.metrics import Metrics
@@ -53,19 +53,19 @@ log = logging.getLogger("caretrace.catch_up")
 
 # A primary announces its newest block at most this often.
 HEAD_EVERY_S = 0.5
-# The pause between rounds of questions to peers that claim a later epoch. A false claim then costs little.
+# The pause between rounds of requests to peers that claim a later epoch. A false claim then costs little.
 HINTS_EVERY_S = 1.0
 # If transactions are pending this long without a new block, the node asks all peers: it may have missed one.
 STUCK_S = 10.0
 # The pause after no peer could give a missing block. It doubles up to the maximum, until a block arrives.
 RETRY_S_MIN = 1.0
 RETRY_S_MAX = 8.0
-# How long a peer may take to send blocks that are known to exist. An answer can have megabytes.
+# How long a peer may take to send blocks that are known to exist. A response can have megabytes.
 REQUEST_TIMEOUT_S = 10.0
-# An answer holds as many bytes as the asking peer took in this time, measured from one request to its next.
+# A response holds as many bytes as the asking peer took in this time, measured from one request to its next.
 ANSWER_TARGET_MS = 2_000
 ANSWER_BYTES_MIN = 256 * 1024
-# How long a peer may take if it only claims to have blocks. The next round of questions waits for it.
+# How long a peer may take if it only claims to have blocks. The next round of requests waits for it.
 HINT_TIMEOUT_S = 3.0
 # Other tasks get a turn after this many transactions were verified.
 VERIFY_CHUNK = 50
@@ -74,15 +74,15 @@ NEIGHBOURS_S = 0.5
 NEIGHBOURS_S_MAX = 5.0
 
 
-class CatchUp:
+class BlockSync:
     """Brings this node's chain to the height that a certificate shows to exist."""
 
     def __init__(
         self,
         name: str,
-        chain: Chain,
-        driver: Driver,
-        network: Carrier,
+        chain: Blockchain,
+        driver: ConsensusDriver,
+        network: PeerMessaging,
         metrics: Metrics,
         verify: Callable[[Sequence[Transaction]], None],
         *,
@@ -112,11 +112,13 @@ class CatchUp:
         self._announced: NewBlock | None = None
         self._applying = trio.Lock()
         self._pruned: set[str] = set()
-        self._paces = defaultdict[str, Pace](partial(Pace, ANSWER_TARGET_MS, ANSWER_BYTES_MIN, BLOCKS_BYTES_MAX))
-        # The size and time of each peer's last answer, if it had no room for all blocks.
+        self._paces = defaultdict[str, AdaptiveBatchSize](
+            partial(AdaptiveBatchSize, ANSWER_TARGET_MS, ANSWER_BYTES_MIN, BLOCKS_BYTES_MAX)
+        )
+        # The size and time of each peer's last response, if it had no room for all blocks.
         self._full_answers: dict[str, tuple[int, float]] = {}
         self.blocks_from: Counter[str] = Counter()
-        """How many blocks were committed from each peer's answers."""
+        """How many blocks were committed from each peer's responses."""
         self.on_overtaken: Callable[[], None] = lambda: None
         """Called if this observer's neighbours have not delivered a block that is known to be certified."""
         chain.listen(self._on_commit)
@@ -127,13 +129,13 @@ class CatchUp:
         self._network.on_gossip(HEADS_TOPIC, self._on_head)
 
     def want(self, height: int, peers: tuple[str, ...]) -> None:
-        """Note that blocks up to ``height`` are certified, and which peers have them."""
+        """Record that blocks up to ``height`` are certified, and which peers have them."""
         self._target = max(self._target, height)
         self._holders = [*peers, *(peer for peer in self._holders if peer not in peers)]
         self._wanted.set()
 
     def hint(self, peer: str) -> None:
-        """Note that a peer claims to be in a later epoch. That is unproven, so it is only asked for the next blocks."""
+        """Record that a peer claims to be in a later epoch. That is unproven, so only ask it for the next blocks."""
         self._hints[peer] = None
         self._hinted.set()
 
@@ -235,7 +237,7 @@ class CatchUp:
     async def _fetch_from(
         self, holder: str, is_wanted: Callable[[], bool], timeout_s: float = REQUEST_TIMEOUT_S
     ) -> None:
-        """Fetch blocks from one peer while any are missing and its answers bring progress."""
+        """Fetch blocks from one peer while any are missing and its responses bring progress."""
         before = (-1, -1)
         while before < self._place and is_wanted():
             before, began_s = self._place, trio.current_time()
@@ -250,7 +252,7 @@ class CatchUp:
         before = height, epoch = self._place
         request = encode(BlocksRequest(height + 1, epoch))
         try:
-            answer = BLOCKS_ANSWER.decode(await self._network.request(holder, service, request, timeout_s))
+            answer = BLOCKS_RESPONSE.decode(await self._network.request(holder, service, request, timeout_s))
             for link in answer.reopenings:
                 if link.recovery.epoch == self._chain.ledger.validators.epoch:
                     self._driver.reopen(link)
@@ -263,13 +265,16 @@ class CatchUp:
             if not answer.blocks and answer.head_height > height and self._place == before:
                 self._pruned.add(holder)  # Its own history begins above this node's last block.
                 return False
-            # One answer at a time, so that a block that two peers have sent is checked once.
+            # One response at a time, so that a block that two peers have sent is checked once.
             async with self._applying:
                 for encoded in answer.blocks:
                     await self._apply(holder, decode_certified_block(encoded))
         except RequestError as error:
             log.log(
-                logging.INFO if service == BLOCKS_SERVICE else logging.DEBUG, "%s sends no blocks: %s", holder, error
+                logging.INFO if service == BLOCKS_SERVICE else logging.DEBUG,
+                "%s did not send blocks: %s",
+                holder,
+                error,
             )
             return False
         except (DecodeError, CertificateError, EpochError, ReopeningError, SignatureError) as error:
@@ -293,12 +298,12 @@ class CatchUp:
         validators = self._chain.ledger.validators
         verify_certificate(certificate, VoteType.COMMIT, self._chain.genesis.chain_id, validators)
         if (certificate.height, certificate.digest) != (header.height, header.digest()):
-            raise CertificateError("the certificate is about another block")
+            raise CertificateError("the certificate is for another block")
         if header.parent != head.digest:
-            raise CertificateError("the block does not stand on this node's head")
+            raise CertificateError("the block does not extend this node's head")
         transactions = [decode_transaction(envelope) for envelope in block.envelopes]
         if list_tree.root([transaction.leaf for transaction in transactions]) != header.tx_root:
-            raise CertificateError("the transactions are not those of the header")
+            raise CertificateError("the transactions do not match the header's tx_root")
         for start in range(0, len(transactions), VERIFY_CHUNK):
             if start:
                 await trio.lowlevel.checkpoint()
@@ -309,7 +314,7 @@ class CatchUp:
         await trio.lowlevel.checkpoint()
 
     async def answer(self, peer: str, payload: bytes) -> bytes:
-        """Answer a request for blocks, with as many as the peer's line carries in a few seconds.
+        """Answer a request for blocks, with as many as the peer's network link carries in a few seconds.
 
         Raises:
             PeerFaultError: the request is malformed.
@@ -317,7 +322,7 @@ class CatchUp:
         try:
             request = BLOCKS_REQUEST.decode(payload)
         except DecodeError as error:
-            raise PeerFaultError(f"asked for blocks malformedly: {error}") from None
+            raise PeerFaultError(f"sent a malformed request for blocks: {error}") from None
         head_height = self._chain.head.header.height
         blocks: list[bytes] = []
         size = 0
@@ -335,12 +340,12 @@ class CatchUp:
             blocks.append(encoded)
             size += len(encoded)
             await trio.lowlevel.checkpoint()
-        return encode(BlocksAnswer(head_height, tuple(below[:REOPENINGS_MAX]), tuple(blocks)))
+        return encode(BlocksResponse(head_height, tuple(below[:REOPENINGS_MAX]), tuple(blocks)))
 
     def _answer_bytes_max(self, peer: str) -> int:
         if previous := self._full_answers.pop(peer, None):
             size, sent_s = previous
-            self._paces[peer].took(size, round((trio.current_time() - sent_s) * 1000))
+            self._paces[peer].record_duration(size, round((trio.current_time() - sent_s) * 1000))
         return self._paces[peer].size
 
     def _on_commit(self, committed: NewBlock) -> None:
@@ -379,7 +384,7 @@ class CatchUp:
 # An observer always has a request open at each neighbour, which answers as soon as it commits the next block. The first
 # neighbour, the feeder, sends the block. The other two only send their height. If one of them has a block that the
 # feeder does not deliver in time, the observer fetches it there and replaces the feeder.
-# ``CatchUp`` checks every block.
+# ``BlockSync`` checks every block.
 #
 # Observers of earlier releases need proposals and votes. So a validator leaves out only the observers that have used
 # these services since they connected (docs/spec/observers.md).
@@ -388,7 +393,7 @@ class CatchUp:
 NEIGHBOURS = 3
 # How long a neighbour keeps a request open if there is no new block.
 HOLD_S = 5.0
-# How long an observer waits for the answer to such a request, including the transfer of the blocks.
+# How long an observer waits for the response to such a request, including the transfer of the blocks.
 HELD_TIMEOUT_S = HOLD_S + 10.0
 # How long the feeder may take after another neighbour has reported a block.
 LATE_S = 0.15
@@ -404,10 +409,10 @@ SURVEY_EVERY_S = 10.0
 SURVEY_DELAY_S = 0.2
 
 
-class Feeding:
+class ObserverFeedServer:
     """Answers observers as soon as there is a new block, and knows which of them need no votes."""
 
-    def __init__(self, chain: Chain, network: Carrier, catch_up: CatchUp) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging, catch_up: BlockSync) -> None:
         """Answer with the blocks that ``catch_up`` reads from ``chain``."""
         self._chain = chain
         self._network = network
@@ -451,10 +456,10 @@ class Feeding:
         self._committed = trio.Event()
 
 
-class Following:
+class ObserverFeedClient:
     """Fetches each new block while this node is an observer. Does nothing at a validator."""
 
-    def __init__(self, name: str, chain: Chain, network: Carrier, catch_up: CatchUp) -> None:
+    def __init__(self, name: str, chain: Blockchain, network: PeerMessaging, catch_up: BlockSync) -> None:
         """Follow for the member ``name``; ``catch_up`` checks and commits the blocks."""
         self._name = name
         self._chain = chain
@@ -587,7 +592,7 @@ HEIGHT_EVERY_S = 0.2
 HEIGHT_TIMEOUT_S = 2.0
 
 
-async def reach_others(chain: Chain, network: Carrier) -> None:
+async def wait_for_quorum_height(chain: Blockchain, network: PeerMessaging) -> None:
     """Return once this node has every block that a quorum, including itself, had when it asked.
 
     Members may lie about their height. As long as a quorum is honest, a height that is too large is not waited for, and
@@ -596,7 +601,7 @@ async def reach_others(chain: Chain, network: Carrier) -> None:
     heights: dict[str, int] = {}
     while sum(height <= chain.head.height for height in heights.values()) < chain.ledger.validators.quorum - 1:
         validators = chain.ledger.validators.names
-        # Higher than any chain, so that the answer contains no block.
+        # Higher than any chain, so that the response contains no block.
         request = encode(BlocksRequest(UINT_MAX, chain.ledger.validators.epoch))
         async with trio.open_nursery() as nursery:
             for peer in network.statuses():
@@ -605,7 +610,7 @@ async def reach_others(chain: Chain, network: Carrier) -> None:
         await trio.sleep(HEIGHT_EVERY_S)
 
 
-async def _ask_head_height(peer: str, request: bytes, network: Carrier, heights: dict[str, int]) -> None:
+async def _ask_head_height(peer: str, request: bytes, network: PeerMessaging, heights: dict[str, int]) -> None:
     with suppress(RequestError, DecodeError):
         answer = await network.request(peer, BLOCKS_SERVICE, request, HEIGHT_TIMEOUT_S)
-        heights[peer] = BLOCKS_ANSWER.decode(answer).head_height
+        heights[peer] = BLOCKS_RESPONSE.decode(answer).head_height

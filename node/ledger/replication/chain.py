@@ -17,20 +17,20 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import Transaction
 from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
 from node.ledger.contracts.entries import MEMBERS
-from node.ledger.contracts.members import check_reopened_members, reopened_state
+from node.ledger.contracts.members import check_reopened_members, reopening_writes
 from node.ledger.contracts.protocol import header_version, version_at, version_in_force
-from node.ledger.contracts.rule import Overlay
-from node.ledger.execution.includable import check_block, select
-from node.ledger.execution.transition import Execution, execute_block
+from node.ledger.contracts.rule import StateOverlay
+from node.ledger.execution.includable import check_block, select_transactions
+from node.ledger.execution.transition import BlockExecution, execute_block
 from node.metrics import Metrics
 from storage.blocks import Block
-from storage.ledger import Commit, Head, Ledger
+from storage.ledger import BlockCommit, ChainHead, Ledger
 
 log = logging.getLogger("caretrace.replication")
 
 
 class ProgramTooOldError(Exception):
-    """The network uses a protocol version that this program does not support, so the node must stop."""
+    """The network uses a protocol version that this release does not support, so the node must stop."""
 
     code = "program.too_old"
 
@@ -40,12 +40,12 @@ class ProgramTooOldError(Exception):
             why = "It is a draft, which this node may only follow with draft_protocol = true in config.toml"
         else:
             needed = f"CareTrace {release}" if release else "a newer CareTrace"
-            why = f"This program does not support it: install {needed}"
+            why = f"This release does not support it: install {needed}"
         super().__init__(f"the network now follows protocol version {version}. {why}")
 
 
 class DivergedError(Exception):
-    """This node's result differs from the certified one, because of its state or its program. The node must stop."""
+    """This node's result differs from the certified one, because of its state or its software. The node must stop."""
 
     code = "chain.diverged"
 
@@ -61,11 +61,11 @@ class NewBlock:
     members_changed: bool
 
 
-class Chain:
+class Blockchain:
     """The ledger together with its rules."""
 
     def __init__(self, ledger: Ledger, genesis: Genesis, metrics: Metrics, newest_version: int = NEWEST) -> None:
-        """Use an open ledger, with a program that supports protocol versions up to ``newest_version``.
+        """Use an open ledger, with a release that supports protocol versions up to ``newest_version``.
 
         Raises:
             ProgramTooOldError: the ledger already uses a newer one.
@@ -74,7 +74,7 @@ class Chain:
         self.genesis = genesis
         self.newest_version = newest_version
         self.releases = dict(enumerate(FIRST_PROGRAMS))
-        """A release that supports each protocol version, as far as this program or its peers know one."""
+        """A release that supports each protocol version, as far as this release or its peers know one."""
         self._metrics = metrics
         self.left_out: str | None = None
         """Why this node's newest blocks are invalid, if a reopening has left them out."""
@@ -82,7 +82,7 @@ class Chain:
         self._known(version_in_force(ledger.state))
 
     @property
-    def head(self) -> Head:
+    def head(self) -> ChainHead:
         """The newest committed block."""
         return self.ledger.head
 
@@ -110,9 +110,9 @@ class Chain:
             return False
         if (height, self.head.digest, self.head.result_digest) != (named.height, named.digest, named.result):
             raise ReopeningError(f"it builds on block {named.height}, which is not this node's head")
-        state = Overlay(self.ledger.state)
+        state = StateOverlay(self.ledger.state)
         for earlier in self.ledger.reopenings:
-            state.apply(reopened_state(earlier, state, 0))
+            state.apply(reopening_writes(earlier, state, 0))
         check_reopened_members(named, state)
         self.ledger.reopen(link)
         log.warning("the organisations' recovery has ended epoch %d with block %d", named.epoch, named.height)
@@ -122,7 +122,7 @@ class Chain:
         """Return the header of the next block with these transactions.
 
         Raises:
-            ProgramTooOldError: this program does not support the block's protocol version.
+            ProgramTooOldError: this release does not support the block's protocol version.
         """
         head = self.head
         return Header(
@@ -147,16 +147,16 @@ class Chain:
 
         Raises:
             BlockInvalidError: names the rule that the block breaks.
-            ProgramTooOldError: this program does not support the block's protocol version.
+            ProgramTooOldError: this release does not support the block's protocol version.
         """
         self._known(version_at(self.ledger.state, header.time_ms))
         check_block(header, transactions, self.ledger, self.genesis)
 
-    def execute(self, header: Header, transactions: Sequence[Transaction]) -> Execution:
+    def execute(self, header: Header, transactions: Sequence[Transaction]) -> BlockExecution:
         """Compute what the block changes in the state, without changing it.
 
         Raises:
-            ProgramTooOldError: this program does not support the block's protocol version.
+            ProgramTooOldError: this release does not support the block's protocol version.
         """
         self._known(header.version)
         return execute_block(header, transactions, self.ledger, self.genesis)
@@ -166,17 +166,17 @@ class Chain:
             raise ProgramTooOldError(version, self.releases.get(version))
         return version
 
-    def foresee(self, waiting: Sequence[Transaction], time_ms: int) -> StateReader:
-        """Return the state after a block of this time with these pending calls."""
-        included = select(waiting, self.ledger, self.genesis, time_ms).included
+    def simulate_block(self, waiting: Sequence[Transaction], time_ms: int) -> StateReader:
+        """Simulate the state after a block of this time with these pending transactions."""
+        included = select_transactions(waiting, self.ledger, self.genesis, time_ms).included
         if not included:
             return self.ledger.state
-        state = Overlay(self.ledger.state)
+        state = StateOverlay(self.ledger.state)
         state.apply(self.execute(self.next_header("", 0, time_ms, included), included).writes)
         return state
 
     def commit(
-        self, header: Header, transactions: Sequence[Transaction], execution: Execution, certificate: Certificate
+        self, header: Header, transactions: Sequence[Transaction], execution: BlockExecution, certificate: Certificate
     ) -> None:
         """Store a certified block durably, and inform the listeners."""
         assert certificate.result == execution.result.digest(), "only a certified result is committed"
@@ -188,7 +188,7 @@ class Chain:
             outcomes=execution.outcomes,
         )
         syncs_before = self.ledger.synced_batch_count
-        commit = Commit(
+        commit = BlockCommit(
             block=block,
             ids=tuple([transaction.id for transaction in transactions]),
             state=execution.prepared,

@@ -1,4 +1,4 @@
-"""What nodes tell each other about themselves: whether they vote, their program, their address and their run.
+"""What nodes tell each other about themselves: whether they vote, their release, their address and their run id.
 
 None of this has an effect on the ledger.
 """
@@ -18,8 +18,15 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, en
 from caretrace.protocol.members import NodeAddress, SignedAddress, decode_addresses, encode_addresses, sign_address
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.versions import FIRST_PROGRAMS, supported_version
-from node.ledger.network.peers import NO_SUCH_SERVICE, Carrier, Peer, PeerFaultError, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Chain
+from node.ledger.network.peers import (
+    NO_SUCH_SERVICE,
+    Peer,
+    PeerFaultError,
+    PeerMessaging,
+    RequestError,
+    RequestRefusedError,
+)
+from node.ledger.replication.chain import Blockchain
 
 REQUEST_TIMEOUT_S = 5.0
 
@@ -46,7 +53,7 @@ class Presence(Value, frozen=True):
 PRESENCE: Form[Presence] = Form(Presence, 64)
 
 
-class Presences:
+class PresenceMonitor:
     """Regularly asks the connected members whether they vote, and what time their clocks show.
 
     A node that was restored, has lost its vote log, or is alone in its view connects like the others but does not vote.
@@ -57,7 +64,7 @@ class Presences:
         self,
         votes: Callable[[], bool],
         wall_ms: Callable[[], int],
-        network: Carrier,
+        network: PeerMessaging,
         validators: Callable[[], frozenset[str]],
     ) -> None:
         """Answer with the results of ``votes`` and ``wall_ms``. ``run`` asks the peers; ``validators`` should vote."""
@@ -72,8 +79,8 @@ class Presences:
         network.on_connected(self._on_connected)
 
     @property
-    def followers(self) -> frozenset[str]:
-        """The peers whose last answer was that they do not vote. Older programs do not answer."""
+    def non_voting(self) -> frozenset[str]:
+        """The peers whose last response was that they do not vote. Older releases do not answer."""
         return frozenset(self._followers)
 
     @property
@@ -121,37 +128,37 @@ class Presences:
         return encode(Presence(self._votes(), self._wall_ms()))
 
 
-# --- Programs ---------------------------------------------------------------------------------------------------------
+# --- Releases ---------------------------------------------------------------------------------------------------------
 
 
-PROGRAM_SERVICE = "program"
+PROGRAM_SERVICE = "program"  # The service that tells a peer's release.
 PROGRAM_RETRY_S = 10.0
 
 
-class Program(Value, frozen=True):
+class ReleaseInfo(Value, frozen=True):
     """A release of CareTrace, such as ``0.2.0``, and the newest protocol version that it supports."""
 
     release: Annotated[str, msgspec.Meta(pattern=r"\A[0-9A-Za-z.+-]{1,32}\Z")]
     newest_version: Uint
 
 
-PROGRAM: Form[Program] = Form(Program, 64)
+PROGRAM: Form[ReleaseInfo] = Form(ReleaseInfo, 64)
 # The first release does not have this service.
-_FIRST_PROGRAM = Program(FIRST_PROGRAMS[0], 0)
+_FIRST_PROGRAM = ReleaseInfo(FIRST_PROGRAMS[0], 0)
 
 
-class Programs:
-    """Tells the peers which program this node runs, and asks for theirs.
+class PeerReleases:
+    """Tells the peers which release this node runs, and asks for theirs.
 
-    Operators can see the answers before they vote for an upgrade.
+    Operators can see the responses before they vote for an upgrade.
     """
 
-    def __init__(self, own: Program, chain: Chain, network: Carrier) -> None:
+    def __init__(self, own: ReleaseInfo, chain: Blockchain, network: PeerMessaging) -> None:
         """Answer with ``own``. ``run`` asks the peers."""
         self.own = own
         self._chain = chain
         self._network = network
-        self._known: dict[str, Program] = {}
+        self._known: dict[str, ReleaseInfo] = {}
         self._unasked: set[str] = set()
         self._wake = trio.Event()
 
@@ -160,8 +167,8 @@ class Programs:
         self._network.on_request(PROGRAM_SERVICE, self._answer)
         self._network.on_connected(self._on_connected)
 
-    def of(self, peer: str) -> Program | None:
-        """Return the program that a peer ran when it last connected; None if it has not answered yet."""
+    def of(self, peer: str) -> ReleaseInfo | None:
+        """Return the release that a peer ran when it last connected; None if it has not answered yet."""
         return self._known.get(peer)
 
     async def run(self) -> None:
@@ -188,13 +195,13 @@ class Programs:
                 return
             program = _FIRST_PROGRAM
         except RequestError as error:
-            log.debug("%s did not say which program it runs: %s", peer, error)
+            log.debug("%s did not say which release it runs: %s", peer, error)
             return
         except DecodeError as error:
-            self._network.drop(peer, f"sent a malformed program version: {error}")
+            self._network.drop(peer, f"sent a malformed release version: {error}")
             return
         self._unasked.discard(peer)
-        program = Program(program.release, supported_version(program.release, program.newest_version))
+        program = ReleaseInfo(program.release, supported_version(program.release, program.newest_version))
         self._known[peer] = program
         self._chain.releases.setdefault(program.newest_version, program.release)
 
@@ -226,7 +233,7 @@ class AddressBook:
         chain_id: bytes,
         file: Path,
         members: Callable[[], Sequence[Peer]],
-        network: Carrier,
+        network: PeerMessaging,
     ) -> None:
         """Read ``file`` if it exists. ``members`` returns all members, with their addresses on the ledger."""
         self.on_moved: Callable[[], None] = lambda: None
@@ -299,7 +306,7 @@ class AddressBook:
         former = self._moves.get(self._name)
         number = former.stated.number + 1 if former and former.is_valid(self._chain_id, own.node_key) else 1
         stated = NodeAddress(self._chain_id, self._name, number, self._advertised)
-        log.info("tells the members that this node is now at %s", ", ".join(self._advertised))
+        log.info("announcing to the members that this node is now at %s", ", ".join(self._advertised))
         self._take([sign_address(self._seed, stated)])
 
     def _take(self, moves: Iterable[SignedAddress]) -> None:
@@ -328,7 +335,7 @@ class AddressBook:
         try:
             answer = await self._network.request(peer, ADDRESS_SERVICE, self._encoded(), REQUEST_TIMEOUT_S)
         except RequestRefusedError as error:
-            if str(error) != NO_SUCH_SERVICE:  # Older programs do not have this service.
+            if str(error) != NO_SUCH_SERVICE:  # Older releases do not have this service.
                 self._unasked.add(peer)
             return
         except RequestError as error:
@@ -369,7 +376,7 @@ def _load_moves(file: Path) -> tuple[SignedAddress, ...]:
     except FileNotFoundError:
         return ()
     except DecodeError as error:
-        log.warning("%s is damaged (%s): the other members have what it held", file, error)
+        log.warning("%s is damaged (%s): the addresses will be fetched from the other members", file, error)
         return ()
 
 
@@ -383,7 +390,7 @@ FORGET_S = 30.0
 RUNS_MAX = 4
 
 
-class Run(Value, frozen=True):
+class NodeRun(Value, frozen=True):
     """One start of a node, and the IP address from which a peer has seen it; empty if that is unknown."""
 
     id: Bytes32
@@ -393,13 +400,13 @@ class Run(Value, frozen=True):
 class RivalRuns(Value, frozen=True):
     """The runs that use the receiver's key at the same time; usually none."""
 
-    runs: Annotated[tuple[Run, ...], msgspec.Meta(max_length=2)]
+    runs: Annotated[tuple[NodeRun, ...], msgspec.Meta(max_length=2)]
 
 
 RIVAL_RUNS: Form[RivalRuns] = Form(RivalRuns, 256)
 
 
-class Twins:
+class DuplicateNodeDetector:
     """Notices when two machines use one node key, for example after a backup was restored while the old one runs.
 
     Each start of a node has a random run id. A peer keeps one connection for each key, so the two machines replace each
@@ -408,12 +415,12 @@ class Twins:
     Nothing stops by itself, because somebody who stole a key could then stop its node.
     """
 
-    def __init__(self, run_id: bytes, network: Carrier, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, run_id: bytes, network: PeerMessaging, wall_ms: Callable[[], int]) -> None:
         """Answer with ``run_id``. ``run`` asks each peer that connects."""
         self._run_id = run_id
         self._network = network
         self._wall_ms = wall_ms
-        self._runs: dict[str, list[Run]] = {}
+        self._runs: dict[str, list[NodeRun]] = {}
         self._doubled_ms: dict[str, int] = {}
         self._reports: dict[str, tuple[str, int]] = {}
         self._unasked: set[str] = set()
@@ -456,12 +463,12 @@ class Twins:
                 await self._network.request(peer, RUN_SERVICE, encode(RivalRuns(rivals)), REQUEST_TIMEOUT_S)
         except RequestError as error:
             # Releases up to 0.4.0 do not have this service.
-            log.debug("%s did not name its run: %s", peer, error)
+            log.debug("%s did not send its run id: %s", peer, error)
 
-    def _note(self, peer: str, run_id: bytes) -> tuple[Run, ...]:
+    def _note(self, peer: str, run_id: bytes) -> tuple[NodeRun, ...]:
         """Remember a peer's run. If an earlier run has returned, return it and the run that it has replaced."""
         host = next((each.host for each in self._network.statuses() if each.name == peer), "")
-        run, before = Run(run_id, host), self._runs.get(peer, [])
+        run, before = NodeRun(run_id, host), self._runs.get(peer, [])
         self._runs[peer] = [*(each for each in before if each.id != run_id), run][-RUNS_MAX:]
         if all(each.id != run_id for each in before[:-1]):
             return ()
@@ -474,7 +481,7 @@ class Twins:
         try:
             others = [each for each in RIVAL_RUNS.decode(payload).runs if each.id != self._run_id]
         except DecodeError as error:
-            self._network.drop(peer, f"sent malformed runs: {error}")
+            self._network.drop(peer, f"sent malformed run ids: {error}")
             return self._run_id
         if others:
             host = others[0].host or "an unknown address"

@@ -20,9 +20,9 @@ from caretrace.protocol.block import OUTCOME, faults_tolerated
 from caretrace.protocol.codec import DecodeError, Form, encode
 from caretrace.protocol.epochs import Epochs
 from caretrace.protocol.transaction import decode_transaction
-from node.ledger.execution.transition import trail_of
-from node.ledger.network.peers import Carrier, PeerFaultError, RequestError, RequestRefusedError
-from node.ledger.replication.chain import Chain
+from node.ledger.execution.transition import trail_index_entries
+from node.ledger.network.peers import PeerFaultError, PeerMessaging, RequestError, RequestRefusedError
+from node.ledger.replication.chain import Blockchain
 from node.ledger.replication.wire import (
     HISTORY,
     HISTORY_BYTES_MAX,
@@ -37,28 +37,28 @@ from node.ledger.replication.wire import (
     SEEN_SERVICE,
     SNAPSHOT_SERVICE,
     HistoryRequest,
-    PartsRequest,
-    SeenRequest,
-    size_of,
+    SeenIdsRequest,
+    SnapshotPartsRequest,
+    part_size_bytes,
 )
-from storage.blocks import Receipts, height_key
+from storage.blocks import ReceiptBuilder, height_key
 from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT, DatabaseCorruptError
-from storage.files import arriving_folder
+from storage.files import incoming_snapshot_folder
 from storage.snapshot import (
-    FOUNDATION,
     PART_BYTES_MAX,
-    Arriving,
-    Foundation,
-    HeldSnapshot,
+    SNAPSHOT_MANIFEST,
     HistoryMismatchError,
-    Part,
-    SeenList,
+    IncomingSnapshot,
+    OutgoingSnapshot,
+    SeenTransactionIds,
+    SnapshotChunk,
     SnapshotError,
+    SnapshotManifest,
     VerifiedBlock,
-    add_below,
-    check_foundation,
+    backfill_block,
     check_past_block,
-    drop_lowest,
+    prune_lowest_block,
+    verify_manifest,
 )
 
 T = TypeVar("T")
@@ -70,7 +70,7 @@ log = logging.getLogger("caretrace.snapshot")
 
 HELD_MAX = 2
 FRESH_S = 20.0
-# Longer than one answer can take on the slowest line.
+# Longer than one response can take on the slowest network link.
 IDLE_S = 300.0
 AGE_S_MAX = 900.0
 # A large state needs longer, so a snapshot is kept one more second for each MiB that was sent.
@@ -82,7 +82,7 @@ SWEEP_EVERY_S = 5.0
 
 @dataclass(slots=True)
 class _SnapshotLease:
-    snapshot: HeldSnapshot
+    snapshot: OutgoingSnapshot
     made_at: float
     used_at: float
     sent_bytes: int = 0
@@ -92,15 +92,15 @@ class _SnapshotLease:
         return now - self.used_at > IDLE_S or now - self.made_at > AGE_S_MAX + extra_s
 
 
-class Snapshots:
+class SnapshotServer:
     """Serves the state in parts to peers that lack it, and old blocks to peers that started from a snapshot.
 
     A peer gets the snapshot of one height. This node keeps at most ``HELD_MAX`` of them, and each expires. One costs
-    128 KiB for hashes, and the space for the old values in LevelDB. A separate thread reads one answer at a time, so
+    128 KiB for hashes, and the space for the old values in LevelDB. A separate thread reads one response at a time, so
     that consensus continues.
     """
 
-    def __init__(self, chain: Chain, network: Carrier) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
         """Serve ``chain`` over ``network``."""
         self._chain = chain
         self._network = network
@@ -133,7 +133,7 @@ class Snapshots:
             while len(self._held) >= HELD_MAX:
                 del self._held[min(self._held, key=lambda height: self._held[height].used_at)]
             depth = self._chain.genesis.body.tree_depth
-            newest = self._held[head.height] = _SnapshotLease(HeldSnapshot(self._chain.ledger, depth), now, now)
+            newest = self._held[head.height] = _SnapshotLease(OutgoingSnapshot(self._chain.ledger, depth), now, now)
         newest.used_at = now
         return encode(newest.snapshot.foundation)
 
@@ -141,16 +141,16 @@ class Snapshots:
         request = _decoded(PARTS_REQUEST, payload)
         held = self._snapshot_at(request.height)
         if any(part >= held.part_count for part in request.parts):
-            raise PeerFaultError("asked for a part that no state of this network has")
+            raise PeerFaultError("requested a snapshot part that does not exist")
 
-        def read() -> list[Part]:
-            parts: list[Part] = []
+        def read() -> list[SnapshotChunk]:
+            parts: list[SnapshotChunk] = []
             size_bytes = 0
             for part in request.parts:
                 entries: list[tuple[bytes, bytes]] = []
                 for entry in held.entries(part, b"" if parts else request.behind):
                     entries.append(entry)
-                    size_bytes += size_of((entry,))
+                    size_bytes += part_size_bytes((entry,))
                     if size_bytes >= PARTS_BYTES_MAX:
                         return parts or [tuple(entries)]
                 parts.append(tuple(entries))
@@ -165,8 +165,8 @@ class Snapshots:
         request = _decoded(SEEN_REQUEST, payload)
         held = self._snapshot_at(request.height)
 
-        def read() -> list[SeenList]:
-            lists: list[SeenList] = []
+        def read() -> list[SeenTransactionIds]:
+            lists: list[SeenTransactionIds] = []
             size_bytes = 0
             for each in held.seen_after(request.minute, request.block):
                 size_bytes += 32 + len(each.ids)
@@ -180,7 +180,7 @@ class Snapshots:
     async def _history(self, _peer: str, payload: bytes) -> bytes:
         request, ledger = _decoded(HISTORY_REQUEST, payload), self._chain.ledger
         if not ledger.history_from <= request.height <= ledger.head.height:
-            raise RequestRefusedError("that block is not here")
+            raise RequestRefusedError("this node does not store that block")
 
         def read() -> list[bytes]:
             blocks: list[bytes] = []
@@ -195,10 +195,10 @@ class Snapshots:
 
         return encode(await self._read_in_thread(read))
 
-    def _snapshot_at(self, height: int) -> HeldSnapshot:
+    def _snapshot_at(self, height: int) -> OutgoingSnapshot:
         held = self._held.get(height)
         if held is None:
-            raise RequestRefusedError("the state of that height is held no more")
+            raise RequestRefusedError("the snapshot of that height is no longer available")
         held.used_at = trio.current_time()
         return held.snapshot
 
@@ -210,7 +210,7 @@ def _decoded(form: Form[T], payload: bytes) -> T:
     try:
         return form.decode(payload)
     except DecodeError as error:
-        raise PeerFaultError(f"asked for a snapshot malformedly: {error}") from None
+        raise PeerFaultError(f"sent a malformed snapshot request: {error}") from None
 
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------
@@ -227,7 +227,8 @@ REQUEST_TIMEOUT_S = 20.0
 OFFER_TIMEOUT_S = 5.0
 OFFERS_WITHIN_S = 5.0
 OFFERS_AGAIN_S = 0.25
-# Members that send at the same time. They share this node's line, and on a slow one more of them would all time out.
+# Members that send at the same time. They share this node's network link, and on a slow one more of them would all time
+# out.
 SENDERS_MAX = 4
 # No more members are asked once there are this many offers, and f + 1.
 OFFERS_ENOUGH = 8
@@ -239,7 +240,7 @@ LOG_EVERY_PARTS = 512
 ENTRIES_PER_BLOCK = 1000
 
 
-class _Parts:
+class _MissingParts:
     """Which parts are missing, and which have been requested."""
 
     def __init__(self, missing: Sequence[int], peer_count: int) -> None:
@@ -263,16 +264,16 @@ class _Parts:
         self._missing.update(dict.fromkeys(asked[len(given) :]))
 
 
-class StateFetch:
+class SnapshotFetcher:
     """Stores a complete state in a folder beside the ledger. The node then restarts and replaces the ledger with it."""
 
     def __init__(
-        self, chain: Chain, network: Carrier, ledger_folder: Path, genesis_state: Mapping[bytes, bytes]
+        self, chain: Blockchain, network: PeerMessaging, ledger_folder: Path, genesis_state: Mapping[bytes, bytes]
     ) -> None:
         """Fetch over ``network``, into a folder beside the chain's ledger."""
         self._chain = chain
         self._network = network
-        self._folder = arriving_folder(ledger_folder)
+        self._folder = incoming_snapshot_folder(ledger_folder)
         self._genesis_state = genesis_state
         self._depth = chain.genesis.body.tree_depth
         self._is_here = False
@@ -302,17 +303,17 @@ class StateFetch:
         done = False
         self._slow.clear()
         try:
-            with closing(Arriving.open(self._folder, self._depth)) as arriving:
+            with closing(IncomingSnapshot.open(self._folder, self._depth)) as arriving:
                 done = await self._fetch_into(arriving)
         except* DatabaseCorruptError as group:
             # The new copy is damaged, not the ledger. Otherwise the node would move the ledger to quarantine.
-            log.error("the fetched part of the state is damaged on disk, so it is fetched again: %s", group.exceptions)
+            log.error("the downloaded snapshot is damaged on disk, so it is fetched again: %s", group.exceptions)
             shutil.rmtree(self._folder)
         finally:
             self.progress = None
         return done
 
-    async def _fetch_into(self, arriving: Arriving) -> bool:
+    async def _fetch_into(self, arriving: IncomingSnapshot) -> bool:
         fruitless = 0
         while fruitless < ROUNDS_WITHOUT_GAIN_MAX:
             offers = await self._offers()
@@ -323,26 +324,26 @@ class StateFetch:
             newest = max(choice, key=lambda offer: offer.header.height)
             if newest.header.height <= self._chain.head.height:
                 return False
-            log.info("takes the state of block %d from %s", newest.header.height, ", ".join(sorted(offers)))
+            log.info("fetching the snapshot of block %d from %s", newest.header.height, ", ".join(sorted(offers)))
             await trio.to_thread.run_sync(arriving.begin, newest)
             before = len(arriving.missing)
             await self._fetch_parts(arriving, offers)
             if not arriving.missing and await self._fetch_seen(arriving, offers):
                 arriving.finish(self._chain.genesis, self._genesis_state, self._chain.ledger.vote_log_key)
-                log.info("the state of block %d is here, whole and checked", newest.header.height)
+                log.info("the snapshot of block %d is complete and verified", newest.header.height)
                 return True
             fruitless = 0 if len(arriving.missing) < before else fruitless + 1
             await trio.sleep(ROUND_PAUSE_S)
-        log.warning("no member can send the state now")
+        log.warning("no member can send a snapshot now")
         return False
 
-    async def _offers(self) -> dict[str, Foundation] | None:
+    async def _offers(self) -> dict[str, SnapshotManifest] | None:
         """Ask the connected members; None if fewer than f + 1 offer a certified state in time."""
         validators = self._chain.ledger.validators
         faults_max = faults_tolerated(len(validators.validators))
         until = trio.current_time() + OFFERS_WITHIN_S
         while trio.current_time() < until:
-            offers: dict[str, Foundation] = {}
+            offers: dict[str, SnapshotManifest] = {}
             connected = [peer.name for peer in self._network.statuses() if peer.connected]
             unasked = iter(sorted(connected, key=lambda peer: (peer in self._slow, peer not in validators.names)))
             async with trio.open_nursery() as nursery:
@@ -353,24 +354,24 @@ class StateFetch:
             await trio.sleep(OFFERS_AGAIN_S)  # After a start, members connect one after the other.
         return None
 
-    async def _ask_offers(self, unasked: Iterator[str], offers: dict[str, Foundation], enough: int) -> None:
+    async def _ask_offers(self, unasked: Iterator[str], offers: dict[str, SnapshotManifest], enough: int) -> None:
         while len(offers) < enough and (peer := next(unasked, None)):
             await self._ask_offer(peer, offers)
 
-    async def _ask_offer(self, peer: str, offers: dict[str, Foundation]) -> None:
+    async def _ask_offer(self, peer: str, offers: dict[str, SnapshotManifest]) -> None:
         try:
-            offer = FOUNDATION.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
-            check_foundation(offer, self._chain.genesis)
+            offer = SNAPSHOT_MANIFEST.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
+            verify_manifest(offer, self._chain.genesis)
         except RequestError as error:
-            log.info("%s offers no state: %s", peer, error)
+            log.info("%s offers no snapshot: %s", peer, error)
         except (DecodeError, SnapshotError) as error:
-            self._network.drop(peer, f"offered an invalid state: {error}")
+            self._network.drop(peer, f"offered an invalid snapshot: {error}")
         else:
             offers[peer] = offer
 
-    async def _fetch_parts(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> None:
+    async def _fetch_parts(self, arriving: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> None:
         """Fetch the missing parts from the members that offer the state, several at a time."""
-        parts = _Parts(arriving.missing, min(len(offers), SENDERS_MAX))
+        parts = _MissingParts(arriving.missing, min(len(offers), SENDERS_MAX))
         self._report_progress(arriving)
         unasked = iter(sorted(offers, key=lambda peer: (peer in self._slow, -offers[peer].header.height)))
 
@@ -382,7 +383,9 @@ class StateFetch:
             for _ in range(SENDERS_MAX):
                 nursery.start_soon(fetch)
 
-    async def _fetch_from(self, peer: str, offer: Foundation, arriving: Arriving, parts: _Parts) -> None:
+    async def _fetch_from(
+        self, peer: str, offer: SnapshotManifest, arriving: IncomingSnapshot, parts: _MissingParts
+    ) -> None:
         foundation = arriving.foundation
         assert foundation is not None, "a foundation is chosen before its parts are fetched"
         while parts.are_missing:
@@ -397,66 +400,66 @@ class StateFetch:
                 answer = await self._ask_parts(peer, offer.header.height, asked)
                 async with self._writing:
                     found = dict(zip(asked, answer, strict=False))
-                    await trio.to_thread.run_sync(arriving.add_parts, found)
+                    await trio.to_thread.run_sync(arriving.add_chunks, found)
                 given = asked[: len(answer)]
                 self._report_progress(arriving)
             except RequestError as error:
-                log.info("%s does not give parts of the state: %s", peer, error)
+                log.info("%s did not send snapshot parts: %s", peer, error)
                 self._slow.add(peer)
                 return
             except (DecodeError, SnapshotError) as error:
-                self._network.drop(peer, f"gave wrong parts of the state: {error}")
+                self._network.drop(peer, f"sent invalid snapshot parts: {error}")
                 return
             finally:
                 parts.give_back(asked, given)
 
-    async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[Part]:
-        """Ask for parts. A part that is too large for one answer takes several.
+    async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[SnapshotChunk]:
+        """Ask for parts. A part that is too large for one response takes several.
 
         Attack: somebody chooses the names of their entries so that all belong to one part.
         """
-        begun: Part = ()
+        begun: SnapshotChunk = ()
         while True:
-            request = encode(PartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
+            request = encode(SnapshotPartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
             answer = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
             if not 0 < len(answer) <= len(asked):
-                raise SnapshotError("gave as many parts as nobody asked for")
+                raise SnapshotError("the response has no parts, or more than requested")
             begun += answer[0]
-            if size_of(answer[0]) < PARTS_BYTES_MAX:
+            if part_size_bytes(answer[0]) < PARTS_BYTES_MAX:
                 return (begun, *answer[1:])
-            if size_of(begun) > PART_BYTES_MAX:
-                raise SnapshotError("a part has no end")
+            if part_size_bytes(begun) > PART_BYTES_MAX:
+                raise SnapshotError("a part exceeds the size limit")
             asked = asked[:1]
 
-    async def _fetch_seen(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> bool:
+    async def _fetch_seen(self, arriving: IncomingSnapshot, offers: Mapping[str, SnapshotManifest]) -> bool:
         """Fetch the state's lists of known transaction ids, from one member after the other."""
         assert arriving.foundation is not None, "the parts of the state are complete"
         height = arriving.foundation.header.height
         for peer in sorted(peer for peer, offer in offers.items() if offer.header.height == height):
             try:
                 while not arriving.is_every_list_here:
-                    request = encode(SeenRequest(height, *arriving.last_seen))
+                    request = encode(SeenIdsRequest(height, *arriving.last_seen))
                     answer = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
                     if not answer:
-                        raise SnapshotError("lists of seen ids are left out")
+                        raise SnapshotError("lists of seen transaction ids are missing")
                     await trio.to_thread.run_sync(arriving.add_seen, answer)
             except RequestError as error:
-                log.info("%s does not give the seen ids: %s", peer, error)
+                log.info("%s did not send the seen transaction ids: %s", peer, error)
                 self._slow.add(peer)
             except (DecodeError, SnapshotError) as error:
                 # It is unknown which ids this member left out, so start again with the next member.
                 arriving.drop_seen()
-                self._network.drop(peer, f"gave wrong lists of seen ids: {error}")
+                self._network.drop(peer, f"sent invalid lists of seen transaction ids: {error}")
             else:
                 return True
         return False
 
-    def _report_progress(self, arriving: Arriving) -> None:
+    def _report_progress(self, arriving: IncomingSnapshot) -> None:
         had = self.progress
         here, of = arriving.part_counts
         self.progress = (here, of)
         if had is None or here // LOG_EVERY_PARTS != had[0] // LOG_EVERY_PARTS:
-            log.info("the state: %d of %d parts", here, of)
+            log.info("snapshot download: %d of %d parts", here, of)
 
 
 # --- Fetching the blocks below a snapshot -----------------------------------------------------------------------------
@@ -473,14 +476,16 @@ DAY_MS = 24 * 3600 * 1000
 LOG_EVERY_BLOCKS = 1000
 
 
-class History:
+class HistoryBackfill:
     """Fetches the blocks below this node's lowest one, from the newest downwards. Each is proven by the one above it.
 
     It works slowly, so that consensus never waits for it. It hurries for a while after somebody requests a missing
     block.
     """
 
-    def __init__(self, chain: Chain, network: Carrier, on_whole: Callable[[], None], history_days: int) -> None:
+    def __init__(
+        self, chain: Blockchain, network: PeerMessaging, on_whole: Callable[[], None], history_days: int
+    ) -> None:
         """Fetch over ``network``. ``on_whole`` is called once the history is complete, even if it was from the start.
 
         The history is complete if it has all blocks of the last ``history_days`` days. 0 means all blocks.
@@ -495,7 +500,7 @@ class History:
         """Fetch until the history is complete."""
         ledger = self._chain.ledger
         if not self._is_whole():
-            history_log.info("history from block %d on is here; what is below is fetched", ledger.history_from)
+            history_log.info("history is stored from block %d on; fetching the older blocks", ledger.history_from)
         while not self._is_whole():
             gained = False
             for peer in self._network.statuses():
@@ -512,7 +517,7 @@ class History:
         return ledger.header(ledger.history_from).time_ms < ledger.head.header.time_ms - self._history_days * DAY_MS
 
     async def _fetch_from(self, peer: str) -> bool:
-        """Store the blocks of one peer's answer. Return whether it had any."""
+        """Store the blocks of one peer's response. Return whether it had any."""
         ledger, before = self._chain.ledger, self._chain.ledger.history_from
         began = trio.current_time()
         try:
@@ -523,9 +528,9 @@ class History:
                     self._take(block)
                     await trio.lowlevel.checkpoint()
         except RequestError as error:
-            history_log.debug("%s does not give history: %s", peer, error)
+            history_log.debug("%s did not send historical blocks: %s", peer, error)
         except (DecodeError, HistoryMismatchError) as error:
-            self._network.drop(peer, f"gave a wrong block of the past: {error}")
+            self._network.drop(peer, f"sent an invalid historical block: {error}")
         if ledger.history_from < before:
             await self._rest(trio.current_time() - began)
         return ledger.history_from < before
@@ -534,10 +539,10 @@ class History:
         ledger = self._chain.ledger
         past = check_past_block(data, ledger.link_below, ledger.epochs)
         ids = [transaction.id for transaction in past.transactions]
-        add_below(ledger, past.block, ids, trail_of(past.transactions, past.outcomes))
+        backfill_block(ledger, past.block, ids, trail_index_entries(past.transactions, past.outcomes))
         height = past.block.header.height
         if height % LOG_EVERY_BLOCKS == 0 or height == 1:
-            history_log.info("history from block %d on is here", height)
+            history_log.info("history is stored from block %d on", height)
 
     async def _rest(self, worked_s: float) -> None:
         ledger, now = self._chain.ledger, trio.current_time()
@@ -557,7 +562,7 @@ RECEIPTS_KEPT_MAX = 4096
 
 
 async def _request_block(
-    network: Carrier, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
+    network: PeerMessaging, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
 ) -> VerifiedBlock:
     """Request one past block from a member, and check it as ``check_past_block`` does.
 
@@ -572,19 +577,19 @@ async def _request_block(
     return past
 
 
-class PastBlocks:
+class PastBlockFetcher:
     """Finds transactions in blocks of other members, and keeps their receipts for a while.
 
-    A node lacks old blocks if it removed them (``Pruning``), or while it fetches its history. The ledger's state names
-    what an old block created, such as a record, but only the block has the transaction.
+    A node lacks old blocks if it removed them (``HistoryPruner``), or while it fetches its history. The ledger's state
+    names what an old block created, such as a record, but only the block has the transaction.
     """
 
-    def __init__(self, chain: Chain, network: Carrier) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
         """Fetch over ``network``."""
         self._chain = chain
         self._network = network
         self._blocks: OrderedDict[int, VerifiedBlock] = OrderedDict()
-        self._proofs = Receipts(lambda height: self._blocks[height].block)
+        self._proofs = ReceiptBuilder(lambda height: self._blocks[height].block)
         self._receipts: OrderedDict[bytes, bytes] = OrderedDict()
 
     async def creator(self, thing: bytes, height: int) -> bytes | None:
@@ -592,7 +597,9 @@ class PastBlocks:
         past = self._blocks.get(height) or await self._fetch(height)
         if past is None:
             return None
-        index = next(index for subject, index in trail_of(past.transactions, past.outcomes) if subject == thing)
+        index = next(
+            index for subject, index in trail_index_entries(past.transactions, past.outcomes) if subject == thing
+        )
         tx_id = past.outcomes[index].id
         self._receipts[tx_id] = self._proofs.receipt(tx_id, height, index)
         if len(self._receipts) > RECEIPTS_KEPT_MAX:
@@ -611,9 +618,9 @@ class PastBlocks:
                 epochs = self._chain.ledger.epochs
                 past = await _request_block(self._network, peer.name, height, None, epochs, READER_TIMEOUT_S)
             except RequestError as error:
-                history_log.debug("%s does not give block %d: %s", peer.name, height, error)
+                history_log.debug("%s did not send block %d: %s", peer.name, height, error)
             except (DecodeError, HistoryMismatchError) as error:
-                self._network.drop(peer.name, f"gave a wrong block of the past: {error}")
+                self._network.drop(peer.name, f"sent an invalid historical block: {error}")
             else:
                 self._blocks[height] = past
                 if len(self._blocks) > BLOCKS_KEPT_MAX:
@@ -625,14 +632,14 @@ class PastBlocks:
 # --- Pruning ----------------------------------------------------------------------------------------------------------
 
 
-class Pruning:
+class HistoryPruner:
     """Removes old blocks that enough other members keep, if the node's settings limit its history.
 
     The state, the newest blocks and the chain of epochs stay. Removed blocks can be fetched again from other members,
     as after a snapshot.
     """
 
-    def __init__(self, chain: Chain, network: Carrier, history_days: int) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging, history_days: int) -> None:
         """Keep blocks for ``history_days`` days. 0 keeps all."""
         self._chain = chain
         self._network = network
@@ -680,7 +687,7 @@ class Pruning:
             height = ledger.history_from
             transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
             outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
-            drop_lowest(ledger, transactions, trail_of(transactions, outcomes))
+            prune_lowest_block(ledger, transactions, trail_index_entries(transactions, outcomes))
             progress(height + 1 - first, last - first)
         for area in (HEADER, RESULT, CERTIFICATE, BODY, OUTCOMES):
             ledger.database.compact(area, height_key(last))

@@ -1,4 +1,4 @@
-"""The calls that a node submits by itself: portions of an enrolment, taking a seat, and evidence of double votes."""
+"""Transactions that a node submits by itself: study enrolment, accepting the validator role, equivocation evidence."""
 
 import logging
 import math
@@ -13,19 +13,19 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.members import Evidence, SignedVote, TakeSeat
 from caretrace.protocol.study import EnrolPortion
-from consensus.engine import Accuse
+from consensus.engine import ReportEquivocation
 from consensus.pbft.state import MESSAGE
 from consensus.votes import Vote
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, STUDIES, load_validators
-from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_offer
+from node.ledger.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_validator_offer
 from node.ledger.contracts.signers import load_officers
-from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, Enrolment
-from node.ledger.execution.includable import Rejection, Submit
-from node.ledger.replication.chain import Chain, NewBlock
+from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, EnrolmentCursor
+from node.ledger.execution.includable import Submit, TransactionRejection
+from node.ledger.replication.chain import Blockchain, NewBlock
 
-# If any member could submit a call, they take turns of this length.
+# If any member could submit a transaction, they take turns of this length.
 TURN_S = 3.0
-LOOK_EVERY_S = 0.5
+POLL_EVERY_S = 0.5
 LIFETIME_S = 60
 
 Sign = Callable[[int, str, Value], tuple[bytes, bytes]]
@@ -39,7 +39,7 @@ log = logging.getLogger("caretrace.replication")
 PORTIONS_AGAIN_S = 5.0
 
 
-class Enrolments:
+class StudyEnrolmentSubmitter:
     """Watches the state for enrolments, one study after the other, and keeps one block's worth of portions pending.
 
     So an enrolment also proceeds in an idle network. The leading member's node submits at once. The others take turns
@@ -47,7 +47,7 @@ class Enrolments:
     portion that is not the study's next one is refused.
     """
 
-    def __init__(self, name: str, chain: Chain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
         """Submit as the member ``name``; ``sign`` signs with its service key."""
         self._name = name
         self._chain = chain
@@ -55,7 +55,7 @@ class Enrolments:
         self._submit = submit
         self._wall_ms = wall_ms
         self._wake = trio.Event()
-        self._seen: Enrolment | None = None
+        self._seen: EnrolmentCursor | None = None
         self._progress_s = 0.0
         self._submitted_s = 0.0
         # The current study, and its first page that was not submitted yet.
@@ -72,12 +72,12 @@ class Enrolments:
             while work := ENROLLING.get(self._chain.ledger.state).work:
                 self._wake = trio.Event()
                 await self._continue(work[0])
-                with trio.move_on_after(LOOK_EVERY_S):
+                with trio.move_on_after(POLL_EVERY_S):
                     await self._wake.wait()
             await self._wake.wait()
             self._wake = trio.Event()
 
-    async def _continue(self, line: Enrolment) -> None:
+    async def _continue(self, line: EnrolmentCursor) -> None:
         now_s = trio.current_time()
         if line != self._seen:
             self._seen, self._progress_s = line, now_s
@@ -98,8 +98,8 @@ class Enrolments:
         not_after_s = self._wall_ms() // 1000 + LIFETIME_S
         envelopes = [self._sign(not_after_s, "study.enrol", portion)[1] for portion in portions]
         for portion, answer in zip(portions, await self._submit(envelopes), strict=True):
-            if isinstance(answer, Rejection):
-                log.warning("portion %d of an enrolment was not taken: %s", portion.page, answer.detail)
+            if isinstance(answer, TransactionRejection):
+                log.warning("batch %d of a study's enrolment was rejected: %s", portion.page, answer.detail)
 
 
 def turn_to_enrol(state: StateReader, name: str, study: bytes) -> int:
@@ -113,23 +113,23 @@ def turn_to_enrol(state: StateReader, name: str, study: bytes) -> int:
     return (members.index(name) - first) % len(members)
 
 
-# --- Taking a validator's seat ----------------------------------------------------------------------------------------
+# --- Accepting the validator role -------------------------------------------------------------------------------------
 
 
-SEAT_LOOK_EVERY_S = 1.0
+ROLE_POLL_EVERY_S = 1.0
 
 
-class Seats:
-    """Watches the state for a seat or new officers of this member, and submits ``network.take_seat``.
+class ValidatorRoleAcceptor:
+    """Submits ``network.take_seat`` when this member is offered the validator role, or has new officers.
 
     It does so as soon as this node has all blocks and can vote. So a node that is switched off never raises the quorum.
-    The same call puts the new first officer into the validator set when the week for objections is over.
+    The same transaction puts the new first officer into the validator set when the week for objections is over.
     """
 
     def __init__(
         self,
         name: str,
-        chain: Chain,
+        chain: Blockchain,
         sign: Sign,
         submit: Submit,
         wall_ms: Callable[[], int],
@@ -153,10 +153,10 @@ class Seats:
             self._wake.set()
 
     async def run(self) -> None:
-        """Submit the call whenever it is due, until cancelled."""
+        """Submit the transaction whenever it is due, until cancelled."""
         if self._due_ms() is not None:
             # The engine, which knows the others' heights, starts at the same moment as this task.
-            await trio.sleep(SEAT_LOOK_EVERY_S)
+            await trio.sleep(ROLE_POLL_EVERY_S)
         while True:
             self._wake = trio.Event()
             self._seen_ms = self._due_ms()
@@ -164,26 +164,26 @@ class Seats:
                 await self._wake.wait()
 
     async def _step(self, due_ms: int | None) -> float:
-        """Submit the call if it is due. Return the seconds until the next look, unless the state changes earlier."""
+        """Submit the transaction if it is due. Return the seconds until the next check, unless the state changes."""
         if due_ms is None:
             return math.inf
         if due_ms > self._wall_ms():
             return LIFETIME_S
         if not self._is_ready():
-            return SEAT_LOOK_EVERY_S
+            return ROLE_POLL_EVERY_S
         _, envelope = self._sign(self._wall_ms() // 1000 + LIFETIME_S, "network.take_seat", TakeSeat())
         (answer,) = await self._submit([envelope])
-        if isinstance(answer, Rejection):
-            log.warning("cannot take the seat yet: %s", answer.detail)
+        if isinstance(answer, TransactionRejection):
+            log.warning("cannot accept the validator role yet: %s", answer.detail)
         return LIFETIME_S
 
     def _due_ms(self) -> int | None:
-        """Return the time from which the ledger accepts the call; None if nothing is pending."""
+        """Return the time from which the ledger accepts the transaction; None if nothing is pending."""
         state = self._chain.ledger.state
         member = MEMBERS.get(state, self._name)
         if member is None or not member.roles:
             return None
-        if has_offer(member, self._wall_ms(), state):
+        if has_validator_offer(member, self._wall_ms(), state):
             return 0
         officers = load_officers(member, state)
         return None if officers.next is None else officers.next_ms
@@ -191,7 +191,7 @@ class Seats:
     def _is_ready(self) -> bool:
         member, heights = MEMBERS.get(self._chain.ledger.state, self._name), self._heights().values()
         assert member is not None, "only members have a seat"
-        # Attack: one validator reports a height that does not exist, so that this node never takes its seat.
+        # Attack: one validator reports a height that does not exist, so that this node never becomes a validator.
         is_level = bool(heights) and self._chain.head.header.height >= median_low(heights)
         return is_level and self._can_vote(member.node_key)
 
@@ -210,7 +210,7 @@ class _Report:
     due_s: float
 
 
-class Accusations:
+class EquivocationReporter:
     """Reports each accusation once, as evidence on the ledger.
 
     Each accusation by the engine becomes one transaction, ``network.evidence``. The members that saw it take turns, in
@@ -218,7 +218,7 @@ class Accusations:
     ends: other members have them too.
     """
 
-    def __init__(self, name: str, chain: Chain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, name: str, chain: Blockchain, sign: Sign, submit: Submit, wall_ms: Callable[[], int]) -> None:
         """Report as the member ``name``; ``sign`` signs with its service key."""
         self._name = name
         self._chain = chain
@@ -228,7 +228,7 @@ class Accusations:
         self._pending: dict[bytes, _Report] = {}
         self._wake = trio.Event()
 
-    def accuse(self, accusation: Accuse) -> None:
+    def accuse(self, accusation: ReportEquivocation) -> None:
         """Accept an accusation from the engine, which has checked both votes."""
         first, second = MESSAGE.decode(accusation.first), MESSAGE.decode(accusation.second)
         assert isinstance(first, Vote), "an accusation consists of two votes"
@@ -240,7 +240,7 @@ class Accusations:
             verify_evidence(evidence, self._chain.genesis.chain_id)
         except EvidenceError as error:
             # The member's key was replaced in this epoch, but an old key signed the votes.
-            log.warning("what %s signed is no evidence any more: %s", accusation.member, error)
+            log.warning("the conflicting votes of %s are no longer valid evidence: %s", accusation.member, error)
             return
         name = evidence_id(key, first.height)
         if name not in self._pending and len(self._pending) < REPORTS_PENDING_MAX:
@@ -254,7 +254,7 @@ class Accusations:
             await self._wake.wait()
             self._wake = trio.Event()
             while self._pending:
-                await trio.sleep(LOOK_EVERY_S)
+                await trio.sleep(POLL_EVERY_S)
                 for name in list(self._pending):
                     await self._report(name)
 
@@ -268,10 +268,10 @@ class Accusations:
             report.due_s = trio.current_time() + REPORT_LIFETIME_S
             _, envelope = self._sign(self._wall_ms() // 1000 + REPORT_LIFETIME_S, "network.evidence", report.evidence)
             (answer,) = await self._submit((envelope,))
-            if isinstance(answer, Rejection):
-                log.error("the evidence against %s was not taken: %s", report.member, answer.detail)
+            if isinstance(answer, TransactionRejection):
+                log.error("the evidence against %s was rejected: %s", report.member, answer.detail)
             else:
-                log.warning("reported that %s signed two different statements: %s", report.member, answer.hex())
+                log.warning("reported that %s signed two conflicting votes: %s", report.member, answer.hex())
 
 
 def turn_to_report(validators: ValidatorSet, name: str, accused: str, evidence: bytes) -> int:

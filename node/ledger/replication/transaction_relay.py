@@ -2,10 +2,10 @@
 
 A client's transaction goes to the primary at once, over a direct stream, or to all validators if the primary cannot be
 reached. If it is still pending a moment later, all validators get it, so that a primary cannot hide it. Transactions
-that blocks keep leaving out are sent again (``Neglect``), ahead of the ordinary queues. Observers get only urgent
-calls, which their custodians respect while they are pending.
+that blocks keep leaving out are sent again (``CensorshipMonitor``), ahead of the ordinary queues. Observers get only
+urgent transactions, which their custodians respect while they are pending.
 
-To accept a call is a promise. The node stores it, takes it up again after a restart, and repeats it until it is
+The node stores each transaction that it accepts, reloads it after a restart, and resends it until it is
 committed or no block can include it (docs/adr/0053).
 """
 
@@ -25,23 +25,23 @@ from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import LIFETIME_S_MAX, Transaction, decode_transaction, envelope_leaf
 from node.ledger.execution.includable import (
     AdmissionError,
-    Rejection,
-    admit,
-    check_denials,
+    TransactionRejection,
+    admit_transaction,
+    check_delegate_exclusions,
+    check_denial_limit,
     check_method,
-    check_own_exclusion,
     check_payer,
     check_room_for_refusal,
-    is_permitted,
-    passed_over,
-    select,
+    find_censored_transactions,
+    select_transactions,
+    would_permit_read,
 )
 from node.ledger.mempool import Mempool, MempoolFullError
-from node.ledger.network.peers import Carrier, PeerFaultError
-from node.ledger.replication.chain import Chain, NewBlock
+from node.ledger.network.peers import PeerFaultError, PeerMessaging
+from node.ledger.replication.chain import Blockchain, NewBlock
 from node.ledger.replication.wire import BATCH, TRANSACTIONS_TOPIC, encode_batches
 from node.metrics import Metrics
-from storage.accepted_log import AcceptedLog
+from storage.accepted_log import PendingTransactionLog
 
 log = logging.getLogger("caretrace.replication")
 T = TypeVar("T")
@@ -55,29 +55,29 @@ VERIFY_CHUNK = 50  # Other tasks wait while one chunk is checked.
 QUEUED_ENVELOPES_MAX = 20_000
 OVERDUE_ENVELOPES_MAX = 200
 REPEAT_EVERY_S = 5.0  # A transaction that stays next for a block is sent again after this time.
-RESUME_EVERY_S = 2.0  # After a start, retry the stored calls that cannot be judged yet.
+RESUME_EVERY_S = 2.0  # After a start, retry the stored transactions that cannot be judged yet.
 SWEEP_EVERY_S = 1.0  # Drop the oldest transactions if no block can include them.
 SWEEP_TRANSACTIONS = 200
-SET_BACK_S_MAX = 300  # If the clock is set back by less, all accepted calls keep waiting.
+SET_BACK_S_MAX = 300  # If the clock is set back by less, all accepted transactions keep waiting.
 RECENT_LEAVES_MAX = 5_000
-# Bulk work is refused while more of this node's calls are pending than were committed in this time: it would wait
-# longer than that.
+# Bulk work is refused while more of this node's transactions are pending than were committed in this time: it would
+# wait longer than that.
 BULK_WAIT_MS_MAX = 2_000
 PENDING_ALWAYS_ALLOWED = 500
 # Any other refusal may come from a full mempool, a wrong clock, or a ledger that is still behind.
 _FINAL_REFUSALS = frozenset({"bytes.malformed", "signature.invalid", "tx.other_network", "tx.replayed"})
 
 
-class Intake:
+class TransactionRelay:
     """Checks transactions and adds them to the mempool."""
 
     def __init__(
         self,
         name: str,
-        chain: Chain,
+        chain: Blockchain,
         mempool: Mempool,
-        accepted: AcceptedLog,
-        network: Carrier,
+        accepted: PendingTransactionLog,
+        network: PeerMessaging,
         metrics: Metrics,
         wall_ms: Callable[[], int],
         primary: Callable[[], str],
@@ -96,7 +96,7 @@ class Intake:
         self._work_arrived: Callable[[], None] = lambda: None
         self._primary = primary
         self.on_accepted: Callable[[bytes], None] = lambda _: None
-        """Gets the id of the first pending call in each request of a client."""
+        """Gets the id of the first pending transaction in each request of a client."""
         # One queue for each sender, so that a peer that floods this node delays only its own transactions. Those that
         # it reports as overdue have a short queue of their own.
         self._queues: dict[tuple[str, bool], deque[bytes]] = {}
@@ -110,7 +110,7 @@ class Intake:
         self._recent = self._less_recent = set[bytes]()
         self._oldest_at_last_sweep: bytes | None = None
         self._arriving_count = 0
-        # The time of recent commits, and how many of this node's calls each had.
+        # The time of recent commits, and how many of this node's transactions each had.
         self._commits: deque[tuple[int, int]] = deque(maxlen=256)
         chain.listen(self._on_commit)
         mempool.on_drop(accepted.withdraw)
@@ -132,13 +132,13 @@ class Intake:
             nursery.start_soon(self._repeat_overdue)
             nursery.start_soon(self._sweep)
 
-    async def submit(self, envelopes: Sequence[bytes]) -> list[bytes | Rejection]:
+    async def submit(self, envelopes: Sequence[bytes]) -> list[bytes | TransactionRejection]:
         """Accept a client's envelopes. Return the id or the refusal of each, in order.
 
         Raises:
             DiskFullError, DiskFailedError: they could not be stored. They may still be committed.
         """
-        answers: list[Transaction | Rejection] = []
+        answers: list[Transaction | TransactionRejection] = []
         self._arriving_count += len(envelopes)
         try:
             for at in range(0, len(envelopes), VERIFY_CHUNK):
@@ -156,21 +156,25 @@ class Intake:
             self.on_accepted(pending[0].id)
         return [each.id if isinstance(each, Transaction) else each for each in answers]
 
-    def refusal_of_bulk(self, envelopes: Sequence[bytes] = ()) -> Rejection | None:
+    def refusal_of_bulk(self, envelopes: Sequence[bytes] = ()) -> TransactionRejection | None:
         """Return why this node takes no bulk work now; None if it does. This checks no signature.
 
-        A batch of ``envelopes`` is no bulk work if it contains an urgent call or an emergency.
+        A batch of ``envelopes`` is no bulk work if it contains an urgent transaction or an emergency.
         """
         now_ms, pending = self._wall_ms(), len(self._accepted.calls) + self._arriving_count
         committed = sum(count for at_ms, count in self._commits if 0 <= now_ms - at_ms < BULK_WAIT_MS_MAX)
         if pending < max(PENDING_ALWAYS_ALLOWED, committed) or any(map(self._is_pressing, envelopes)):
             return None
         self._metrics.admissions_refused.inc(len(envelopes))
-        return Rejection(MempoolFullError.code, f"{pending} calls of this node are pending, so bulk work has to wait")
+        return TransactionRejection(
+            MempoolFullError.code, f"{pending} transactions of this node are pending, so bulk work has to wait"
+        )
 
     def _is_pressing(self, envelope: bytes) -> bool:
         try:
-            return self._mempool.is_pressing(admit(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000))
+            return self._mempool.is_pressing(
+                admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+            )
         except (AdmissionError, DecodeError, SignatureError):
             return False  # Its sender learns why when the batch is taken.
 
@@ -184,9 +188,9 @@ class Intake:
         self._work_arrived()
 
     async def _resume(self) -> None:
-        """Make the calls pending again that were accepted before this start. Retry those that cannot be judged yet."""
+        """Admit the transactions again that were accepted before this start. Retry those that cannot be judged yet."""
         if self._accepted.skipped_bytes:
-            log.warning("%d bytes of accepted calls were torn or damaged on disk", self._accepted.skipped_bytes)
+            log.warning("%d bytes of accepted transactions were torn or damaged on disk", self._accepted.skipped_bytes)
         left = list(self._accepted.calls)
         while left:
             chunks = [left[at : at + VERIFY_CHUNK] for at in range(0, len(left), VERIFY_CHUNK)]
@@ -197,17 +201,17 @@ class Intake:
             await trio.sleep(RESUME_EVERY_S)
 
     def _resume_some(self, tx_ids: Sequence[bytes]) -> list[bytes]:
-        """Admit stored calls again, and return the ids of those that have to wait."""
+        """Admit stored transactions again, and return the ids of those that have to wait."""
         calls = self._accepted.calls
         stored = {tx_id: calls[tx_id] for tx_id in tx_ids if tx_id in calls}
         answers = dict(zip(stored, self._take(stored.values()), strict=True))
         self._pass_on([answer for answer in answers.values() if isinstance(answer, Transaction)])
-        codes = {tx_id: answer.code for tx_id, answer in answers.items() if isinstance(answer, Rejection)}
+        codes = {tx_id: answer.code for tx_id, answer in answers.items() if isinstance(answer, TransactionRejection)}
         self._accepted.forget(tx_id for tx_id, code in codes.items() if self._is_final(calls[tx_id], code))
         return [tx_id for tx_id in codes if tx_id in calls]
 
     def _is_final(self, envelope: bytes, code: str) -> bool:
-        """Tell whether a stored call can never be committed. Only blocks prove its expiry: our clock may be wrong."""
+        """Tell whether a stored transaction can never be committed. Only block time proves expiry, not our clock."""
         if code == "tx.expired":
             return decode_transaction(envelope).body.not_after_s < self._chain.head.header.time_ms // 1000
         return code in _FINAL_REFUSALS
@@ -232,7 +236,7 @@ class Intake:
     def _tell_again(self, peer: str) -> None:
         """After a reconnect, send the transactions that are next for a block, and all of this node's clients."""
         validates = self._chain.ledger.validators.position(peer) is not None
-        waiting = self._mempool.fair(OVERDUE_ENVELOPES_MAX)
+        waiting = self._mempool.in_fair_order(OVERDUE_ENVELOPES_MAX)
         first = {each.id: each.envelope for each in waiting if validates or each.method.urgent}
         for batch in encode_batches(list(first.values())):
             self._network.send(peer, OVERDUE_CHANNEL, batch)
@@ -254,7 +258,9 @@ class Intake:
         finally:
             self._metrics.signatures_verified.inc(count)
 
-    def _take(self, envelopes: Iterable[bytes], *, is_from_client: bool = False) -> list[Transaction | Rejection]:
+    def _take(
+        self, envelopes: Iterable[bytes], *, is_from_client: bool = False
+    ) -> list[Transaction | TransactionRejection]:
         """Check envelopes and add them to the mempool, unless they are already pending.
 
         Each step is done for all of them before the next, so that the signatures are verified in one run.
@@ -263,22 +269,22 @@ class Intake:
         return self._each(partial(self._added, is_from_client=is_from_client), verified)
 
     def _each(
-        self, step: Callable[[T], Transaction | Rejection], inputs: Iterable[T | Rejection]
-    ) -> list[Transaction | Rejection]:
+        self, step: Callable[[T], Transaction | TransactionRejection], inputs: Iterable[T | TransactionRejection]
+    ) -> list[Transaction | TransactionRejection]:
         """Do a step of the admission for all inputs that no earlier step has rejected."""
-        answers: list[Transaction | Rejection] = []
+        answers: list[Transaction | TransactionRejection] = []
         for each in inputs:
             try:
-                answers.append(each if isinstance(each, Rejection) else step(each))
+                answers.append(each if isinstance(each, TransactionRejection) else step(each))
             except (AdmissionError, DecodeError, SignatureError, MempoolFullError) as error:
                 self._metrics.admissions_refused.inc()
-                answers.append(Rejection(error.code, str(error), getattr(error, "field", "")))
+                answers.append(TransactionRejection(error.code, str(error), getattr(error, "field", "")))
         return answers
 
-    def _decoded(self, envelope: bytes) -> Transaction | Rejection:
-        transaction = admit(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
+    def _decoded(self, envelope: bytes) -> Transaction | TransactionRejection:
+        transaction = admit_transaction(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
         if self._chain.ledger.is_replay(transaction.id, transaction.body.not_after_s):
-            return Rejection("tx.replayed", "the ledger holds this transaction already")
+            return TransactionRejection("tx.replayed", "this transaction is already on the ledger")
         return transaction
 
     def _verified(self, transaction: Transaction) -> Transaction:
@@ -294,17 +300,17 @@ class Intake:
         # Use the current time, because in an idle network the last block may be minutes old. The quota may have reset
         # since.
         time_ms = max(chain.head.header.time_ms, self._wall_ms())
-        check_denials(transaction, state, chain.genesis.parameters, time_ms // 1000)
+        check_denial_limit(transaction, state, chain.genesis.parameters, time_ms // 1000)
         if is_from_client:
-            check_own_exclusion(transaction, state, time_ms // 1000)
+            check_delegate_exclusions(transaction, state, time_ms // 1000)
             check_room_for_refusal(transaction, chain.ledger, chain.genesis, time_ms)
-        self._mempool.add(transaction, lambda read: is_permitted(read, chain.ledger, chain.genesis, time_ms))
+        self._mempool.add(transaction, lambda read: would_permit_read(read, chain.ledger, chain.genesis, time_ms))
         return transaction
 
     def _forward(self, transactions: Sequence[Transaction]) -> None:
         """Send transactions to the primary; or to all validators, who then replace it, if it cannot be reached.
 
-        Emergencies and reads take the channel of overdue calls, so that they are not verified after all others.
+        Emergencies and reads take the channel of overdue transactions, so that they are not verified after all others.
         """
         primary = self._primary()
         if primary == self._name:
@@ -417,14 +423,14 @@ class Intake:
         before = frozenset[bytes]()
         while True:
             await trio.sleep(REPEAT_EVERY_S)
-            first = self._mempool.fair(OVERDUE_ENVELOPES_MAX)
+            first = self._mempool.in_fair_order(OVERDUE_ENVELOPES_MAX)
             overdue = [transaction for transaction in first if transaction.id in before]
             self._metrics.transactions_repeated.inc(len(overdue))
             self.send_first(overdue)
             before = frozenset(transaction.id for transaction in first)
 
     async def _sweep(self) -> None:
-        """Drop the oldest transactions if no block can include them, and sync the accepted calls that are left."""
+        """Drop the oldest transactions if no block can include them, and sync the remaining accepted ones."""
         while True:
             await trio.sleep(SWEEP_EVERY_S)
             # While blocks take the oldest transactions, none of them is stuck.
@@ -437,9 +443,10 @@ class Intake:
     def _drop_oldest(self) -> bool:
         oldest = self._mempool.oldest(SWEEP_TRANSACTIONS)
         next_ms, now_ms = self._chain.head.header.time_ms + 1, self._wall_ms()
-        selection = select(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
+        selection = select_transactions(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
         dropped = list(selection.dropped)
-        # A call that was taken while the clock was far ahead would wait for days, and make this node leave every view.
+        # A transaction that was taken while the clock was far ahead would wait for days, and make this node leave every
+        # view.
         if now_ms >= next_ms:
             latest_s = now_ms // 1000 + LIFETIME_S_MAX + SET_BACK_S_MAX
             dropped += [(each, "tx.too_far_future") for each in selection.left if each.body.not_after_s > latest_s]
@@ -464,7 +471,7 @@ GRACE_MS = 1_000
 SEND_EVERY_MS = 2_000
 BLOCKS_MIN = 3
 PATIENCE_MS = 10_000
-# Stricter for urgent calls: while a revocation is held back, records can still be read.
+# Stricter for urgent transactions: while a revocation is held back, records can still be read.
 URGENT_PATIENCE_MS = 3_000
 
 
@@ -483,19 +490,19 @@ class _WatchedTransaction(msgspec.Struct, gc=False):
         return passed_ms is not None and self.left_out_count >= BLOCKS_MIN and now_ms - passed_ms >= patience_ms
 
 
-class Neglect:
+class CensorshipMonitor:
     """Notices transactions that the primary keeps leaving out of its blocks, sends them again, and then complains.
 
     The block timer notices a primary that proposes nothing, but not one that only leaves out a revocation. This node
     compares each block with what an honest primary would have included
-    (``node.ledger.execution.includable.passed_over``), so a primary with more transactions than fit into a block is not
-    blamed. A transaction that was left out once is sent to all nodes again: the primary may never have received it, and
-    the others have to judge for themselves (docs/spec/pbft.md, Complaints).
+    (``node.ledger.execution.includable.find_censored_transactions``), so a primary with more transactions than fit into
+    a block is not blamed. A transaction that was left out once is sent to all nodes again: the primary may never have
+    received it, and the others have to judge for themselves (docs/spec/pbft.md, Complaints).
     """
 
     def __init__(
         self,
-        chain: Chain,
+        chain: Blockchain,
         mempool: Mempool,
         primary: Callable[[], str],
         send_first: Callable[[Sequence[Transaction]], None],
@@ -519,12 +526,15 @@ class Neglect:
         if primary != self._judged_primary:
             # Start again for each primary: it is not responsible for blocks that an earlier one drafted.
             self._judged_primary, self._watched = primary, {}
-        waiting = self._mempool.fair(WATCHED_MAX)
+        waiting = self._mempool.in_fair_order(WATCHED_MAX)
         watched = [self._watched.get(transaction.id) for transaction in waiting]
         known = [each.transaction for each in watched if each is not None and now_ms >= each.judged_from_ms]
         if known:
             self._judge(
-                passed_over(known, transactions, header.time_ms, self._chain.ledger, self._chain.genesis), now_ms
+                find_censored_transactions(
+                    known, transactions, header.time_ms, self._chain.ledger, self._chain.genesis
+                ),
+                now_ms,
             )
         self._watched = {
             transaction.id: each
@@ -546,6 +556,9 @@ class Neglect:
         neglected = [each for each in passed if self._watched[each.id].is_neglected(now_ms)]
         if neglected:
             log.warning(
-                "%s leaves out transaction %s, among %d", self._judged_primary, neglected[0].id.hex(), len(neglected)
+                "primary %s leaves out transaction %s (%d in total)",
+                self._judged_primary,
+                neglected[0].id.hex(),
+                len(neglected),
             )
             self._complain(self._judged_primary)

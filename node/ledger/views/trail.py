@@ -1,4 +1,4 @@
-"""Shows transactions and trails: of a person, a record or the network, as far as they concern the viewer."""
+"""Shows transactions and audit trails: of a person, a record or the network, as far as they concern the viewer."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
@@ -53,17 +53,23 @@ from node.ledger.contracts.entries import (
     RECORDS,
     STUDIES,
     Patient,
-    all_names,
     former_hospitals,
     load_member,
+    member_and_predecessors,
 )
 from node.ledger.contracts.people import CLAIMS
-from node.ledger.contracts.signers import DELEGATES, is_unclaimed, load_signing_keys, load_speaker, may_act
-from node.ledger.views.rendering import show_events, show_ground, show_id, show_time_ms, show_time_s
-from node.ledger.views.study import add_research
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    is_unclaimed,
+    load_key_owner,
+    load_signing_keys,
+    may_act_for_patient,
+)
+from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, show_events, show_permit_basis
+from node.ledger.views.study import add_study_fields
 
 # --- Transactions and trails ------------------------------------------------------------------------------------------
-# A reading is one line: who requested it, and whether the record was served after the permit. A permit that was not
+# A read is one entry: who requested it, and whether the record was served after the permit. A permit that was not
 # served is shown as permitted, not served.
 
 
@@ -88,7 +94,7 @@ class LedgerReader(Protocol):
         ...
 
     def check_history(self) -> None:
-        """Raise ``HistoryError`` unless all blocks are stored."""
+        """Raise ``HistoryIncompleteError`` unless all blocks are stored."""
         ...
 
     def header(self, height: int) -> Header:
@@ -128,7 +134,7 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
         height=height,
         index=index,
         status=outcome.code,
-        time=show_time_ms(ledger.header(height).time_ms),
+        time=format_time_ms(ledger.header(height).time_ms),
         method=_transaction(ledger, height, index).body.method,
         events=show_events(outcome),
     )
@@ -137,16 +143,16 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
     return shown
 
 
-def audit(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
-    """Yield the trail of a person (by DID) or a thing (by id), or the ``part`` of it that ``outcomes_of`` finds.
+def audit_trail(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
+    """Yield the audit trail of a person (by DID) or an object (by id), or the ``part`` that ``trail_outcomes`` finds.
 
     Fields as in docs/spec/contracts/audit.md.
     """
-    for found in outcomes_of(ledger, subject, head_height, **part):
+    for found in trail_outcomes(ledger, subject, head_height, **part):
         yield from show_outcome(ledger, *found, subject)
 
 
-def outcomes_of(
+def trail_outcomes(
     ledger: LedgerReader,
     subject: bytes,
     head_height: int,
@@ -170,12 +176,12 @@ def outcomes_of(
         if until_ms is not None and header.time_ms > until_ms:
             return
         outcome = ledger.outcome(height, index)
-        # Attack: a refused request cites a patient's DID as its emergency, to put a line outside the proof.
+        # Attack: a refused request cites a patient's DID as its emergency, to put an entry outside the proof.
         if not is_patient or header.version < HEADS_SINCE or subject in concerned(outcome.events, subject):
             yield height, index, header.time_ms, outcome
 
 
-def show_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberRemoval:
+def show_member_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberRemoval:
     """Show when a member was removed from the network, and by which transaction."""
     entry = load_member(ledger.state, member)
     retired = MEMBER_KEYS.get(ledger.state, entry.node_key)
@@ -184,7 +190,7 @@ def show_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberR
     for height, index in ledger.trail(entry.organisation_key, from_height=start):
         outcome = ledger.outcome(height, index)
         if any(isinstance(event, MemberChanged) and not event.roles for event in outcome.events):
-            time = show_time_ms(ledger.header(height).time_ms)
+            time = format_time_ms(ledger.header(height).time_ms)
             return MemberRemoval(height=height, time=time, transaction=outcome.id.hex())
     raise AssertionError("its organisation's trail says so")
 
@@ -193,7 +199,7 @@ def _first_height(ledger: LedgerReader, head_height: int, from_ms: int, after: i
     """Return the lowest height above ``after`` whose block time is not before ``from_ms``.
 
     Raises:
-        HistoryError: blocks in this period may be missing here.
+        HistoryIncompleteError: blocks in this period may be missing here.
     """
     lowest = ledger.history_from if ledger.history_from > 1 else 0
     heights = range(lowest, head_height + 1)
@@ -222,10 +228,10 @@ def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[i
 def show_outcome(
     ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes = b""
 ) -> Iterator[TrailLine]:
-    """Yield the lines of an outcome in the trail of ``subject``, or of the whole network.
+    """Yield the entries of an outcome in the trail of ``subject``, or of the whole network.
 
-    A call for several records has a line for each, and ``together`` is their number. Events that are part of another
-    line, such as a serving, have no line of their own.
+    A transaction for several records has an entry for each, and ``together`` is their count. Events that are part of
+    another entry, such as a serving, have no entry of their own.
     """
     singles = single_outcomes(outcome)
     counts = [each.count for each in outcome.events if isinstance(each, AccessDeniedOften)]
@@ -238,7 +244,7 @@ def show_outcome(
         line = _show_entry(ledger, height, index, time_ms, single, subject)
         if single is not outcome:
             line.together = len(singles)
-        # Refusals come last, and only the last one states their number.
+        # Refusals come last, and only the last one states their count.
         if counts and single is singles[-1]:
             line.refused_so_far = counts[0]
         yield line
@@ -260,34 +266,34 @@ def _show_entry(
     record = getattr(event, "record", None)
     entry = None if record is None else RECORDS.get(ledger.state, record)
     act = _done(ledger, event, height, index) if is_ok and event.action else _tried(ledger, height, index)
-    consent, ground = show_ground(getattr(event, "consent", None))
+    consent, ground = show_permit_basis(getattr(event, "consent", None))
     line = TrailLine(
-        time=show_time_ms(time_ms),
+        time=format_time_ms(time_ms),
         height=height,
         transaction=outcome.id.hex(),
         actor=act.actor,
         member=act.member,
         action=act.action,
-        for_=show_id("patient", act.patient) or UNSET,
-        patient=show_id("patient", getattr(event, "patient", None)),
-        record=show_id("record", record),
+        for_=format_id("patient", act.patient) or UNSET,
+        patient=format_id("patient", getattr(event, "patient", None)),
+        record=format_id("record", record),
         category=None if entry is None else entry.category,
         custodian=None if entry is None else entry.custodian,
         purpose=getattr(event, "purpose", None),
-        consent=consent or show_id("exclusion", getattr(event, "exclusion", None)),
+        consent=consent or format_id("exclusion", getattr(event, "exclusion", None)),
         ground=ground,
         outcome="ok" if is_ok else "refused",
         code=outcome.code,
-        proposal=show_id("proposal", getattr(event, "proposal", None)) or UNSET,
+        proposal=format_id("proposal", getattr(event, "proposal", None)) or UNSET,
     )
     _add_emergency(line, ledger.state, event)
     if isinstance(event, AccessPermitted):
         _add_serving(line, ledger, event)
-    add_research(line, event, subject)
+    add_study_fields(line, event, subject)
     _add_details(line, ledger.state, event)
     if isinstance(event, DelegationMade | GuardianAppointed):
         _add_delegation(line, event)
-    # These events have no field for such a signer, and older programs accept no new field in a line.
+    # These events have no field for such a signer, and older releases accept no new field in an entry.
     if isinstance(event, ErasureRequested) and (signer := _tried(ledger, line.height, index).actor) != line.actor:
         line.detail = f"signed by the guardian {signer}"
     elif isinstance(event, ConsentRevoked | ExclusionEnded) and PEOPLE.get(ledger.state, parse_did(line.actor)) is None:
@@ -306,7 +312,7 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
     member = getattr(event, "member", None)
     if member is None:
         person = PEOPLE.get(ledger.state, actor)
-        # A line names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
+        # An entry names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
         has_moved = former_hospitals(ledger.state, actor) or MOVES.get(ledger.state, actor)
         member = _transaction(ledger, height, index).body.payer if has_moved or person is None else person.member
     if isinstance(event, AccessPermitted) and (event.consent, event.study, event.case) == (None, None, None):
@@ -317,20 +323,20 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
 
 
 def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
-    """Return who made which call, if only the transaction shows it: for refusals, and for products."""
+    """Return the actor and action from the transaction, if no event has them: for refusals, and for products."""
     transaction = _transaction(ledger, height, index)
     body, method = transaction.body, transaction.method
     if method.by_member:
         return _Act(body.payer, body.payer, method.action)
-    did, _ = load_speaker(ledger.state, body.signers[0]) or (body.signers[0], None)
+    did, _ = load_key_owner(ledger.state, body.signers[0]) or (body.signers[0], None)
     return _Act(encode_did(did), body.payer, method.action)
 
 
 def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted) -> None:
-    """Add whether, when and by which transaction a permitted reading was served."""
+    """Add whether, when and by which transaction a permitted read was served."""
     access = ACCESSES.get(ledger.state, event.access)
     assert access is not None, "the state has every permit"
-    line.access, line.until = show_id("access", event.access), show_time_ms(access.until_ms)
+    line.access, line.until = format_id("access", event.access), format_time_ms(access.until_ms)
     line.served = access.served_height is not None
     if access.served_height is None:
         return
@@ -345,60 +351,64 @@ def _came_of_it(ledger: LedgerReader, access: bytes, from_height: int, kind: typ
     for height, index in ledger.trail(access, from_height=from_height):
         outcome = ledger.outcome(height, index)
         if outcome.code == "ok" and isinstance(single_outcomes(outcome)[0].events[0], kind):
-            return outcome.id.hex(), show_time_ms(ledger.header(height).time_ms)
+            return outcome.id.hex(), format_time_ms(ledger.header(height).time_ms)
     raise AssertionError("the trail of an access has what the state says was done")
 
 
 def _add_emergency(line: TrailLine, state: StateReader, event: Event) -> None:
-    """Add the emergency of a line, if there is one, and its reason."""
+    """Add the emergency of an entry, if there is one, and its reason."""
     raw: bytes | None = getattr(event, "case", None)
     if raw is None:
         if isinstance(event, EmergencyDenied):
             line.emergency, line.reason = True, event.reason
         if isinstance(event, EmergencyVouched):
-            line.practitioner, line.until = encode_did(event.practitioner), show_time_ms(event.until_ms)
+            line.practitioner, line.until = encode_did(event.practitioner), format_time_ms(event.until_ms)
         return
     case = CASES.get(state, raw)
-    line.emergency, line.case, line.reason = True, show_id("case", raw), None if case is None else case.reason
+    line.emergency, line.case, line.reason = True, format_id("case", raw), None if case is None else case.reason
     if isinstance(event, EmergencyReviewed):
         line.verdict = event.verdict
     if case is not None and isinstance(event, EmergencyOpened):
-        line.second, line.review_by = show_id("second", event.second) or UNSET, show_time_ms(case.review_by_ms)
-        line.reviewed = None if case.reviewed_ms is None else show_time_ms(case.reviewed_ms)
+        line.second, line.review_by = format_id("second", event.second) or UNSET, format_time_ms(case.review_by_ms)
+        line.reviewed = None if case.reviewed_ms is None else format_time_ms(case.reviewed_ms)
 
 
 def _add_delegation(line: TrailLine, event: DelegationMade | GuardianAppointed) -> None:
     """Add who may now act for a patient, in what, until when, and which members attested a guardian."""
-    line.delegate, line.scopes, line.until = encode_did(event.delegate), list(event.scopes), show_time_s(event.until_s)
+    line.delegate, line.scopes, line.until = (
+        encode_did(event.delegate),
+        list(event.scopes),
+        format_time_s(event.until_s),
+    )
     line.attested_by = [event.other_member, event.member] if isinstance(event, GuardianAppointed) else []
 
 
 def _add_request(line: TrailLine, told: tuple[Event, ...]) -> None:
     """Add the request for a consent that was made or answered."""
     request = next((each.request for each in told if isinstance(each, RequestEvent)), None)
-    line.request = show_id("request", request) or UNSET
+    line.request = format_id("request", request) or UNSET
     if isinstance(event := told[0], ConsentRequested):
         line.categories = list(event.categories)
-        line.until, line.ends = show_time_s(event.until_s), show_time_ms(event.ends_ms)
+        line.until, line.ends = format_time_s(event.until_s), format_time_ms(event.ends_ms)
 
 
 def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
-    """Add fields that only some lines have: the earlier record, why a record is kept, who reports a listing."""
+    """Add fields that only some entries have: the earlier record, why a record is kept, who reports a listing."""
     match event:
         case RecordAmended():
             before, after = (RECORDS.get(state, record) for record in (event.amends, event.record))
             removed = {*before.tags} - {*after.tags} if before and after else ()
-            line.amends, line.labels_removed = show_id("record", event.amends), len(removed) or UNSET
+            line.amends, line.labels_removed = format_id("record", event.amends), len(removed) or UNSET
         case RecordAddedAgain():
-            line.repeats = show_id("record", event.repeats)
+            line.repeats = format_id("record", event.repeats)
         case RecordRetained():
-            line.basis, line.until = event.basis, show_time_s(event.until_s)
+            line.basis, line.until = event.basis, format_time_s(event.until_s)
         case CopyTakenBack() | LabelsReleased() | PatientMoved():
             line.other_member = event.other_member
         case PractitionerFollowed():
             line.practitioner, line.other_member = encode_did(event.practitioner), event.other_member
         case TreatmentDeclared():
-            line.reason, line.start, line.until = event.reason, show_time_s(event.start_s), show_time_s(event.end_s)
+            line.reason, line.start, line.until = event.reason, format_time_s(event.start_s), format_time_s(event.end_s)
         case PatientRegistered() if is_unclaimed(state, event.patient) or CLAIMS.get(state, event.patient):
             line.without_key = True
         case KeyRotated() if CLAIMS.get(state, event.person) == line.height:
@@ -413,9 +423,9 @@ def _transaction(ledger: LedgerReader, height: int, index: int) -> Transaction:
     return decode_transaction(ledger.block(height).envelopes[index])
 
 
-# --- Whom a line concerns ---------------------------------------------------------------------------------------------
+# --- Whom an entry concerns -------------------------------------------------------------------------------------------
 # Everything concerns its *parties*: the people whom it names, their hospitals, the hospitals that hold its record, and
-# those that review its emergency. A hospital's staff and programs see it only if their hospital is a party.
+# those that review its emergency. A hospital's staff and service clients see it only if their hospital is a party.
 
 
 Parties = Iterator[str | bytes]
@@ -423,7 +433,7 @@ Parties = Iterator[str | bytes]
 
 EVERY_MEMBER = "*"
 HIDDEN = (0, None)
-"""Replaces a line that the viewer may not see. It has no height, so that no page counts it or ends at it."""
+"""Replaces an entry that the viewer may not see. It has no height, so that no page counts it or ends at it."""
 
 # The fields of events and state entries that name parties.
 _MEMBERS = ("member", "custodian", "other_member", "reviewer", "reporter")
@@ -436,8 +446,8 @@ _TABLES: dict[str, Any] = {"access": ACCESSES, "request": REQUESTS, "team": CARE
 
 
 @dataclass(frozen=True, slots=True)
-class Viewer:
-    """Somebody who looks on behalf of a member. ``people`` are those whose keys the viewer also holds."""
+class LedgerViewer:
+    """Somebody who reads the ledger on behalf of a member. ``people`` are those whose keys the viewer also holds."""
 
     member: str
     people: frozenset[bytes] = frozenset()
@@ -448,19 +458,23 @@ class Viewer:
         return self._is_among(state, _parties_of(state, kind, raw))
 
     def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:
-        """Tell whether the viewer may see every line of an outcome."""
+        """Tell whether the viewer may see every entry of an outcome."""
         singles = single_outcomes(outcome)
         return all(self._is_among(ledger.state, _of_line(ledger, height, index, each)) for each in singles)
 
     def _is_among(self, state: StateReader, parties: Parties) -> bool:
-        own = (*all_names(self.member, state), EVERY_MEMBER)
+        own = (*member_and_predecessors(self.member, state), EVERY_MEMBER)
         return any(party in own if isinstance(party, str) else self._acts_for(state, party) for party in parties)
 
     def _acts_for(self, state: StateReader, did: bytes) -> bool:
         if did in self.people:
             return True
         delegates = self.people.intersection(DELEGATES.get(state, did)) if self.people else ()
-        return any(may_act(state, did, each, scope, self.time_s) for each in delegates for scope in ("read", "consent"))
+        return any(
+            may_act_for_patient(state, did, each, scope, self.time_s)
+            for each in delegates
+            for scope in ("read", "consent")
+        )
 
 
 def _parties_of(state: StateReader, kind: str, raw: bytes) -> Parties:
@@ -527,8 +541,8 @@ def _of_provision(state: StateReader, rule: Provision) -> Parties:
 def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> Parties:
     state, first = ledger.state, outcome.events[0]
     if isinstance(first, StudyEnrolled):
-        # Any node may submit this call, and it names patients of all hospitals. Each hospital finds the line in the
-        # trails of its own patients.
+        # Any node may submit this transaction, and it names patients of all hospitals. Each hospital finds the entry in
+        # the trails of its own patients.
         return
     for event in outcome.events:
         yield from _of_fields(state, event)
@@ -536,14 +550,16 @@ def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) ->
     if not hasattr(first, "record") and (raw := getattr(first, "consent", None) or getattr(first, "exclusion", None)):
         yield from _of_consent(state, raw)
     if not hasattr(first, "member") and (outcome.code != "ok" or not first.action):
-        # Only the transaction says who made this call.
+        # Only the transaction says who made this transaction.
         body = _transaction(ledger, height, index).body
         yield body.payer
-        if speaker := load_speaker(state, body.signers[0]):
+        if speaker := load_key_owner(state, body.signers[0]):
             yield from _of_people(state, speaker[:1])
 
 
-def seen_parts(viewer: Viewer | None, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> list[Outcome]:
+def visible_outcomes(
+    viewer: LedgerViewer | None, ledger: LedgerReader, height: int, index: int, outcome: Outcome
+) -> list[Outcome]:
     """Return an outcome if the viewer may see all of it. Else return its parts about the records that they may see."""
     if viewer is None or viewer.sees_outcome(ledger, height, index, outcome):
         return [outcome]
@@ -551,18 +567,18 @@ def seen_parts(viewer: Viewer | None, ledger: LedgerReader, height: int, index: 
     return [each for each in singles if each is not outcome and viewer.sees_outcome(ledger, height, index, each)]
 
 
-def audit_for(
-    viewer: Viewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
+def audit_trail_for_viewer(
+    viewer: LedgerViewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
 ) -> Iterator[tuple[int, TrailLine | None]]:
-    """Yield the lines of a trail with their heights, as ``audit`` finds them. Without a viewer, yield all.
+    """Yield the entries of a trail with their heights, as ``audit_trail`` finds them. Without a viewer, yield all.
 
     Each outcome that the viewer may not see is ``HIDDEN``, so that the caller can let other tasks run. It is not
     rendered.
     """
     if viewer is not None and viewer.sees(ledger.state, "person", subject):
         viewer = None
-    for height, index, time_ms, outcome in outcomes_of(ledger, subject, head_height, **part):
-        seen = seen_parts(viewer, ledger, height, index, outcome)
+    for height, index, time_ms, outcome in trail_outcomes(ledger, subject, head_height, **part):
+        seen = visible_outcomes(viewer, ledger, height, index, outcome)
         if not seen:
             yield HIDDEN
         for each in seen:
@@ -573,7 +589,7 @@ def audit_for(
 # The ledger has no index for this: it would cost every transaction a write, and officers look at a few days only.
 
 
-def audit_network(
+def network_audit_trail(
     ledger: LedgerReader,
     head_height: int,
     *,
@@ -582,23 +598,23 @@ def audit_network(
     after: int = 0,
     member: str | None = None,
     is_newest_first: bool = False,
-    viewer: Viewer | None = None,
+    viewer: LedgerViewer | None = None,
 ) -> Iterator[tuple[int, TrailLine | None]]:
-    """Yield the height of every outcome between two block times, oldest first, with its line of the trail.
+    """Yield the height of every outcome between two block times, oldest first, with its entry of the trail.
 
-    A line is None if the outcome has none of its own (a reading is one line), or is not about ``member``: its people,
-    its patients, or records that it holds. Each line also names the patient's ``sponsor``.
+    An entry is None if the outcome has none of its own (a read is one entry), or is not about ``member``: its people,
+    its patients, or records that it holds. Each entry also names the patient's ``sponsor``.
 
     An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists.
     """
-    names = set() if member is None else set(all_names(member, ledger.state))
+    names = set() if member is None else set(member_and_predecessors(member, ledger.state))
     heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
     for height in reversed(heights) if is_newest_first else heights:
         time_ms = ledger.header(height).time_ms
         outcomes = list(enumerate(ledger.outcomes(height)))
         for index, encoded in reversed(outcomes) if is_newest_first else outcomes:
             outcome = OUTCOME.decode(encoded)
-            seen = seen_parts(viewer, ledger, height, index, outcome)
+            seen = visible_outcomes(viewer, ledger, height, index, outcome)
             lines = [line for part in seen for line in show_outcome(ledger, height, index, time_ms, part)]
             if not lines:
                 yield height, None

@@ -1,7 +1,7 @@
-"""What the routes of node and gateway share: they raise errors, read parameters and bodies, and write answers.
+"""What the routes of node and gateway share: errors, parsing of parameters and bodies, and responses.
 
-The gateway imports this file, so it must not import ``services`` or any route. ``StatedRecord`` is here for the same
-reason: the gateway writes it and ``record`` reads it.
+The gateway imports this module, so it must not import ``services`` or any route. ``RecordUpload`` is here for the same
+reason: the gateway writes it and ``record_ingest`` reads it.
 """
 
 import logging
@@ -32,7 +32,7 @@ from node.formats.fhir.elements import operation_outcome
 from node.hospital.records.record_identity import Pairing
 from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
 from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
-from storage.database import DatabaseCorruptError, DatabaseError, HistoryError
+from storage.database import DatabaseCorruptError, DatabaseError, HistoryIncompleteError
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.http")
@@ -64,7 +64,7 @@ class ProblemError(Exception):
     """A refused request.
 
     ``code`` is stable, and ``detail`` gives the reason without any secret. ``field`` names the wrong argument, ``hint``
-    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are more members for programs.
+    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are additional JSON fields.
     """
 
     def __init__(
@@ -93,11 +93,11 @@ class ProblemError(Exception):
         headers = {} if self.retry_after_s is None else {"retry-after": str(self.retry_after_s)}
         if f"{FHIR_PATH}/" in f"{path}/":
             said = "; ".join(filter(None, (self.detail, self._hint)))
-            outcome = operation_outcome(self.status, self.code, words_of(self.code), said, self._field)
+            outcome = operation_outcome(self.status, self.code, message_for_code(self.code), said, self._field)
             return Response(msgspec.json.encode(outcome), self.status, headers, FHIR_MEDIA_TYPE)
         problem = Problem(
             type=f"urn:caretrace:problem:{self.code}",
-            title=words_of(self.code),
+            title=message_for_code(self.code),
             status=self.status,
             detail=self.detail,
             code=self.code,
@@ -115,35 +115,35 @@ class ProblemError(Exception):
         await self.response(scope["path"])(scope, receive, send)
 
 
-def words_of(code: str) -> str:
+def message_for_code(code: str) -> str:
     """Return the text for a code; the code itself if the table of refusals does not have it."""
     refusal = REFUSALS.get(code)
     return refusal.words if refusal else code
 
 
-def hint_of(code: str) -> str:
+def hint_for_code(code: str) -> str:
     """Return the hint for a code; empty if there is none."""
     refusal = REFUSALS.get(code)
     return refusal.hint if refusal else ""
 
 
-def not_found(what: str, code: str) -> ProblemError:
-    """Return the refusal for a thing that this node does not know."""
-    return ProblemError(404, code, f"the ledger of this node has no {what} with this id", hint=hint_of(code))
+def not_found_error(what: str, code: str) -> ProblemError:
+    """Return the 404 error for an object that this node does not know."""
+    return ProblemError(404, code, f"the ledger of this node has no {what} with this id", hint=hint_for_code(code))
 
 
-# --- Handlers that turn exceptions into answers -----------------------------------------------------------------------
+# --- Handlers that turn exceptions into responses ---------------------------------------------------------------------
 
 
-async def answer_problem(request: Request, problem: Exception) -> Response:
-    """Answer an error that a route raised."""
+async def handle_problem(request: Request, problem: Exception) -> Response:
+    """Respond to an error that a route raised."""
     assert isinstance(problem, ProblemError)
     request.scope["problem"] = problem.code  # For the security log.
     return problem.response(request.url.path)
 
 
-async def answer_http_error(request: Request, error: Exception) -> Response:
-    """Answer routing errors: an unknown path, or a wrong method."""
+async def handle_http_error(request: Request, error: Exception) -> Response:
+    """Respond to routing errors: an unknown path, or a wrong method."""
     assert isinstance(error, HTTPException)
     code = _STATUS_CODES.get(error.status_code, "http.refused")
     response = ProblemError(error.status_code, code, str(error.detail)).response(request.url.path)
@@ -151,25 +151,25 @@ async def answer_http_error(request: Request, error: Exception) -> Response:
     return response
 
 
-async def answer_invalid(request: Request, error: Exception) -> Response:
-    """Answer invalid arguments in the path or the query."""
+async def handle_validation_error(request: Request, error: Exception) -> Response:
+    """Respond to invalid arguments in the path or the query."""
     assert isinstance(error, RequestValidationError)
     first: dict[str, Any] = error.errors()[0]
     field = ".".join(str(part) for part in first["loc"][1:])
     return ProblemError(400, "request.invalid", str(first["msg"]), field=field).response(request.url.path)
 
 
-async def answer_history_missing(request: Request, error: Exception) -> Response:
-    """Answer that the data may be in blocks that are not stored here, and name the lowest stored one."""
-    assert isinstance(error, HistoryError)
+async def handle_missing_history(request: Request, error: Exception) -> Response:
+    """Respond that the data may be in blocks that are not stored here, and name the lowest stored one."""
+    assert isinstance(error, HistoryIncompleteError)
     problem = ProblemError(503, error.code, str(error), retry_after_s=HISTORY_RETRY_AFTER_S)
     return problem.response(request.url.path)
 
 
-async def answer_disk_error(
+async def handle_disk_error(
     request: Request, error: Exception, on_damage: Callable[[DatabaseCorruptError], None]
 ) -> Response:
-    """Answer a failure or damage of stored data: with its code, and what is damaged."""
+    """Respond to a failure or damage of stored data: with its code, and what is damaged."""
     assert isinstance(error, DatabaseError | VaultError)
     log.error("%s %s: %s", request.method, request.url.path, error)
     if isinstance(error, DatabaseCorruptError):
@@ -182,8 +182,8 @@ async def answer_disk_error(
     return ProblemError(status, error.code, str(error), hint=hint).response(request.url.path)
 
 
-async def answer_bug(request: Request, error: Exception) -> Response:
-    """Answer an internal error; only the log has the details."""
+async def handle_internal_error(request: Request, error: Exception) -> Response:
+    """Respond to an internal error; only the log has the details."""
     log.error("%s %s failed", request.method, request.url.path, exc_info=error)
     problem = ProblemError(500, "node.failed", "internal error in the node; see its log")
     return problem.response(request.url.path)
@@ -199,8 +199,8 @@ QueryDid = Annotated[str, Query(max_length=64, description="DID")]
 PatientDid = Annotated[str, Query(alias="patient", max_length=64, description="the patient's DID")]
 
 
-def hex_id(text: str, field: str) -> bytes:
-    """Read 32 bytes written in hexadecimal."""
+def parse_hex_id(text: str, field: str) -> bytes:
+    """Parse 32 bytes written in hexadecimal."""
     try:
         raw = bytes.fromhex(text)
     except ValueError:
@@ -210,16 +210,16 @@ def hex_id(text: str, field: str) -> bytes:
     return raw
 
 
-def typed(thing: IdKind, text: str, field: str) -> bytes:
-    """Read a whole typed identifier, such as ``r-…``."""
+def parse_id_param(thing: IdKind, text: str, field: str) -> bytes:
+    """Parse a complete typed identifier, such as ``r-…``."""
     try:
         return thing.parse(text)
     except DecodeError as error:
         raise ProblemError(400, error.code, str(error), field=field) from None
 
 
-def person(text: str, field: str) -> bytes:
-    """Read a DID."""
+def parse_did_param(text: str, field: str) -> bytes:
+    """Parse a DID from a request. If it is invalid, the 400 error names ``field``."""
     try:
         return parse_did(text)
     except DidError as error:
@@ -227,10 +227,10 @@ def person(text: str, field: str) -> bytes:
 
 
 def decode_json(body: bytes, form: type[T]) -> T:
-    """Read JSON of a given form.
+    """Decode JSON as the type ``form``.
 
     Raises:
-        ProblemError: it has another form.
+        ProblemError: it does not match the type.
     """
     try:
         return msgspec.json.decode(body, type=form)
@@ -239,20 +239,20 @@ def decode_json(body: bytes, form: type[T]) -> T:
 
 
 async def read_body(request: Request, form: type[T]) -> T:
-    """Read a request's JSON object of a given form; a missing body is an empty object."""
+    """Read a request's JSON object as the type ``form``; a missing body is an empty object."""
     return decode_json(await request.body() or b"{}", form)
 
 
 # --- The body that the gateway writes and the node reads --------------------------------------------------------------
-# It belongs to the routes in ``record``, but the gateway cannot import them without loading the parts of a node.
+# It belongs to ``record_ingest``, but the gateway cannot import that without loading a node's components.
 
 STATED_BYTES_MAX = 16 << 20
 
 _Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
 
 
-def patient_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
-    """Name a patient together with what a sender remembers: the id of the Patient, and all numbers."""
+def patient_cache_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
+    """Return a patient's DID with a digest of what a sender has cached: the Patient's id, and all MRNs."""
     return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(numbers)])).hexdigest()}"
 
 
@@ -260,13 +260,13 @@ BY_CONTENT = "auto"
 """In the place of a category: the sender leaves the classification to the node."""
 
 
-class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One content, and its sender's statements about it. ``POST /v1/records`` explains them.
+class RecordUpload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One record's content, and its sender's metadata. ``POST /v1/records`` explains them.
 
     Attributes:
         name: the name that later contents in the list use for it. The node replaces it by the record's id, and does not
             store it. ``source``, in contrast, may be an identifier that several records share.
-        pairing: the answer of ``POST /v1/record-pairings`` for it, if its file takes several requests.
+        pairing: the result of ``POST /v1/record-pairings`` for it, if its file takes several requests.
         links: the records of earlier requests, by the names that its references use for them.
     """
 
@@ -288,27 +288,27 @@ class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     links: dict[str, str] = {}
 
 
-StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
+RecordUploads = Annotated[list[RecordUpload], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
 
 
-# --- Answers ----------------------------------------------------------------------------------------------------------
-# A route's return annotation describes its answer in ``/openapi.json``: a struct of ``caretrace.answers``, a ``Reply``
+# --- Responses --------------------------------------------------------------------------------------------------------
+# A route's return annotation describes its result in ``/openapi.json``: a struct of ``caretrace.answers``, a ``Reply``
 # with one, or ``Annotated[Response, Content(...)]``.
 
 
-class Reply(Response, Generic[T]):
-    """A JSON answer, for a route that chooses its status or sets headers. Other routes return the struct itself."""
+class JsonResponse(Response, Generic[T]):
+    """A JSON response, for a route that chooses its status or sets headers. Other routes return the struct itself."""
 
     media_type = JSON_TYPE
 
 
-def reply(value: T, status: int = 200) -> Reply[T]:
-    """Answer with JSON."""
-    return Reply(msgspec.json.encode(value), status)
+def json_response(value: T, status: int = 200) -> JsonResponse[T]:
+    """Return a JSON response."""
+    return JsonResponse(msgspec.json.encode(value), status)
 
 
 @dataclass(frozen=True, eq=False)
-class Content:
+class ResponseSpec:
     """Describes a response that a route writes itself.
 
     Attributes:
@@ -324,7 +324,7 @@ class Content:
     is_error: bool = False
 
 
-def fhir_content(resource_type: str) -> Content:
+def fhir_response_spec(resource_type: str) -> ResponseSpec:
     """Describe a FHIR resource in outline. The standard defines its elements."""
     outline = {
         "type": "object",
@@ -332,42 +332,42 @@ def fhir_content(resource_type: str) -> Content:
         "properties": {"resourceType": {"type": "string", "enum": [resource_type]}},
         "externalDocs": {"url": f"https://hl7.org/fhir/R4/{resource_type.lower()}.html"},
     }
-    return Content(FHIR_MEDIA_TYPE, f"A FHIR R4 {resource_type}.", outline)
+    return ResponseSpec(FHIR_MEDIA_TYPE, f"A FHIR R4 {resource_type}.", outline)
 
 
-FhirPatient = Annotated[dict[str, Any], msgspec.Meta(extra_json_schema=fhir_content("Patient").form)]
+FhirPatient = Annotated[dict[str, Any], msgspec.Meta(extra_json_schema=fhir_response_spec("Patient").form)]
 Refusal = Annotated[Response, "a problem with headers of its own"]
 """In a return annotation: the route returns an error instead of raising it."""
 
 
-def found(shown: T | None, what: str, code: str) -> T:
-    """Return an answer, or refuse with 404 if there is none."""
+def require_found(shown: T | None, what: str, code: str) -> T:
+    """Return ``shown``, or refuse with 404 if there is none."""
     if shown is None:
-        raise not_found(what, code)
+        raise not_found_error(what, code)
     return shown
 
 
 # --- Pages ------------------------------------------------------------------------------------------------------------
 # Lists in pages, the newest entry first: ``next`` of one page is ``before`` of the following one.
 
-Before = Annotated[str, Query(max_length=64, description="the value next of the previous page")]
+Before = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
 Limit = Annotated[int, Query(ge=1, le=LIST_LENGTH_MAX, description="how many at most")]
-BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="the next of the page before")]
+BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="`next` from the previous page")]
 ShortLimit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="how many at most")]
 
 
-def next_after(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str | None:
+def next_page_cursor(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str | None:
     """Return ``next`` of a page. ``found`` has one entry more than ``limit`` if there is another page."""
     return name(found[limit - 1]) if len(found) > limit else None
 
 
-# --- Long answers -----------------------------------------------------------------------------------------------------
+# --- Streamed responses -----------------------------------------------------------------------------------------------
 
 Write = Callable[[bytes], Awaitable[None]]
 
 
-class CutShortError(Exception):
-    """The rest of an answer is not available. The connection is closed, so that nobody takes the beginning for all."""
+class TruncatedResponseError(Exception):
+    """The rest of a response is unavailable. The connection is closed, so that the client notices the truncation."""
 
 
 class StreamedResponse(Response):
@@ -380,7 +380,7 @@ class StreamedResponse(Response):
         headers: Mapping[str, str] | None = None,
         status: int = 200,
     ) -> None:
-        """Let ``produce`` write the body; it may raise ``CutShortError``."""
+        """Let ``produce`` write the body; it may raise ``TruncatedResponseError``."""
         super().__init__(None, status, headers, media_type)
         self._produce = produce
         # Only if the length is known in advance.
@@ -399,16 +399,16 @@ class StreamedResponse(Response):
 
         async def produce() -> None:
             nonlocal is_whole
-            with suppress(CutShortError):
+            with suppress(TruncatedResponseError):
                 await self._produce(write)
                 is_whole = True
 
-        await while_listening(receive, produce)
+        await run_until_disconnect(receive, produce)
         if is_whole:
             await send({"type": "http.response.body", "body": b""})
 
 
-async def while_listening(receive: Receive, work: Callable[[], Awaitable[object]]) -> None:
+async def run_until_disconnect(receive: Receive, work: Callable[[], Awaitable[object]]) -> None:
     """Do some work for a client, and stop when the client leaves."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_cancel_when_gone, receive, nursery.cancel_scope)

@@ -27,27 +27,27 @@ CHANGING_ROUTES = {
     "POST /v1/audit/forget": "forget",
     "POST /v1/patient-numbers/moves": "move-number",
 }
-CHANGING_CALLS = {
+CHANGING_METHODS = {
     "identity.finish_recovery": "claim-or-recovery",
     "identity.appoint_guardian": "appoint-guardian",
     "identity.end_guardianship": "end-guardianship",
     "consent.revoke": "end-guardians-rule",
     "consent.end_exclusion": "end-guardians-rule",
 }
-"""What changes who controls a file, by the route or by the call that the member signs. Its route sets ``change``."""
+"""The routes and sponsored transactions that change who controls a chart. The sponsoring route sets ``change``."""
 
 PER_CALLER_MAX = 120
 PER_EVENT_MAX = 1200
-"""The most lines of one kind of event in a minute: for one caller, and for all."""
+"""The most entries of one kind of event in a minute: for one caller, and for all."""
 TEXT_CHARS_MAX = 128
 _MINUTE_MS = 60_000
 
 
 class SecurityLog:
-    """The events at one entrance of a program. A flood of one kind, or of one caller, does not hide the others."""
+    """Logs one listener's security events. A flood of one kind, or of one caller, does not hide the others."""
 
     def __init__(self, entrance: str, wall_ms: Callable[[], int]) -> None:
-        """Name ``entrance`` in each event."""
+        """Name the listener in each event, in the field ``entrance``."""
         self._entrance = entrance
         self._wall_ms = wall_ms
         self._minute = 0

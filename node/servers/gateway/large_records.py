@@ -1,8 +1,8 @@
 """Passes large records on without holding them in memory.
 
 The ciphertext goes to a temporary file, and is checked against the ledger's commitment before the client gets a byte.
-The rest of the gateway sees an outline, in which a short mark stands for each attachment. When the response is sent,
-each mark is replaced by its text, which is decrypted piece by piece.
+The rest of the gateway sees an outline, in which a placeholder stands for each attachment. When the response is sent,
+each placeholder ("mark") is replaced by its text, which is decrypted chunk by chunk.
 """
 
 import json
@@ -25,7 +25,7 @@ from node.formats.fhir.file_formats import is_markup, may_be_json
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, StreamedResponse, Write
 
 WHOLE_BYTES_MAX = 1 << 20
-"""Up to this size, a record is opened in memory."""
+"""Up to this size, a record is decrypted in memory."""
 OUTLINE_BYTES_MAX = 2 << 20
 HEAD_BYTES = 64 * 1024
 """Shorter attachments stay in the outline."""
@@ -33,7 +33,7 @@ LOADED_BYTES_MAX = 256 << 20
 """The limit for a resource that has no outline: one in XML, or one whose size does not come from attachments."""
 PIECE_BYTES = 256 * 1024
 
-Pieces = Callable[[], Iterator[bytes]]
+ChunkSource = Callable[[], Iterator[bytes]]
 """Yields a content from its beginning, each time it is called. It blocks."""
 
 _MARK = re.compile(rb"(attachment-[0-9a-f]{32})")
@@ -96,16 +96,16 @@ class _Outliner:
 class LargeRecord(NamedTuple):
     """A checked content that is not in memory.
 
-    ``outline`` is JSON with marks, or else the beginning of a file that is no resource.
+    ``outline`` is JSON with placeholders, or else the beginning of a file that is not a resource.
     """
 
     outline: bytes
-    pieces: Pieces
+    pieces: ChunkSource
     size_bytes: int
     close: Callable[[], None]
 
     def close_unless_in(self, shown: bytes) -> None:
-        """Remove the file now, unless JSON that will be sent has a mark. A search may open many records."""
+        """Remove the file now, unless JSON that will be sent has a placeholder. A search may read many records."""
         if not _MARK.search(shown):
             self.close()
 
@@ -149,14 +149,14 @@ def _quoted(markup: bytes) -> bytes:
     return markup.replace(b"'", b'"')
 
 
-class LargeRecords:
+class LargeRecordSpool:
     """The large records of one request. Close it after the response was sent."""
 
     def __init__(self, folder: Path | None = None) -> None:
         """Put the temporary files into ``folder``. They have no names, and hold only ciphertext."""
         self._folder = folder
         self._files = ExitStack()
-        self._texts: dict[str, Pieces] = {}
+        self._texts: dict[str, ChunkSource] = {}
 
     def close(self) -> None:
         """Remove the files."""
@@ -188,25 +188,25 @@ class LargeRecords:
             self._texts |= {mark: partial(_text, pieces, *span) for mark, span in download.outliner.spans.items()}
             return LargeRecord(outline, pieces, download.size_bytes, download.file.close)
         if download.size_bytes > LOADED_BYTES_MAX:
-            detail = f"a resource in XML, or without large attachments, may have {LOADED_BYTES_MAX} bytes"
+            detail = f"a resource in XML, or without large attachments, may have at most {LOADED_BYTES_MAX} bytes"
             raise ProblemError(413, "record.too_large", detail, hint="read it with: caretrace record get")
         return await trio.to_thread.run_sync(b"".join, pieces())
 
     def _new_file(self) -> IO[bytes]:
         return self._files.enter_context(TemporaryFile(dir=self._folder))
 
-    def attachment(self, data: str) -> Pieces | None:
-        """Return the file that a mark stands for; None if ``data`` is no mark. It raises ValueError if not base64."""
+    def attachment(self, data: str) -> ChunkSource | None:
+        """Return the attachment for a placeholder, or None for other ``data``. Invalid base64 raises ValueError."""
         text = self._texts.get(data)
         return text and partial(_from_base64, text)
 
-    def as_base64(self, pieces: Pieces) -> str:
-        """Return a mark that stands for a content in base64."""
+    def as_base64(self, pieces: ChunkSource) -> str:
+        """Return a placeholder for a content in base64."""
         self._texts[mark := _new_mark()] = partial(_to_base64, pieces)
         return mark
 
-    async def completed(self, response: Response) -> Response:
-        """Replace the marks in a response.
+    async def expand_placeholders(self, response: Response) -> Response:
+        """Replace the placeholders in a response.
 
         Raises:
             ProblemError: an attachment is not valid JSON.
@@ -221,19 +221,19 @@ class LargeRecords:
                 yield from (json.dumps(each.decode())[1:-1].encode() for each in text()) if text else [part]
 
         try:
-            size_bytes = await length_of(pieces)
+            size_bytes = await measure_content_length(pieces)
         except ValueError:
             raise ProblemError(502, "record.damaged", "an attachment of the record is not valid JSON") from None
-        return streamed(pieces, size_bytes, dict(response.headers), response.status_code)
+        return stream_response(pieces, size_bytes, dict(response.headers), response.status_code)
 
 
-async def length_of(pieces: Pieces) -> int:
+async def measure_content_length(pieces: ChunkSource) -> int:
     """Go through a content, and return its length."""
     return await trio.to_thread.run_sync(lambda: sum(map(len, pieces())))
 
 
-def streamed(pieces: Pieces, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
-    """Return a response that sends a content piece by piece. ``headers`` must have its type."""
+def stream_response(pieces: ChunkSource, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
+    """Return a response that sends a content in chunks. ``headers`` must have its type."""
 
     async def produce(write: Write) -> None:
         rest = pieces()
@@ -244,7 +244,7 @@ def streamed(pieces: Pieces, size_bytes: int, headers: dict[str, str], status: i
 
 
 def _new_mark() -> str:
-    """Attack: a record's text has a mark, and gets another record's attachment. So marks cannot be guessed."""
+    """Return a random placeholder. Attack: a record contains one, to get another record's attachment."""
     return f"attachment-{token_hex(16)}"
 
 
@@ -254,7 +254,7 @@ def _disk_problems() -> Iterator[None]:
         yield
     except OSError as error:
         detail = f"the gateway cannot keep a large record in its folder: {error.strerror}"
-        raise ProblemError(503, "disk.failed", detail, hint="look at its disk", retry_after_s=RETRY_AFTER_S) from None
+        raise ProblemError(503, "disk.failed", detail, hint="check its disk", retry_after_s=RETRY_AFTER_S) from None
 
 
 def _decrypted(opened: IO[bytes], key: bytes, commitment: bytes) -> Iterator[bytes]:
@@ -263,7 +263,7 @@ def _decrypted(opened: IO[bytes], key: bytes, commitment: bytes) -> Iterator[byt
     return decrypt_stream(key, sealed, commitment)
 
 
-def _text(pieces: Pieces, start: int, end: int) -> Iterator[bytes]:
+def _text(pieces: ChunkSource, start: int, end: int) -> Iterator[bytes]:
     """Yield the JSON string between two positions, without its escapes."""
     waiting, position = b"", 0
     for piece in pieces():
@@ -276,16 +276,16 @@ def _text(pieces: Pieces, start: int, end: int) -> Iterator[bytes]:
             return
 
 
-def _from_base64(text: Pieces) -> Iterator[bytes]:
+def _from_base64(text: ChunkSource) -> Iterator[bytes]:
     return map(b64decode, _in_multiples((piece.translate(None, _NOT_BASE64) for piece in text()), 4))
 
 
-def _to_base64(pieces: Pieces) -> Iterator[bytes]:
+def _to_base64(pieces: ChunkSource) -> Iterator[bytes]:
     return map(b64encode, _in_multiples(pieces(), 3))
 
 
 def _in_multiples(pieces: Iterable[bytes], unit: int) -> Iterator[bytes]:
-    """Cut pieces again, so that all but the last have a multiple of ``unit`` bytes."""
+    """Split chunks again, so that all but the last have a multiple of ``unit`` bytes."""
     rest = b""
     for piece in pieces:
         rest += piece

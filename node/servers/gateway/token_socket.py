@@ -40,7 +40,7 @@ ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 256 * 1024
 
 
-class Answer(NamedTuple):
+class NodeResponse(NamedTuple):
     """A response of any status. Header names are in lower case."""
 
     status: int
@@ -74,7 +74,7 @@ class _Problem(msgspec.Struct):
 
 
 Sink = Callable[[bytes], Awaitable[None]]
-"""Takes the body of a successful response, piece by piece."""
+"""Takes the body of a successful response, chunk by chunk."""
 
 
 class _Connection:
@@ -89,7 +89,9 @@ class _Connection:
         self._http = h11.Connection(h11.CLIENT)
         self._patience_s = math.inf
 
-    async def exchange(self, request: h11.Request, body: bytes, patience_s: float, sink: Sink | None = None) -> Answer:
+    async def exchange(
+        self, request: h11.Request, body: bytes, patience_s: float, sink: Sink | None = None
+    ) -> NodeResponse:
         is_new, self.idle_since, self._patience_s = self.idle_since is None, None, patience_s
         if is_new:
             await self._patiently(self.socket.connect, str(self._path))
@@ -106,7 +108,7 @@ class _Connection:
             self.idle_since = trio.current_time()
         return answer
 
-    async def _read_answer(self, sink: Sink | None) -> Answer:
+    async def _read_answer(self, sink: Sink | None) -> NodeResponse:
         status, headers, pieces, size = 0, dict[str, str](), list[bytes](), 0
         while True:
             event = self._http.next_event()
@@ -121,9 +123,9 @@ class _Connection:
                 pieces.append(bytes(event.data))
                 size += len(event.data)
                 if size > ANSWER_BYTES_MAX:
-                    raise ProblemError(413, "record.too_large", f"the answer is larger than {ANSWER_BYTES_MAX} bytes")
+                    raise ProblemError(413, "record.too_large", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
             elif isinstance(event, h11.EndOfMessage):
-                return Answer(status, headers, b"".join(pieces))
+                return NodeResponse(status, headers, b"".join(pieces))
 
     async def _patiently(self, act: Callable[[Any], Awaitable[T]], argument: object) -> T:
         """Give up if the node hangs. A node that is busy, such as with a large record, gets more time."""
@@ -138,7 +140,7 @@ class _Connection:
 
 
 async def _is_alive(path: Path) -> bool:
-    """Tell whether the node answers a request for which it waits for nobody."""
+    """Tell whether the node responds to a liveness check."""
     request = h11.Request(method="GET", target="/livez", headers=[("host", "node"), ("connection", "close")])
     connection = _Connection(path)
     with connection.socket, suppress(OSError, h11.ProtocolError), trio.move_on_after(ALIVE_S):
@@ -147,8 +149,8 @@ async def _is_alive(path: Path) -> bool:
     return False
 
 
-class Connections:
-    """The connections to a node. Those that were used a moment ago are used again."""
+class ConnectionPool:
+    """A pool of HTTP connections to a node. Recently used ones are reused."""
 
     def __init__(self, path: Path, patience_s: float = PATIENCE_S) -> None:
         """After ``patience_s`` of silence, the node must answer another request. Otherwise a request fails."""
@@ -159,7 +161,7 @@ class Connections:
 
     async def exchange(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", sink: Sink | None = None
-    ) -> Answer:
+    ) -> NodeResponse:
         """Send a request and return the complete response, however long the transfer takes.
 
         Raises:
@@ -174,7 +176,7 @@ class Connections:
         except OSError:
             raise _unavailable("node.not_reachable", "the hospital's node is not running") from None
         except h11.ProtocolError as error:
-            detail = f"the node's answer was cut short or malformed: {error}"
+            detail = f"the node's response was truncated or malformed: {error}"
             raise ProblemError(502, "node.bad_answer", detail) from None
         finally:
             if connection.idle_since is not None and len(self._idle) < IDLE_MAX:
@@ -197,7 +199,7 @@ def _close_all(connections: Iterable[_Connection]) -> None:
         connection.plain.close()  # trio may have ended.
 
 
-def refusal(answer: Answer) -> ProblemError:
+def response_to_problem(answer: NodeResponse) -> ProblemError:
     """Convert a node's refusal into the problem that the gateway returns."""
     try:
         problem = msgspec.json.decode(answer.body, type=_Problem)
@@ -209,7 +211,7 @@ def refusal(answer: Answer) -> ProblemError:
     wait = answer.headers.get("retry-after", "")
     retry_after_s = int(wait) if wait.isascii() and wait.isdecimal() else None
     if not problem.code:
-        detail = f"the node answered {answer.status} without a reason"
+        detail = f"the node returned HTTP {answer.status} without a reason"
         return ProblemError(502, "node.bad_answer", detail, retry_after_s=retry_after_s)
     return ProblemError(
         answer.status,
@@ -228,9 +230,9 @@ def _unavailable(code: str, detail: str) -> ProblemError:
 # --- The requests of one caller ---------------------------------------------------------------------------------------
 
 AT_ONCE_MAX = 7
-"""Requests of one caller that run at once. The node permits eight, and other programs may use the same token."""
+"""Requests of one caller that run at once. The node permits eight, and other clients may use the same token."""
 WRITES_AT_ONCE_MAX = 16
-"""The same for a program's new records. They wait for a block, and should share it."""
+"""The same for a service client's new records. They wait for a block, and should share it."""
 QUEUE_S = 60.0
 """How long a request may wait for its turn and for a busy node."""
 WAITING_MAX = 256
@@ -246,12 +248,12 @@ class _Turns:
         self.users = 0
 
 
-class TokenSocket:
+class TokenSocketClient:
     """Sends requests to the node with a caller's token."""
 
     def __init__(self, path: Path) -> None:
         """Ask the node that listens at ``path``."""
-        self._connections = Connections(path)
+        self._connections = ConnectionPool(path)
         self._turns: dict[tuple[str, int], _Turns] = {}
 
     async def send(
@@ -266,7 +268,7 @@ class TokenSocket:
         *,
         sink: Sink | None = None,
         at_once: int = AT_ONCE_MAX,
-    ) -> Answer:
+    ) -> NodeResponse:
         """Send a request, again while the node is busy, and return the response.
 
         Raises:
@@ -282,12 +284,12 @@ class TokenSocket:
         async with self._turn(token, at_once, deadline):
             while True:
                 answer = await self._connections.exchange(method, target, headers, body, sink)
-                wait_s = refusal(answer).retry_after_s or RETRY_AFTER_S if answer.status == _BUSY else 0
+                wait_s = response_to_problem(answer).retry_after_s or RETRY_AFTER_S if answer.status == _BUSY else 0
                 if answer.status != _BUSY or trio.current_time() + wait_s > deadline:
                     return answer
                 await trio.sleep(wait_s)
 
-    async def ask(
+    async def request_json(
         self, token: str, method: str, path: str, form: type[T], query: Query | None = None, body: Any = None
     ) -> T:
         """Send JSON, and decode the response as ``form``.
@@ -298,8 +300,8 @@ class TokenSocket:
         content = b"" if body is None else msgspec.json.encode(body)
         answer = await self.send(token, method, path, query, content, "application/json" if content else "")
         if answer.status >= 300:
-            raise refusal(answer)
-        return decoded(answer, form)
+            raise response_to_problem(answer)
+        return decode_response(answer, form)
 
     @asynccontextmanager
     async def _turn(self, token: str, at_once: int, deadline: float) -> AsyncIterator[None]:
@@ -323,7 +325,7 @@ class TokenSocket:
                 del self._turns[token, at_once]
 
 
-def decoded(answer: Answer, form: type[T]) -> T:
+def decode_response(answer: NodeResponse, form: type[T]) -> T:
     """Decode a response in JSON.
 
     Raises:
@@ -332,7 +334,7 @@ def decoded(answer: Answer, form: type[T]) -> T:
     try:
         return msgspec.json.decode(answer.body, type=form)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ProblemError(502, "node.bad_answer", f"the node did not answer as expected: {error}") from None
+        raise ProblemError(502, "node.bad_answer", f"unexpected response from the node: {error}") from None
 
 
 def _busy(detail: str) -> ProblemError:

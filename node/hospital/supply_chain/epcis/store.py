@@ -17,20 +17,20 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from node.hospital.supply_chain.epcis.document import stored_prefixes
+from node.hospital.supply_chain.epcis.document import stored_event_namespaces
 from node.hospital.supply_chain.epcis.model import (
     BUSINESS_STEP,
     DISPOSITION,
     AnyEvent,
     Json,
     Vocabulary,
-    address_of,
     canonical_uri,
-    identifiers,
-    instant,
-    milliseconds,
-    plain_id,
-    things_of,
+    gs1_identifiers,
+    normalised_event_id,
+    parse_timestamp,
+    parse_timestamp_ms,
+    uris_with_roles,
+    vocabulary_uri,
 )
 from storage.sqlite import DAMAGED, FileDamagedError, FileSchema
 
@@ -143,7 +143,7 @@ class EventStore:
         self._reading.close()
 
     def adopt(self, path: Path) -> None:
-        """Add the events in a predecessor's file that are not here yet. They get numbers after those that are."""
+        """Add the events in a predecessor's file that are not here yet. They get the next row ids."""
         with self._lock, _SCHEMA.attached(self._file, path):
             (last,) = self._file.execute("SELECT coalesce(max(number), 0) FROM main.events").fetchone()
             for table in ("events", "things", "observations"):
@@ -162,14 +162,14 @@ class EventStore:
             self._add_plain_ids()
 
     def _add_plain_ids(self) -> None:
-        """Note the ``plain_id`` of each event that was added since the last call, also by an earlier release."""
+        """Record the ``normalised_event_id`` of each event added since the last call, also by an earlier release."""
         ((done,),) = self._file.execute("SELECT coalesce(max(number), 0) FROM main.plain_ids_until")
         last = done
         query = "SELECT number, id, context, content FROM main.events WHERE number > ? ORDER BY number"
         with closing(self._file.execute(query, (done,))) as rows:
             for number, its_id, context, content in rows:
                 event, last = msgspec.json.decode(content, type=Json), number
-                plain = plain_id(event, stored_prefixes(event, _decode_context(context)), its_id)
+                plain = normalised_event_id(event, stored_event_namespaces(event, _decode_context(context)), its_id)
                 if plain != its_id:
                     self._file.execute("INSERT OR IGNORE INTO main.plain_ids VALUES (?, ?)", (plain, its_id))
         if last > done:
@@ -182,11 +182,11 @@ class EventStore:
             event.event_id,
             str(event.__struct_config__.tag),
             getattr(event, "action", None),
-            address_of(event.biz_step, BUSINESS_STEP) if event.biz_step else None,
-            address_of(event.disposition, DISPOSITION) if event.disposition else None,
+            vocabulary_uri(event.biz_step, BUSINESS_STEP) if event.biz_step else None,
+            vocabulary_uri(event.disposition, DISPOSITION) if event.disposition else None,
             canonical_uri(event.read_point.id) if event.read_point else None,
             canonical_uri(event.biz_location.id) if event.biz_location else None,
-            milliseconds(event.event_time),
+            parse_timestamp_ms(event.event_time),
             record_ms,
             transactions,
             msgspec.json.encode(new.context),
@@ -196,7 +196,7 @@ class EventStore:
         added = self._file.execute(f"INSERT OR IGNORE INTO events VALUES (NULL, {marks})", row)  # noqa: S608
         if added.rowcount:
             number = added.lastrowid
-            things = {(canonical_uri(uri), role, number) for role, uri in things_of(event)}
+            things = {(canonical_uri(uri), role, number) for role, uri in uris_with_roles(event)}
             self._file.executemany("INSERT INTO things VALUES (?, ?, ?)", things)
         else:
             ((number,),) = self._file.execute("SELECT number FROM events WHERE id = ? AND is_wrong = ?", new.key)
@@ -227,7 +227,7 @@ class EventStore:
         return {(each.id, each.is_wrong): each for each in map(_captured, rows)}
 
     def select(self, condition: str, values: Sequence[Any], order: str, limit: int) -> list[CapturedEvent]:
-        """Return events by an SQL condition, such as that of a ``Query``. Values are always passed separately."""
+        """Return events by an SQL condition, such as that of an ``EventQuery``. Values are always passed separately."""
         # SQLite answers the inner statement from an index alone.
         found = f"SELECT number FROM events WHERE {condition} ORDER BY {order} LIMIT ?"  # noqa: S608
         rows = self._read(f"{_SELECT} FROM ({found}) JOIN events USING (number) ORDER BY {order}", *values, limit)
@@ -291,7 +291,7 @@ class EventStore:
             AND NOT EXISTS (SELECT 1 FROM events wrong WHERE wrong.id = events.id AND wrong.is_wrong = 1)"""
         return self.select(condition, [canonical_uri(transformation)], "number", REPORTS_MAX)
 
-    def note_unusable(self, transformation: str, event_id: str, code: str | None) -> None:
+    def record_unusable(self, transformation: str, event_id: str, code: str | None) -> None:
         """Store why an event with the inputs of a transformation was refused. ``code`` is None once it was accepted."""
         name = canonical_uri(transformation)
         with self._lock, self._file:
@@ -320,7 +320,7 @@ class EventStore:
         return {number: msgspec.json.decode(content, type=_Transformation) for number, content in rows}
 
     def newest(self) -> int:
-        """Return the number of the event that was captured last."""
+        """Return the row id of the event that was captured last."""
         ((number,),) = self._read("SELECT coalesce(max(number), 0) FROM events")
         return int(number)
 
@@ -425,7 +425,7 @@ class QueryError(ValueError):
     """A query with an invalid parameter. The text begins with the parameter's name."""
 
 
-class Query(NamedTuple):
+class EventQuery(NamedTuple):
     """A condition for ``EventStore.select``, its values, and the page that is wanted."""
 
     condition: str
@@ -437,13 +437,13 @@ class Query(NamedTuple):
     def next_token(self, last: CapturedEvent, newest: int) -> str:
         """Return the token for the page after the one that ends with ``last``.
 
-        Later pages leave out events captured since the first page: those with a number above ``newest``.
+        Later pages leave out events captured since the first page: those with a row id above ``newest``.
         """
         time_ms = last.event_ms if self.order.startswith("event_ms") else last.record_ms
         return f"{time_ms}-{last.number}-{newest}"
 
 
-def read_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambda *_: 0) -> Query:
+def parse_event_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambda *_: 0) -> EventQuery:
     """Read a query's parameters. If a parameter has several values (repeated, or separated by ``|``), one must match.
 
     ``mentions`` is the method of the store. Without it, the query finds the same events, but more slowly.
@@ -472,12 +472,12 @@ def read_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambd
     if paging["nextPageToken"]:
         token = _TOKEN.fullmatch(paging["nextPageToken"])
         if token is None:
-            raise QueryError("nextPageToken: is not from an answer of this node")
+            raise QueryError("nextPageToken: was not issued by this node")
         time_ms, number, newest = map(int, token.groups())
         conditions.append(f"({column}, number) {'>' if direction == 'ASC' else '<'} (?, ?) AND number <= ?")
         values += [time_ms, number, newest]
     order = f"{column} {direction}, number {direction}"
-    return Query(" AND ".join(conditions), values, order, _page_size(paging["perPage"]), newest)
+    return EventQuery(" AND ".join(conditions), values, order, _page_size(paging["perPage"]), newest)
 
 
 def _condition(name: str, wanted: Sequence[str], mentions: Mentions) -> tuple[str, list[Any]]:
@@ -495,7 +495,7 @@ def _condition(name: str, wanted: Sequence[str], mentions: Mentions) -> tuple[st
     if name not in _COLUMNS:
         alike = get_close_matches(name, [*_COLUMNS, *(f"MATCH_{role}" for role in _ROLES), "GE_eventTime"], n=1)
         hint = f"perhaps {alike[0]}" if alike else "see docs/spec/gs1.md"
-        raise ValueError(f"no parameter of these queries; {hint}")
+        raise ValueError(f"unknown query parameter; {hint}")
     column, read = _COLUMNS[name]
     return f"{column} IN ({_marks(wanted)})", [read(value) for value in wanted]
 
@@ -506,7 +506,7 @@ def _matching(roles: str, wanted: Sequence[str], mentions: Mentions) -> tuple[st
         address = canonical_uri(uri)
         ranges.append((address, address + "\x01"))
         if uri.startswith("urn:epc:idpat:"):  # A pattern: also match all URIs that continue after its address.
-            identifiers(uri)
+            gs1_identifiers(uri)
             ranges.append((address + "/", address + "0"))
     counts = {each: mentions(*each, VERY_MANY) for each in ranges}
     common = [each for each, count in counts.items() if count >= VERY_MANY]
@@ -527,14 +527,14 @@ def _marks(values: Sequence[str]) -> str:
 def _known(known: frozenset[str]) -> Callable[[str], str]:
     def read(value: str) -> str:
         if value not in known:
-            raise ValueError(f"takes {', '.join(sorted(known))}")
+            raise ValueError(f"must be one of {', '.join(sorted(known))}")
         return value
 
     return read
 
 
 def _word(vocabulary: Vocabulary) -> Callable[[str], str]:
-    return lambda value: address_of(value, vocabulary)
+    return lambda value: vocabulary_uri(value, vocabulary)
 
 
 _COLUMNS: Mapping[str, tuple[str, Callable[[str], str]]] = {
@@ -549,14 +549,14 @@ _COLUMNS: Mapping[str, tuple[str, Callable[[str], str]]] = {
 
 def _one_of(known: Mapping[str, str], name: str, paging: Mapping[str, str]) -> str:
     if paging[name] not in known:
-        raise QueryError(f"{name}: takes {' or '.join(known)}")
+        raise QueryError(f"{name}: must be {' or '.join(known)}")
     return known[paging[name]]
 
 
 def _page_size(text: str) -> int:
     """Return the number of events on a page. A number above the maximum counts as the maximum."""
     if not (text.isascii() and text.isdigit()) or not int(text[:15]):
-        raise QueryError("perPage: takes a number from 1")
+        raise QueryError("perPage: must be a positive integer")
     return min(int(text[:15]), EVENTS_PER_PAGE_MAX)
 
 
@@ -564,12 +564,12 @@ def _time(text: str) -> int:
     """Read a time. Some programs do not escape the ``+`` of its zone, so that it arrives as a space."""
     if unquoted := _UNQUOTED_PLUS.fullmatch(text):
         text = "+".join(unquoted.groups())
-    if instant(text).tzinfo is None:
-        raise ValueError("takes a time with its zone, such as 2026-12-17T10:00:00Z")
-    return milliseconds(text)
+    if parse_timestamp(text).tzinfo is None:
+        raise ValueError("must be a time with its zone, such as 2026-12-17T10:00:00Z")
+    return parse_timestamp_ms(text)
 
 
 def _is_true(text: str) -> bool:
     if text not in ("true", "false", ""):  # EPCIS 1.2 sends this parameter without a value.
-        raise ValueError("takes true or false")
+        raise ValueError("must be true or false")
     return text != "false"

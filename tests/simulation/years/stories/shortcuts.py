@@ -20,7 +20,7 @@ from caretrace.client import http
 from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
 from caretrace.protocol import genesis
-from node.hospital.people import patient_index
+from node.hospital.people import demographics_store
 from node.hospital.records import held_records
 from node.hospital.vault import store
 from node.ledger.replication import driver
@@ -112,10 +112,10 @@ def _believe_requests(patch: pytest.MonkeyPatch) -> None:
 
 def _remember_rows(patch: pytest.MonkeyPatch) -> None:
     """Read a row once after each start and each write of it. Stories damage only the files of a stopped node."""
-    read, commit = store.Store._row, store._commit
+    read, commit = store.CustodyStore._row, store._commit
     copies_of = lru_cache(1 << 14)(lambda _name: {})
 
-    def read_once(own: store.Store, name: str) -> bytes | None:
+    def read_once(own: store.CustodyStore, name: str) -> bytes | None:
         copies = copies_of(name)
         if own not in copies:
             copies[own] = read(own, name)
@@ -126,10 +126,10 @@ def _remember_rows(patch: pytest.MonkeyPatch) -> None:
             copies_of(name).clear()
         commit(database, keys, changes, **more)
 
-    patch.setattr(store.Store, "_row", read_once)
+    patch.setattr(store.CustodyStore, "_row", read_once)
     patch.setattr(store, "_commit", write)
 
 
 def _skip_days_without_births(patch: pytest.MonkeyPatch) -> None:
     """A successor finds its predecessor's patients by looking up each day of more than a century."""
-    patch.setattr(patient_index, "_birth_dates", lambda _: BIRTH_DATES)
+    patch.setattr(demographics_store, "_birth_dates", lambda _: BIRTH_DATES)

@@ -8,7 +8,7 @@ import pytest
 
 from node.hospital.supply_chain.epcis.document import XML_DEPTH_MAX, EpcisError, read_document, read_event
 from node.hospital.supply_chain.epcis.model import event_id
-from tests.support.partners import GS1_DOCUMENTS, document, object_event, xml_document
+from tests.support.partner_documents import GS1_DOCUMENTS, document, object_event, xml_document
 
 PACK = "urn:epc:id:sgtin:9506000.013435.1"
 SHIPPED = f"""<ObjectEvent><eventTime>2026-12-17T10:00:00.000+01:00</eventTime>
@@ -154,11 +154,11 @@ def test_entities_are_neither_expanded_nor_fetched(doctype: str) -> None:
         (b"<a>", "line 1"),
         (b"<html><body/></html>", "EPCISBody"),
         (b"<extension/>", "EPCISBody"),
-        (xml_document("").replace(b"EPCISDocument", b"EPCISMasterDataDocument"), "takes no events"),
+        (xml_document("").replace(b"EPCISDocument", b"EPCISMasterDataDocument"), "must not contain events"),
         (xml_document("", version="3.0"), "schemaVersion"),
         (xml_document("").replace(b"creationDate", b"date"), "creationDate"),
         (xml_document(SHIPPED % "").replace(b"<epc>", b"<egg>").replace(b"</epc>", b"</egg>"), "epcList"),
-        (xml_document("<a>" * XML_DEPTH_MAX + "</a>" * XML_DEPTH_MAX), "inside each other"),
+        (xml_document("<a>" * XML_DEPTH_MAX + "</a>" * XML_DEPTH_MAX), "nested 64 deep"),
         (xml_document("K\xf6ln").decode().encode("latin-1"), "UTF-8"),
         (xml_document("").replace(b"UTF-8", b"punycode"), "punycode"),
         (b"gtin;serial\n1;2\n", "neither"),
