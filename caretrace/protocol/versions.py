@@ -11,11 +11,11 @@ RELEASED = 5
 FOUNDING = 3
 """The version with which new networks begin, unless their founders ask for another. Programs of 0.5.0 reject a genesis
 of a later version, but keep working after a vote for it."""
-NEWEST = 5
+NEWEST = 6
 """The newest version that this release knows. Above ``RELEASED`` it is a draft: its rules may still change."""
 FORM = 3
 """The newest version that changed receipts, proofs, or what a patient's trail has. Its programs verify later ones."""
-FIRST_PROGRAMS = ("0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+FIRST_PROGRAMS = ("0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 """The first release of CareTrace that knows a version, by version."""
 PROTOCOL_HEADER = "CareTrace-Protocol"
 """The HTTP header in which a program names the newest version whose receipts it verifies."""
