@@ -1,4 +1,4 @@
-"""Settings of every test: their order and clock, hypothesis profiles, and seeds that stand in the test's id."""
+"""Settings of every test: their clock, hypothesis profiles, and seeds that stand in the test's id."""
 
 import gc
 import os
@@ -11,6 +11,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support import idle_clock
+
+pytest_plugins = ["tests.support.tiers"]
 
 SEEDS_DEFAULT = 3
 
@@ -57,11 +59,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the files that take longest, and run async tests by a clock that ignores how busy the machine is.
-
-    A long file that one worker begins last leaves the others without work.
-    """
-    items.sort(key=lambda item: not (item.get_closest_marker("cluster") or item.get_closest_marker("simulation")))
+    """Run async tests by a clock that ignores how busy the machine is."""
     for item in items:
         if isinstance(item, pytest.Function) and iscoroutinefunction(item.obj):
             run = partial(idle_clock.run, counts_work=not item.get_closest_marker("network"))
@@ -72,7 +70,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Let test networks fork their commands and nodes, unless the test is marked ``no_forks``."""
     is_real = item.get_closest_marker("long") and item.config.getoption("--real-starts")
-    # A variable: if this file imported tests/support/forks.py, every change would reach every test in --quick.
     os.environ["TEST_MAY_FORK"] = str(not (is_real or item.get_closest_marker("no_forks")))
 
 
