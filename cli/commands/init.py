@@ -96,9 +96,7 @@ def init(
         raise usage_error("use either --no-passphrase or --organisation-passphrase-file")
     place = home_of(home)
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
-    cold_passphrases = (
-        CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else passphrases
-    )
+    cold_source = CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else passphrases
     wanted = NewHomeSettings(
         home=place,
         name=name,
@@ -108,7 +106,7 @@ def init(
         passphrase=passphrases.choose(f"the node {name}", unprotected=no_passphrase),
         organisation_passphrase=None
         if rejoin
-        else cold_passphrases.choose(f"the organisation {name}", unprotected=no_passphrase),
+        else cold_source.choose(f"the organisation {name}", unprotected=no_passphrase),
         http_tcp=http_tcp,
         role=role,
         rejoins=rejoin is not None,

@@ -91,7 +91,7 @@ def test_a_dry_run_says_first_that_it_is_one(hospital: Operated) -> None:
 
     screen = on_screen(hospital, f"audit import {file} --source ehr --dry-run --node north")
 
-    assert screen.startswith("✓ Dry run: read 2 lines from")
+    assert screen.startswith("✓ Dry run: read 2 entries from")
 
 
 def test_a_dry_run_needs_no_running_node(tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_doctor_asks_a_running_node_for_its_sources(hospital: Operated, monkeypa
 def test_a_gateway_does_not_start_without_the_certificates_for_atna(
     tmp_path: Path, options: str, code: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("set_up_logs", "share_interpreter"):  # They would change the process of the tests.
+    for name in ("set_up_logs", "shorten_gil_switch_interval"):  # They would change the process of the tests.
         monkeypatch.setattr(f"node.runtime.gateway.{name}", lambda *_: None)
     (tmp_path / "pem").write_text("no certificate")
     with socket.create_server(("127.0.0.1", 0)) as free:

@@ -306,5 +306,5 @@ def test_a_number_needs_no_system_unless_it_fits_two(desk: Desk) -> None:
     for owner in (una, nora):
         desk.ask("patient", "name", f"urn:other:{owner[-8:]}|815X", *named, owner)
         for command in ((*move, nora), ("patient", "show-number", "815x")):
-            assert " fits " in desk.network.run(*command, "--node", "north").stderr
+            assert " matches " in desk.network.run(*command, "--node", "north").stderr
     assert desk.ask("patient", "show-number", number)["patient"] == una

@@ -264,7 +264,7 @@ def test_a_table_has_a_duo_term_in_words_only_in_a_terminal() -> None:
 
 @pytest.mark.usefixtures("_terminal")
 def test_setup_keeps_the_command_that_stops_the_node_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(setup.BackgroundProcess, "of_node", lambda _: Mock(words=list))
+    monkeypatch.setattr(setup.BackgroundProcess, "of_node", lambda _: Mock(running_arguments=list))
     home = Path("/srv", "hospital" * 8)
 
     shown = setup._apply(Mock(service=None, home=Mock(path=home))).text

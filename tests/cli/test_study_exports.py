@@ -353,13 +353,13 @@ def test_an_interrupted_export_begins_again_if_somebody_has_joined(own, monkeypa
     assert (own.export()["parts"]["kept"], own.values()) == (0, [0, 1, 2, 3, 4, 5, 9])
 
 
-@pytest.mark.parametrize("step", ["roll", "part"])
+@pytest.mark.parametrize("step", ["roster", "chunk"])
 def test_a_rule_that_is_set_again_during_an_export_is_no_withdrawal(own, monkeypatch, step):
     own.begin().export()
     before, fetch, waiting = own.files(), study_export._ExportClient.fetch, [own.patients[0]]
 
     def meanwhile(members, member, form, *given, **place):
-        if waiting and form.__name__.lower() == step:
+        if waiting and step in form.__name__.lower():
             own.choose(waiting.pop(), rule())
         return fetch(members, member, form, *given, **place)
 

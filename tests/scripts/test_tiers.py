@@ -22,7 +22,9 @@ def test_markers_and_folder_give_each_test_one_tier(folder: str, markers: str, t
 
 
 @pytest.mark.parametrize(("ci", "outcome"), [("", pytest.skip.Exception), ("true", pytest.fail.Exception)])
-def test_a_missing_program_skips_a_test_but_fails_in_ci(monkeypatch: pytest.MonkeyPatch, ci: str, outcome: type) -> None:
+def test_a_missing_program_skips_a_test_but_fails_in_ci(
+    monkeypatch: pytest.MonkeyPatch, ci: str, outcome: type
+) -> None:
     monkeypatch.setenv("CI", ci)
 
     with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match="missing program: no-such") as raised:

@@ -242,7 +242,7 @@ class MemberNode:
         self.store = store_in(folder)
         chain.closing.callback(self.store.close)
         self.vault = Vault(BlobFolder(PrivateFolder(folder / "vault")), self.store)
-        kept, clock, secrets = chain.kept, chain.wall_ms, self.custodian.encryption_secrets
+        kept, secrets = chain.kept, self.custodian.encryption_secrets
         self.data_keys = DataKeyStore(self.store, member.encryption_key, secrets, lambda: version_in_force(kept.state))
         self.peers = DirectPeers(name)
         self.context = context = chain.context_of(self.custodian, self.peers)
@@ -271,6 +271,11 @@ class MemberNode:
         chain.followers.append(self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, self.vault, self.data_keys, self.wholes)
         self.known = RecordFactStore(name, kept, self.data_keys, self.held, self.deposits)
+        self._make_patient_services()
+
+    def _make_patient_services(self) -> None:
+        chain, context, folder = self._chain, self.context, self.folder
+        kept, clock = chain.kept, chain.wall_ms
         names, notes = self._make_names()
         self.misfiled = ClassificationReviewer(self.custodian, kept, self.held, self.data_keys, clock)
         self.reader = RecordFetcher(self.context, self.gatekeeper)

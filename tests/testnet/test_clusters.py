@@ -89,11 +89,11 @@ def test_a_node_that_runs_is_not_started_again(tmp_path: Path) -> None:
 HOLDER = """
 import signal, sys, time
 from pathlib import Path
-from node.config import Home
-from node.runtime.supervision import locked
+from node.home import Home
+from node.runtime.supervision import lock_home
 if sys.argv[2] == "stubborn":
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-with locked(Home(Path(sys.argv[1]))):
+with lock_home(Home(Path(sys.argv[1]))):
     print("held", flush=True)
     signal.pause()
 """
@@ -215,9 +215,9 @@ def test_a_node_is_known_and_can_be_stopped_from_the_moment_it_is_started(tmp_pa
 STARTED_FOR = """
 import signal, sys
 from pathlib import Path
-from node.config import Home
-from node.runtime.supervision import locked
-with locked(Home(Path(sys.argv[1]))):
+from node.home import Home
+from node.runtime.supervision import lock_home
+with lock_home(Home(Path(sys.argv[1]))):
     print("held", flush=True)
     signal.pause()
 """

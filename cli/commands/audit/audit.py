@@ -569,28 +569,23 @@ def disclosures(
     ]
     if is_folded:
         listed = list(_folded_disclosures(listed))
-    excluded = [
-        {"why": each, "rule": _EXEMPTIONS[each], "count": n} for each, n in Counter(why.values()).items() if each
-    ]
+    exempt = Counter(filter(None, why.values()))
+    excluded = [{"why": each, "rule": _EXEMPTIONS[each], "count": n} for each, n in exempt.items()]
     entries = msgspec.to_builtins(listed)
     fields = {"patient": did, "from": since, "until": until, "disclosures": entries, "excluded": excluded}
     select_output_format(form)
     note = "" if is_whole else "\n".join(f"{each['count']} left out, {each['rule']}" for each in excluded)
     if form == "fhir":
         reads = [_as_read(served[each.transaction, each.record]) for each in listed]
-        return CommandResult(
-            fields,
-            json.dumps(audit_event_bundle(reads, session.genesis, session.members(), are_disclosures=True)),
-            note,
-        )
+        bundle = audit_event_bundle(reads, session.genesis, session.members(), are_disclosures=True)
+        return CommandResult(fields, json.dumps(bundle), note)
     rows = with_local_times(entries, zone := hospital_zone(session))
     if form == "excel":
         return CommandResult(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
     if form == "csv":
         return CommandResult(fields, as_csv(rows, _DISCLOSURE_FIELDS), note)
-    sentence = (
-        f"Found {format_count(sum(each.count for each in listed), 'disclosure')} since {format_local_time(since)}."
-    )
+    total = format_count(sum(each.count for each in listed), "disclosure")
+    sentence = f"Found {total} since {format_local_time(since)}."
     shown = CommandResult(fields, _disclosures_table(listed, zone, is_whole=is_whole), note)
     if is_whole and listed:
         return shown.with_summary(lambda: Summary(sentence, body=_by_exemption(listed, zone), mark=None))

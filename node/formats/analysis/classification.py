@@ -133,13 +133,10 @@ def classify_resource(
     guesses = [require_subject(resource, patient, contained)] if patient else []
     contents = extract_contents(resource)
     documents = [convert_to_r4(each) for each in contents.documents]
-    days, (names, category_guess, is_default) = clinical_dates_of(resource, year_max), _categories_of(resource)
+    names, category_guess, is_default = _categories_of(resource)
     within, attached = _clinical(contents.own[1:]), _clinical(contents.attached)
-    if not days.first and documents and not contents.has_loose_files:
-        days = _days_of_all([clinical_dates_of(each, year_max) for each in documents])
-    days = extend_date_range(days, [clinical_dates_of(each, year_max) for each in (*within, *attached)])
-    if stated.days:
-        days = merge_date_ranges(days, stated.days)
+    days = _dates_with_contents(resource, [] if contents.has_loose_files else documents, [*within, *attached], year_max)
+    days = merge_date_ranges(days, stated.days) if stated.days else days
     if stated.categories:
         names, category_guess = (stated.categories, "") if is_default else (stated.categories + names, category_guess)
     for each in within:
@@ -208,6 +205,16 @@ def _clinical(objects: _Objects) -> list[dict[str, Any]]:
     """Return the resources among objects that have categories and days of their own."""
     resources = (convert_to_r4(each) for _, each in objects if isinstance(each.get("resourceType"), str))
     return [each for each in resources if each["resourceType"] not in _BESIDE | PEOPLE_AND_PLACES]
+
+
+def _dates_with_contents(
+    resource: dict[str, Any], documents: list[dict[str, Any]], parts: list[dict[str, Any]], year_max: int
+) -> "ClinicalDateRange":
+    """Return the dates of a resource, or else those of its documents, extended by those of its parts."""
+    days = clinical_dates_of(resource, year_max)
+    if not days.first and documents:
+        days = _days_of_all([clinical_dates_of(each, year_max) for each in documents])
+    return extend_date_range(days, [clinical_dates_of(each, year_max) for each in parts])
 
 
 def _days_of_all(found: Sequence["ClinicalDateRange"]) -> "ClinicalDateRange":

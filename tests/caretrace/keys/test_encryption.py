@@ -233,5 +233,5 @@ def test_a_blob_written_by_hand_as_the_specification_says_opens() -> None:
 
 
 def test_a_short_chunk_that_is_not_marked_as_the_last_is_called_truncated() -> None:
-    with pytest.raises(BlobTruncatedError, match="chunk 1 is short"):
+    with pytest.raises(BlobTruncatedError, match="chunk 1 is incomplete"):
         opened(by_hand((b"four", MESSAGE), (b"end", MESSAGE)), b"fourend")

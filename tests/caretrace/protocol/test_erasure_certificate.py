@@ -99,7 +99,7 @@ def test_a_holder_that_was_removed_before_it_answered_is_proven_to_be_gone_and_i
 def test_it_proves_nothing_without_the_wish_or_an_answer_or_about_another_record(erased: Erased) -> None:
     answer = erased.answer()
 
-    assert "wish" in erased.refusal(erased.certificate(answer))
+    assert "erasure request" in erased.refusal(erased.certificate(answer))
     assert "north" in erased.refusal(erased.certificate(erased.asked))
     assert "this record" in erased.refusal(erased.certificate(erased.asked, answer, record=bytes(32)))
 

@@ -18,12 +18,12 @@ from storage.database import DiskFailedError, DiskFullError, translate_leveldb_e
 READS_A_TABLE_THAT_IS_GONE = """
 import os, sys
 from pathlib import Path
-from node.config import Home
-from node.runtime.ledger import noting_read_errors
+from node.home import Home
+from node.runtime.ledger import recording_read_errors
 from storage.database import STATE, Database
 
 home = Home(Path(sys.argv[1]))
-with noting_read_errors(home, home.path / "data"):
+with recording_read_errors(home, home.path / "data"):
     database = Database.open(home.path / "data" / "ledger", create=True)
     for number in range(100):
         batch = database.batch(sync=False)

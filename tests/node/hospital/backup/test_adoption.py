@@ -267,12 +267,8 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     for node, who, person in ((north, PIA, Demographics("Pia", "Weiss")), (east, PAT, Demographics("Pat", "Ost"))):
         await node.patient_numbers.link(who.key, [NUMBER])
         merger.names(node).learn(who.key, [NUMBER], person)
-    part = (
-        await north.deposits.upload(
-            content_of(b"a part"),
-            RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03)),
-        )
-    ).record
+    metadata = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
+    part = (await north.deposits.upload(content_of(b"a part"), metadata)).record
     await north.wholes.add(PIA.key, {(merger.record, part)})
     box = KeyBox(
         place=b"p" * 32, key=PIA.key, kind="sheet", made_s=0, site="", credential=b"", sealed=b"her sealed key"

@@ -121,7 +121,7 @@ def test_it_waits_ever_longer_if_the_ehr_names_no_time_and_sends_nothing_during_
 
     server.intercept, count = lambda _: outcome(429, "later", **{"Retry-After": "600"}), len(server.requests)
     for _ in range(2):
-        with pytest.raises(EhrDownError, match="no request for 600 s"):
+        with pytest.raises(EhrDownError, match="to wait 600 s"):
             client.search(SEARCH)
     assert (len(server.requests), "busy" in client.outage) == (count + 1, True)
 
