@@ -1,4 +1,4 @@
-"""Simulates a dishonest hospital on a test network. Only this module may load the inside of a node."""
+"""Simulates a dishonest hospital on a test network. Only this module and ``aging`` may load the inside of a node."""
 
 import secrets
 from pathlib import Path
