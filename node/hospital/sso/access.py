@@ -913,8 +913,10 @@ async def _select_with_gaps(
     async def select() -> SearchSelection:
         return await services.catalogue.select(replace(request, height=ledger.head.height))
 
+    is_whole_chart = request.kind == DOCUMENT and not request.records
     completeness, selection = await run_both(
-        partial(services.gaps.find, patient, CoverageQuery(fresh=(request.kind,))), select
+        partial(services.gaps.find, patient, CoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,))),
+        select,
     )
     return completeness, selection if PEOPLE.get(ledger.state, patient) == before else await select()
 
