@@ -1,4 +1,4 @@
-"""``caretrace backup``: creates, downloads and verifies a node's encrypted backups."""
+"""``caretrace backup``: creates, lists, downloads and verifies a node's encrypted backups."""
 
 import os
 import re
@@ -31,8 +31,9 @@ from node.hospital.backup.backups import CreatedBackup, verify_decryption
 from node.hospital.backup.backups import create_backup as create_set
 from node.hospital.backup.backups import verify_backups as verify_sets
 from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
-from node.hospital.backup.sets import BackupError, BackupFolder, write_backup_status
+from node.hospital.backup.sets import BackupError, BackupFolder, name_in_home, time_of_set, write_backup_status
 from node.hospital.vault.errors import VaultError
+from node.hospital.vault.store_files import StorePaths
 
 if TYPE_CHECKING:
     from node.hospital.vault.bucket import S3Bucket
@@ -87,6 +88,7 @@ def key(file: Path, show: bool, passphrases: CliPassphraseSource, no_passphrase:
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
 @click.option("--thin", is_flag=True, help="Keep only one backup an hour after an hour, and one a day after a day.")
 @click.option("--upload", is_flag=True, help="Then copy FOLDER to the bucket of the setting backup_bucket.")
+@click.option("--require-folder", is_flag=True, help="Fail if FOLDER is missing, as when its disk is not mounted.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 def create(
     folder: Path,
@@ -95,6 +97,7 @@ def create(
     make_room: bool,
     thin: bool,
     upload: bool,
+    require_folder: bool,
     home: Path | None,
 ) -> CommandResult:
     """Back up a running or stopped node.
@@ -107,7 +110,8 @@ def create(
     With --thin, only the first backup of a day copies a large log completely. The others copy its changes, and the
     first of each hour checks it.
 
-    Old backups contain the keys of records that were erased since: delete them within weeks.
+    Old backups contain the keys of records that were erased since: delete them within weeks. For --keep, a
+    pause or a jump of the clock counts as one day, or as the usual time between your backups if that is longer.
     """
     place = home_of(home)
     config = load_config(place, os.environ)
@@ -115,13 +119,27 @@ def create(
         raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
     now = datetime.now(UTC)
     try:
+        if require_folder and not folder.is_dir():
+            raise CareTraceError("backup.not_found", f"{folder} is missing", hint="mount its disk, or create it")
         made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
-        if upload:
-            _upload(place, config.backup_bucket, folder)
+        made, repaired = _upload(place, config.backup_bucket, folder, made) if upload else (made, [])
+        is_same_disk = _is_on_disk_of_store(folder, place, config)
     except Exception as error:
         _record_attempt(place, None, getattr(error, "code", "system.error"))
         raise
-    note = _record_attempt(place, int(now.timestamp() * 1000), "record.damaged" if made.damaged else "", made.slot)
+    failure = "record.damaged" if made.damaged else "backup.damaged" if made.older_damage else ""
+    note = _record_attempt(place, int(now.timestamp() * 1000), failure, made.slot)
+    done = _report_backup(made, folder, config, repaired).with_fields(same_disk=is_same_disk, repaired=repaired)
+    return replace(done, note=note)
+
+
+def _is_on_disk_of_store(folder: Path, home: Home, config: Config) -> bool:
+    """A mount point exists also while its disk is not mounted."""
+    keys = StorePaths.of(home, config).keys
+    return keys.exists() and folder.stat().st_dev == keys.stat().st_dev
+
+
+def _report_backup(made: CreatedBackup, folder: Path, config: Config, repaired: Sequence[str]) -> CommandResult:
     fields = {
         "backup": made.name,
         "folder": str(folder),
@@ -135,9 +153,9 @@ def create(
         "The backup has everything else. See what to do: caretrace health, and caretrace vault verify\n"
         "Once lost records are sent again or given up, remove their remains: caretrace vault verify --discard"
     )
-    return replace(
-        build_damage_report("The backup is written.", fields, made.damaged, words if made.damaged else None), note=note
-    )
+    bad = made.damaged | made.older_damage
+    done = build_damage_report("The backup is written.", fields, bad, words if made.damaged else None)
+    return done.followed_by(f"\n\nRepaired from the bucket; check the disk: {', '.join(repaired)}" if repaired else "")
 
 
 def _record_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
@@ -182,14 +200,21 @@ def _create(
             raise
 
 
-def _upload(home: Home, settings: str | BucketSettings, folder: Path) -> None:
+def _upload(
+    home: Home, settings: str | BucketSettings, folder: Path, made: CreatedBackup
+) -> tuple[CreatedBackup, list[str]]:
+    """Return the backup with the damage that is left, and the files that were repaired from the bucket."""
     table = BucketSettings(url=settings) if isinstance(settings, str) else settings
     with (
         _bucket(home, table, "backup_bucket.") as bucket,
         Progress("sent", "files") as progress,
         as_owner_of_backups(home.path, folder),
     ):
-        mirror.upload_backups(BackupFolder(folder), bucket, progress.tell)
+        _, repaired, damaged = mirror.upload_backups(BackupFolder(folder), bucket, progress.tell)
+    stems = {Path(name).stem for name in repaired}
+    left = {name: why for name, why in made.older_damage.items() if Path(name).stem not in stems}
+    left |= dict.fromkeys(damaged, "it is damaged, and the bucket has no intact copy; remove it")
+    return msgspec.structs.replace(made, older_damage=left), repaired
 
 
 @contextmanager
@@ -235,6 +260,43 @@ def download(folder: Path, **options: str | Path | None) -> CommandResult:
         f"Fetched {format_count(fetched, 'file')} to {folder}.", f"newest backup {backups.newest()}"
     )
     return done.followed_by(f"\n\nCheck them: caretrace backup verify {shlex.quote(str(folder))}")
+
+
+@backup.command("list", example="caretrace backup list /backup/north\ncaretrace backup list --home /var/lib/caretrace")
+@click.argument("folder", metavar="[FOLDER]", type=INPUT_FOLDER, required=False)
+@click.option("--home", metavar="DIR", type=FOLDER, help="Without FOLDER: the node whose backup_folder is listed.")
+def list_backups(folder: Path | None, home: Path | None) -> CommandResult:
+    """List the backups in a folder, in the order in which they were made.
+
+    The command restore takes the last one, or the one that you name with --set. Only the descriptions are read; to
+    check the content, use backup verify. Exit code 6 if a description is damaged.
+    """
+    backups = BackupFolder(folder or _configured_folder(home_of(home)))
+    names = backups.names()
+    sets = [_describe_set(backups, name, names[place + 1 :]) for place, name in enumerate(names)]
+    rows = [(each["backup"], each["member"], each["ciphertexts"], "; ".join(each["notes"])) for each in sets]
+    table = format_table(["BACKUP", "MEMBER", "CIPHERTEXTS", "NOTES"], rows, f"there is no backup in {backups.folder}")
+    fields = {"folder": str(backups.folder), "newest": names[-1] if names else None, "backups": sets}
+    exit_code = Exit.UNVERIFIED if any(each["damaged"] for each in sets) else Exit.OK
+    sentence = f"{format_count(len(sets), 'backup')} in {backups.folder}, the newest last. Names are times in UTC."
+    return CommandResult(fields, table, exit_code=exit_code).listing(sets, sentence)
+
+
+def _configured_folder(home: Home) -> Path:
+    if not (folder := load_config(home, os.environ).backup_folder):
+        raise usage_error(f"{home.config_file} has no backup_folder", "name the folder: caretrace backup list FOLDER")
+    return home.resolve(folder)
+
+
+def _describe_set(backups: BackupFolder, name: str, later: Sequence[str]) -> dict[str, Any]:
+    fields = {"backup": name, "time": f"{time_of_set(name):%Y-%m-%dT%H:%M:%SZ}"}
+    try:
+        content, missing = backups.load(name), backups.missing_files(name)
+    except BackupError as error:
+        return {**fields, "member": None, "ciphertexts": None, "damaged": True, "notes": [str(error)]}
+    notes = [f"it lacks {name_in_home(entry)}" for entry in missing]
+    notes += ["the clock went back after it"] if later and later[0] < name else []
+    return {**fields, "member": content.member, "ciphertexts": content.ciphertexts, "damaged": False, "notes": notes}
 
 
 @backup.command(

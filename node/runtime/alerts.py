@@ -94,7 +94,9 @@ def backup_alerts(note: BackupStatus, begun_ms: int, keys_ms: int, now_ms: int, 
     if note.failure:
         yield Duty("backup_failed", f"the last backup failed: {note.failure}", f"see the reason with {create}")
     days = (now_ms - (note.made_ms or begun_ms)) // _DAY_MS
-    if days >= BACKUP_DAYS_MAX:
+    if note.made_ms and note.made_ms > now_ms + _DAY_MS:
+        yield Duty("backup_old", "the last backup is dated in the future, so its age is unknown", create)
+    elif days >= BACKUP_DAYS_MAX:
         what = f"the last backup is {days} days old" if note.made_ms else "no backup of this node is known"
         yield Duty("backup_old", what, create)
     elif minutes and (age := (now_ms - (note.made_ms or begun_ms)) // 60_000) > 3 * minutes:

@@ -1,7 +1,7 @@
 """Makes the node's own backups, and counts the records that no backup has yet.
 
 Each backup is ``caretrace backup create`` in a process of its own, so it never delays the node. That command records
-its result for the operator alerts.
+its result for the operator alerts. The node itself never touches the folder of backups: a share may fail or hang.
 """
 
 import logging
@@ -9,8 +9,8 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
+import msgspec
 import trio
 
 from node.config import Config
@@ -25,6 +25,13 @@ log = logging.getLogger("caretrace.runtime")
 
 FIRST_S = 30.0
 COUNT_EVERY_S = 15.0
+
+
+class _CommandOutput(msgspec.Struct):
+    """What the node reads of the command's JSON."""
+
+    same_disk: bool = False
+    repaired: list[str] = []
 
 
 class BackupScheduler:
@@ -76,26 +83,29 @@ class BackupScheduler:
     async def back_up(self) -> None:
         """Make one backup."""
         config, folder = self._config, self._home.resolve(self._config.backup_folder)
-        # The command would create it, and fill the node's own disk below the mount point.
-        if not await in_thread(folder.is_dir, reads_only=True):
-            log.error("no backup was made, because %s is missing: mount its disk, or create the folder", folder)
-            with suppress(OSError):
-                await in_thread(write_backup_status, self._home, None, "backup.not_found")
-            return
-        self.is_on_own_disk = not config.backup_bucket and await in_thread(self._shares_disk, folder, reads_only=True)
-        command = [sys.executable, "-P", "-m", "cli.main", "backup", "create", str(folder), "--thin"]
-        command += ["--keep", f"{config.backup_days}d", "--home", str(self._home.path)]
+        command = [sys.executable, "-P", "-m", "cli.main", "backup", "create", str(folder), "--thin", "--json"]
+        command += ["--require-folder", "--keep", f"{config.backup_days}d", "--home", str(self._home.path)]
         command += ["--upload"] if config.backup_bucket else []
         command += [word for recipient in config.backup_to for word in ("--to", recipient)]
-        done = await trio.run_process(
-            command, stdin=subprocess.DEVNULL, capture_stdout=True, stderr=subprocess.STDOUT, check=False
-        )
-        if done.returncode:
-            log.error("the backup has failed, or is incomplete: %s", done.stdout[-2000:].decode(errors="replace"))
-
-    def _shares_disk(self, folder: Path) -> bool:
-        # A mount point exists also while its disk is not mounted.
         try:
-            return folder.stat().st_dev == self._store.place.keys.stat().st_dev
-        except OSError:
-            return False  # The command fails, and says why.
+            done = await trio.run_process(
+                command, stdin=subprocess.DEVNULL, capture_stdout=True, capture_stderr=True, check=False
+            )
+        except OSError as error:
+            await self._report_failure(f"its process cannot start: {error}")
+            return
+        if done.returncode:
+            said = (done.stderr or done.stdout)[-2000:].decode(errors="replace")
+            await self._report_failure(said or f"its process has ended with status {done.returncode}")
+        with suppress(msgspec.DecodeError):  # A process that was killed prints nothing.
+            output = msgspec.json.decode(done.stdout, type=_CommandOutput)
+            self.is_on_own_disk = output.same_disk and not config.backup_bucket
+            if output.repaired:
+                log.warning("check the disk of %s: repaired from the bucket: %s", folder, ", ".join(output.repaired))
+
+    async def _report_failure(self, reason: str) -> None:
+        """Log a failure, and record it for the alerts if the command could not."""
+        log.error("the backup has failed, or is incomplete: %s", reason)
+        if not (await in_thread(read_backup_status, self._home, reads_only=True)).failure:
+            with suppress(OSError):  # Readiness names a home that takes no writes.
+                await in_thread(write_backup_status, self._home, None, "system.error")

@@ -81,11 +81,11 @@ class Hospital:
         self.data_keys(self.home).keep(record, DataKey(key, blob, 0))
         return blob.hex()
 
-    def back_up(self, day: int = 0, *, makes_room: bool = False) -> CreatedBackup:
+    def back_up(self, day: int = 0, *, keep_days: int = 28, makes_room: bool = False) -> CreatedBackup:
         config = load_config(self.home, {})
         now = NOW + timedelta(days=day)
         recipients = [self.identity.to_public()]
-        oldest = now - timedelta(days=28)
+        oldest = now - timedelta(days=keep_days)
         return create_backup(
             self.home, config, CHAIN, self.backups, recipients, now, oldest, ignored, makes_room=makes_room
         )

@@ -3,7 +3,6 @@
 import os
 import shlex
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
@@ -21,10 +20,10 @@ from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import home_of
 from node.home import Home, load_config
-from node.hospital.backup.backups import TIME_FORMAT, RestoredHome, restore_file
+from node.hospital.backup.backups import RestoredHome, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
-from node.hospital.backup.sets import BackupFolder, restore_marker_file
+from node.hospital.backup.sets import BackupFolder, restore_marker_file, time_of_set
 
 
 @click.command(
@@ -140,7 +139,7 @@ def _recover(
     fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase)
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
-    since = datetime.strptime(begun.backup, TIME_FORMAT).replace(tzinfo=UTC)
+    since = time_of_set(begun.backup)
     words = (
         f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: access log "
         "entries, patients' names and MRNs, new keys of labels and of staff, and goods that have arrived.\n"

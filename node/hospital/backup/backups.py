@@ -7,12 +7,12 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
-from itertools import groupby
+from itertools import islice
 from pathlib import Path
 from secrets import token_hex
 from tempfile import TemporaryDirectory
@@ -37,9 +37,12 @@ from node.hospital.backup.archive import (
     unpack_set_with_fallback,
     write_archive,
 )
+from node.hospital.backup.damage import find_overwritten_files, find_unreadable_sets, is_file_intact
 from node.hospital.backup.encryption import encrypt_to_file
+from node.hospital.backup.retention import expired_sets, sets_to_thin_out
 from node.hospital.backup.sets import (
     OLD_KEY_FILE,
+    TIME_FORMAT,
     BackupError,
     BackupFolder,
     BackupSet,
@@ -79,7 +82,7 @@ from storage.sqlite import find_corruption
 
 _RECORD = re.compile(r"\A[0-9a-f]{64}\Z")
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
-TIME_FORMAT = "%Y%m%dT%H%M%SZ"
+_OVERWRITTEN = "this file was overwritten; older backups need it, but the new one does not"
 
 
 class CreatedBackup(Struct, frozen=True, kw_only=True):
@@ -90,6 +93,7 @@ class CreatedBackup(Struct, frozen=True, kw_only=True):
         damaged: lost or damaged ciphertext and files of this home, with the reason; the backup does not have them.
         expired: old sets that were removed.
         slot: the last row of the store that it has.
+        older_damage: damaged sets and files of earlier backups, with the reason. This backup does not need them.
     """
 
     name: str
@@ -99,6 +103,7 @@ class CreatedBackup(Struct, frozen=True, kw_only=True):
     damaged: dict[str, str]
     expired: tuple[str, ...]
     slot: int
+    older_damage: dict[str, str] = {}
 
 
 def create_backup(
@@ -114,7 +119,7 @@ def create_backup(
     makes_room: bool = False,
     thins: bool = False,
 ) -> CreatedBackup:
-    """Create a set for the time ``now``, and remove sets that are older than ``oldest``.
+    """Create a set for the time ``now``, and remove sets that are older than ``oldest`` (see ``retention``).
 
     With ``makes_room``, the oldest sets are removed one by one while the disk is full, but never the newest.
     With ``thins``, the ``sets_to_thin_out`` are removed too, and of large logs only the changes are copied.
@@ -134,18 +139,23 @@ def create_backup(
         if name in backups.names():
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
         gone: tuple[str, ...] = ()
-        made = None
+        made, overwritten = None, find_overwritten_files(backups)
         while made is None:
             try:
-                made = _write_set(home, config, chain_id, backups, recipients, now, progress, is_frequent=thins)
+                made = _write_set(
+                    home, config, chain_id, backups, recipients, now, progress, overwritten, is_frequent=thins
+                )
             except (VaultFullError, OSError) as error:
-                backups.archive_file(name).unlink(missing_ok=True)
+                backups.remove(name)
                 if isinstance(error, OSError) and error.errno not in _DISK_FULL:
                     raise
                 gone += _remove_oldest(backups, may=makes_room)
-        surplus = sets_to_thin_out(backups.names(), now) if thins else ()
-        expired = gone + _expire(backups, oldest.strftime(TIME_FORMAT), name, surplus)
-    return replace(made, expired=expired)
+        names = backups.names()
+        gone += _expire(backups, expired_sets(names, now - oldest).union(sets_to_thin_out(names, now) if thins else ()))
+        unreadable = find_unreadable_sets(backups)
+        left = (each for each in overwritten if Path(each).stem not in unreadable and (backups.folder / each).exists())
+        damage = unreadable | {each: _OVERWRITTEN for each in left if not is_file_intact(backups, each)}
+    return replace(made, expired=gone, older_damage=damage)
 
 
 def _write_set(
@@ -156,19 +166,20 @@ def _write_set(
     recipients: Sequence[x25519.Recipient],
     now: datetime,
     progress: Progress,
+    overwritten: Collection[str],
     *,
     is_frequent: bool,
 ) -> CreatedBackup:
     name, place = now.strftime(TIME_FORMAT), StorePaths.of(home, config)
     logs = SharedFileWriter(
-        backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None
+        backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None, overwritten
     )
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
     lacks = _unusable_files(FileInventory(home, config), now)
     write = partial(write_archive, home=home, config=config, shared=logs, lacks=lacks)
     digest, size_bytes = _write_encrypted_archive(backups.archive_file(name), recipients, write)
-    stored = None if is_store_unused(place) else copy_store(place, backups, recipients)
-    blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None)
+    stored = None if is_store_unused(place) else copy_store(place, backups, recipients, overwritten)
+    blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None, overwritten)
     content = BackupSet(
         member=config.name,
         chain_id=chain_id.hex(),
@@ -217,8 +228,7 @@ def _check_mounted(home: Home, config: Config) -> None:
 
 
 def _check_owner(backups: BackupFolder, member: str, chain_id: bytes) -> None:
-    if backups.names():
-        before = backups.outline(backups.newest())
+    for _, before in islice(backups.readable_outlines(), 1):
         if (before.member, before.chain_id) != (member, chain_id.hex()):
             detail = f"{backups.folder} has the backups of {before.member}, of network {before.chain_id[:16]}"
             raise BackupError("backup.other_home", detail)
@@ -241,7 +251,12 @@ def _write_encrypted_archive(
 
 
 def _copy_vault(
-    home: Home, config: Config, backups: BackupFolder, progress: Progress, store: StoreCopy | None
+    home: Home,
+    config: Config,
+    backups: BackupFolder,
+    progress: Progress,
+    store: StoreCopy | None,
+    overwritten: Collection[str],
 ) -> tuple[dict[str, int], int, dict[str, str]]:
     """Copy new files of ciphertext; returns every blob with its length, how many are new, and which are damaged."""
     if isinstance(config.vault, BucketSettings):
@@ -254,13 +269,15 @@ def _copy_vault(
     keyed = _key_files(place)
     source, target = Vault(folder), Vault(PrivateFolder(backups.folder / "vault"))
     names, saved = folder.lengths(), BlobFolder(PrivateFolder.open_read_only(backups.folder / "vault")).lengths()
+    for name in overwritten:
+        saved.pop(name.removeprefix("vault/"), None)
     blobs = {name: size_without_checksums(length) for name, length in names.items() if saved.get(name) == length}
     damaged: dict[str, str] = {}
     copied = 0
     for count, name in enumerate(sorted(names.keys() - blobs.keys()), len(blobs) + 1):
         blob = bytes.fromhex(name)
         try:
-            size_bytes, before = source.size_bytes(blob), target.find_size_bytes(blob) or 0
+            size_bytes, before = source.size_bytes(blob), size_without_checksums(saved.get(name, 0))
             blobs[name] = max(size_bytes, before)
             if size_bytes < before:
                 damaged[name] = "it is shorter than its backup"
@@ -304,31 +321,29 @@ def _remove_oldest(backups: BackupFolder, *, may: bool) -> tuple[str, ...]:
         BackupError: only the newest is left, or none may be removed.
     """
     whole = backups.names()
-    if may and whole and (spare := _dispensable(backups, whole[-1])):
-        return _expire(backups, min(name for name in whole if name > spare[0]), whole[-1])
+    if may and (spare := _dispensable(backups)):
+        return _expire(backups, find_unreadable_sets(backups).keys() & spare or spare[:1])
     free = shutil.disk_usage(backups.folder).free >> 20
     detail = f"the disk of {backups.folder} is full: {free} MiB are free; it has {len(whole)} backups"
     raise BackupError("backup.disk_full", detail) from None
 
 
-def _dispensable(backups: BackupFolder, newest: str) -> list[str]:
-    """Return all sets except the newest, and those with the last copy of a file that the newest lacks."""
+def _dispensable(backups: BackupFolder) -> list[str]:
+    """Return all sets except the newest readable one, and those with the last copy of a file that it lacks."""
+    names, unreadable = backups.names(), find_unreadable_sets(backups)
+    if (newest := next((name for name in reversed(names) if name not in unreadable), None)) is None:
+        return []
     needed = {newest, *(backups.last_with(entry, newest) for entry in backups.missing_files(newest))}
-    return [name for name in backups.names() if name not in needed]
+    return [name for name in names if name not in needed]
 
 
-def sets_to_thin_out(names: Sequence[str], now: datetime) -> set[str]:
-    """Return the sets that may go: after an hour all but the first of each hour, and after a day of each day."""
-    hour_ago, day_ago = ((now - timedelta(hours=hours)).strftime(TIME_FORMAT) for hours in (1, 24))
-    periods = groupby(names, lambda name: name[: 8 if name < day_ago else 11 if name < hour_ago else None])
-    return {name for _, sets in periods for name in [*sets][1:]}
-
-
-def _expire(backups: BackupFolder, oldest: str, newest: str, surplus: Container[str] = ()) -> tuple[str, ...]:
-    """Remove ``surplus`` sets and those older than ``oldest``, and the files that no remaining set needs."""
-    expired = tuple(name for name in _dispensable(backups, newest) if name < oldest or name in surplus)
+def _expire(backups: BackupFolder, surplus: Container[str]) -> tuple[str, ...]:
+    """Remove those ``surplus`` sets that are dispensable, and the files that no remaining set needs."""
+    expired = tuple(name for name in _dispensable(backups) if name in surplus)
     for name in expired:
         backups.remove(name)
+    if find_unreadable_sets(backups):
+        return expired  # Such a set may still be repaired, and may need any file.
     outlines = [backups.outline(name) for name in reversed(backups.names())]
     unneeded, folder = set(backups.blobs()), PrivateFolder(backups.folder / "vault")
     for outline in outlines:
@@ -368,22 +383,24 @@ class DecryptionReport:
 
 
 def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerification:
-    """Read everything, and compare it with the checksums and with each set's description.
-
-    Raises:
-        BackupError: a description is damaged itself.
-    """
-    bad = find_damaged_chunks(backups) | damaged_store_files(backups)
+    """Read everything, and compare it with the checksums and with each set's description."""
+    bad = find_unreadable_sets(backups)
     sizes: dict[str, int] = {}
     rows = 0
-    names = backups.names()
-    for name in names:
-        content = backups.load(name)
+    names, readable = backups.names(), []
+    for name in [each for each in names if each not in bad]:
+        try:
+            content = backups.load(name)
+        except BackupError as error:
+            bad[name] = str(error)
+            continue
+        readable.append(name)
         sizes |= content.blobs
         rows = content.ciphertexts - len(content.blobs)
         if file_sha256(backups.archive_file(name)) != content.sealed_sha256:
             bad[name] = "its encrypted archive is missing or damaged"
-    for entry, why in backups.missing_files(names[-1]).items() if names else ():
+    bad |= find_damaged_chunks(backups, readable) | damaged_store_files(backups, readable)
+    for entry, why in backups.missing_files(readable[-1]).items() if readable else ():
         bad[name_in_home(entry)] = f"the newest backup lacks it, because {why}"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)

@@ -9,6 +9,7 @@
 | ``sets/<time>.json`` | marks this set as complete, and lists its blobs, segments and pieces |
 | ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
 | ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
+| ``sets/<time>.seq<N>`` | empty; its sequence number, if that is not its time in seconds: the clock went back |
 | ``log/`` | encrypted chunks of the access log and other growing files, with checksums; sets share them |
 """
 
@@ -17,7 +18,8 @@ import os
 import re
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from datetime import datetime
 from hashlib import file_digest
 from pathlib import Path
 from typing import Annotated, Literal, TypeVar
@@ -40,7 +42,9 @@ LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
-SET_NAME = re.compile(r"\A[0-9]{8}T[0-9]{6}Z\Z")
+TIME_FORMAT = "%Y%m%dT%H%M%SZ"
+_DESCRIPTION = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.json\Z")
+_SEQUENCE_FILE = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.seq([0-9]+)\Z")
 _FILE_OF_SET = re.compile(r"\A\.?([0-9]{8}T[0-9]{6}Z)\.")
 """Matches the files of a set, and a file that was not written completely."""
 _BLOB_IN_JSON = re.compile("[0-9a-f]{32}")
@@ -185,9 +189,12 @@ class BackupFolder:
 
     def last_with(self, entry: str, name: str) -> str | None:
         """Return the newest set up to ``name`` that does not lack a file."""
-        return next(
-            (each for each in reversed(self.names()) if each <= name and entry not in self.missing_files(each)), None
-        )
+        names = self.names()
+        for each in reversed(names[: names.index(name) + 1]):
+            with suppress(BackupError):  # Each backup names a set whose list is damaged.
+                if entry not in self.missing_files(each):
+                    return each
+        return None
 
     def _lacks_file(self, name: str) -> Path:
         return self.folder / "sets" / f"{name}.lacks"
@@ -202,8 +209,18 @@ class BackupFolder:
         )
 
     def names(self) -> list[str]:
-        """Return the names of all complete sets, oldest first."""
-        return sorted(path.stem for path in (self.folder / "sets").glob("*.json") if SET_NAME.match(path.stem))
+        """Return the names of all complete sets in the order in which they were made, whatever the clock said."""
+        return [name for _, name in self._numbered_sets()]
+
+    def _numbered_sets(self) -> list[tuple[int, str]]:
+        try:
+            # Not ``glob``, which takes a folder that it cannot read for an empty one.
+            files = [path.name for path in (self.folder / "sets").iterdir()]
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        numbers = {found[1]: int(found[2]) for found in map(_SEQUENCE_FILE.match, files) if found}
+        names = (found[1] for found in map(_DESCRIPTION.match, files) if found)
+        return sorted((numbers.get(name) or int(time_of_set(name).timestamp()), name) for name in names)
 
     def newest(self) -> str:
         """Return the name of the newest set.
@@ -238,6 +255,12 @@ class BackupFolder:
         """
         return self._decode(name, SetOutline)
 
+    def readable_outlines(self) -> Iterator[tuple[str, SetOutline]]:
+        """Yield the name and outline of each set whose description can be read, newest first."""
+        for name in reversed(self.names()):
+            with suppress(BackupError):
+                yield name, self.outline(name)
+
     def _decode(self, name: str, form: type[T]) -> T:
         try:
             return msgspec.json.decode(self._file(name).read_bytes(), type=form)
@@ -245,15 +268,16 @@ class BackupFolder:
             raise BackupError("backup.damaged", f"{self._file(name)} is damaged: {error}") from None
 
     def save(self, name: str, content: BackupSet) -> None:
-        """Mark a set as complete."""
+        """Mark a set as complete, and as the newest."""
+        if (sets := self._numbered_sets()) and (last := sets[-1][0]) >= time_of_set(name).timestamp():
+            write_private(self._file(name).with_suffix(f".seq{last + 1}"), b"", replace=True)
         write_private(self._file(name), msgspec.json.encode(content) + b"\n", replace=False)
 
     def remove(self, name: str) -> None:
         """Remove a set, but not its ciphertext and months, which other sets may need."""
         self._file(name).unlink(missing_ok=True)
-        self.archive_file(name).unlink(missing_ok=True)
-        self.months_file(name).unlink(missing_ok=True)
-        self._lacks_file(name).unlink(missing_ok=True)
+        for path in [*(self.folder / "sets").glob(f"{name}.*")]:
+            path.unlink()
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -279,6 +303,18 @@ class BackupFolder:
 
     def _file(self, name: str) -> Path:
         return self.folder / "sets" / f"{name}.json"
+
+
+def time_of_set(name: str) -> datetime:
+    """Return when a set was begun, by the clock of its machine.
+
+    Raises:
+        BackupError: somebody has renamed the set.
+    """
+    try:
+        return datetime.fromisoformat(name)
+    except ValueError:
+        raise BackupError("backup.damaged", f"the name of the backup {name} is not a valid time") from None
 
 
 def file_sha256(path: Path) -> str:

@@ -62,9 +62,14 @@ class SharedFileWriter:
         recipients: Sequence[x25519.Recipient],
         now_s: float,
         secret: bytes | None,
+        overwritten: Collection[str],
     ) -> None:
-        """Encrypt chunks to ``recipients``. With a ``secret`` of the home, copy only the changes of large files."""
+        """Encrypt chunks to ``recipients``. With a ``secret`` of the home, copy only the changes of large files.
+
+        ``overwritten`` are damaged files of the backups, on which the set must not build.
+        """
         self._backups = backups
+        self._overwritten = {Path(name).stem for name in overwritten}
         self._name = name
         self._recipients = recipients
         self._sealed_to = sorted(map(str, recipients))
@@ -75,7 +80,7 @@ class SharedFileWriter:
         today = [each for each in backups.names() if each[:8] == name[:8]]
         self._is_first_of_hour = not any(each[:11] == name[:11] for each in today)
         with suppress(BackupError):  # A damaged list is named when the new set is complete.
-            self._earlier = _chunks_of(backups, today[-1:])
+            self._earlier = chunks_of_sets(backups, today[-1:])
 
     def back_up(self, source: Path, entry: str) -> list[str]:
         """Return the chunks of the file with the archive name ``entry``; none if it belongs in the archive itself.
@@ -89,7 +94,7 @@ class SharedFileWriter:
         is_followed = self._salt and sum(size for size, _ in state) >= LARGE_BYTES and CHUNK_NAME.match(whole)
         if not (is_followed or (is_at_rest and MONTH_NAME.match(whole))):
             return []
-        if _find_checksum(self._path(whole)):
+        if self._is_usable(whole):
             chain = [whole]
         else:
             chain = (self._continue(source, entry) if is_followed else []) or self._begin(source, entry, whole)
@@ -120,7 +125,7 @@ class SharedFileWriter:
         """Add the changes since the last set of today. Return no chunks if that set has none to build on."""
         chain = [name for name in self._earlier if CHUNK_NAME.sub(r"\1", name) == Path(entry).stem]
         before = self._find_digests(chain[-1]) if chain else b""
-        if not before or not all(_find_checksum(self._path(name)) for name in chain):
+        if not before or not all(map(self._is_usable, chain)):
             return []
         with (open_checked_copy if self._is_first_of_hour else open_frozen_database)(source) as file:
             size_bytes = file_length(file)
@@ -168,6 +173,9 @@ class SharedFileWriter:
     def _tag(self, joined: bytes) -> bytes:
         return sha256(self._salt + joined).digest()[:DIGEST_BYTES]
 
+    def _is_usable(self, name: str) -> bool:
+        return Path(name).stem not in self._overwritten and _find_checksum(self._path(name)) is not None
+
     def _path(self, name: str) -> Path:
         return self._backups.months_folder / name
 
@@ -194,25 +202,34 @@ def parse_chunk_list(listed: bytes, origin: object) -> list[str]:
     return names
 
 
-def _chunks_of(backups: BackupFolder, names: Collection[str]) -> list[str]:
-    """Return the chunks that some sets need, in their order."""
+def chunks_of_sets(backups: BackupFolder, names: Collection[str]) -> list[str]:
+    """Return the chunks that some sets need, in their order.
+
+    Raises:
+        BackupError: the list of a set is damaged.
+    """
     lists = (path for path in map(backups.months_file, names) if path.exists())
     return [*dict.fromkeys(part for path in lists for part in parse_chunk_list(path.read_bytes(), path))]
 
 
-def find_damaged_chunks(backups: BackupFolder) -> dict[str, str]:
-    """Read all chunks that a set needs. Return those that are missing or damaged, with advice."""
-    paths = [backups.months_folder / name for name in sorted(_chunks_of(backups, backups.names()))]
+def find_damaged_chunks(backups: BackupFolder, sets: Collection[str]) -> dict[str, str]:
+    """Read all chunks that some sets need. Return those that are missing or damaged, with advice."""
+    paths = [backups.months_folder / name for name in sorted(chunks_of_sets(backups, sets))]
     return {
         f"{path.parent.name}/{path.name}": "it is missing or damaged; remove it, and the next backup copies its file"
         for path in paths
-        if (checksum := _find_checksum(path)) is None or checksum.sealed_sha256 != file_sha256(path)
+        if not is_chunk_intact(path)
     }
+
+
+def is_chunk_intact(path: Path) -> bool:
+    """Compare an encrypted chunk with its checksum."""
+    return (checksum := _find_checksum(path)) is not None and checksum.sealed_sha256 == file_sha256(path)
 
 
 def remove_unneeded_chunks(backups: BackupFolder) -> None:
     """Remove the chunks that no set needs, and the remains of interrupted copies."""
-    needed = {Path(name).stem for name in _chunks_of(backups, backups.names())}
+    needed = {Path(name).stem for name in chunks_of_sets(backups, backups.names())}
     for path in backups.months_folder.glob("*"):
         if _FILE_OF_CHUNK.search(path.name) and path.stem not in needed:
             path.unlink()

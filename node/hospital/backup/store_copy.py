@@ -6,7 +6,7 @@ the key file is secret. It is encrypted in chunks, which sets share, and an eras
 
 import os
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from hashlib import sha256
 from itertools import takewhile
@@ -15,11 +15,13 @@ from typing import NamedTuple
 
 import pyrage
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from msgspec.structs import replace
 from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
 from node.hospital.backup.sets import (
+    BackupError,
     BackupFolder,
     BackupSet,
     KeyFileChunk,
@@ -78,14 +80,18 @@ class CopiedStore(NamedTuple):
     damaged: dict[str, str]
 
 
-def copy_store(place: StorePaths, backups: BackupFolder, recipients: Sequence[x25519.Recipient]) -> CopiedStore:
+def copy_store(
+    place: StorePaths, backups: BackupFolder, recipients: Sequence[x25519.Recipient], overwritten: Collection[str] = ()
+) -> CopiedStore:
     """Copy a store as it is at one moment. Its node may keep running; only its erasures wait for the keys' copy.
+
+    ``overwritten`` are damaged files of the backups. Their content is copied again.
 
     Raises:
         VaultError: the store cannot be read, its files do not belong together, or the disk of the backups is full.
     """
     with translate_store_errors(), closing(StoreFiles(place, writable=False)) as files:
-        earlier = _set_to_continue(files.reader, backups)
+        earlier = _set_to_continue(files.reader, backups, {Path(name).name for name in overwritten})
         database, rows = files.reader, _Rows(files, backups, earlier)
         while rows.copy_segment(only_full=True):
             pass
@@ -108,11 +114,15 @@ def copy_store(place: StorePaths, backups: BackupFolder, recipients: Sequence[x2
     return CopiedStore(copy, rows.blobs, rows.damaged)
 
 
-def _set_to_continue(database: sqlite3.Connection, backups: BackupFolder) -> StoreCopy | None:
+def _set_to_continue(database: sqlite3.Connection, backups: BackupFolder, damaged: set[str]) -> StoreCopy | None:
     """Return the newest copy that this database knows. One that was restored or set back uses later slots again."""
     known = {each for (each,) in database.execute("SELECT id FROM backups")}
-    name = next((each for each in reversed(backups.names()) if backups.outline(each).store.id in known), None)
-    return (backups.load(name).store or None) if name else None
+    for name, outline in backups.readable_outlines():
+        with suppress(BackupError):  # A damaged set is not continued.
+            if outline.store.id in known and (copy := backups.load(name).store):
+                segments = [*takewhile(lambda each: each.sha256 not in damaged, copy.segments)]
+                return replace(copy, segments=segments, keys=[each for each in copy.keys if each.sha256 not in damaged])
+    return None
 
 
 class _Rows:
@@ -261,17 +271,17 @@ def _record_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
 # --- Verifying and expiring -------------------------------------------------------------------------------------------
 
 
-def _needed_files(backups: BackupFolder, sets: Sequence[BackupSet] | Sequence[SetOutline]) -> set[Path]:
+def _needed_files(backups: BackupFolder, sets: Iterable[BackupSet] | Iterable[SetOutline]) -> set[Path]:
     copies = [each.store for each in sets if each.store]
     segments = {each.sha256 for copy in copies for each in copy.segments}
     pieces = {each.sha256 for copy in copies for each in copy.keys}
     return {backups.rows_folder / name for name in segments} | {backups.keys_folder / name for name in pieces}
 
 
-def damaged_store_files(backups: BackupFolder) -> dict[str, str]:
-    """Read all rows and keys that a set needs. Return the files that are missing or damaged, with advice."""
+def damaged_store_files(backups: BackupFolder, sets: Iterable[str]) -> dict[str, str]:
+    """Read all rows and keys that some sets need. Return the files that are missing or damaged, with advice."""
     advice = "it is missing or damaged; remove it, and the next backup copies what the node still has of it"
-    needed = _needed_files(backups, [backups.load(name) for name in backups.names()])
+    needed = _needed_files(backups, map(backups.load, sets))
     damaged = (path for path in sorted(needed) if file_sha256(path) != path.name)
     return {str(path.relative_to(backups.folder)): advice for path in damaged}
 

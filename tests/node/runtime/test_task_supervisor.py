@@ -1,15 +1,17 @@
 import errno
+import sqlite3
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from node.runtime.supervision import TaskSupervisor
+from storage.database import DatabaseError
 
 
 async def test_a_task_starts_again_after_an_internal_error_and_is_named(autojump_clock: MockClock) -> None:
     sustained, ended = TaskSupervisor(), trio.Event()
-    errors = [LookupError("first"), AssertionError("second")]
+    errors = [LookupError("first"), OSError(errno.ESTALE, "Stale file handle"), sqlite3.OperationalError("locked")]
 
     async def announce() -> None:
         await trio.lowlevel.checkpoint()
@@ -23,15 +25,15 @@ async def test_a_task_starts_again_after_an_internal_error_and_is_named(autojump
     assert [name.rpartition(".")[2] for name in sustained.failed] == ["announce"]
 
 
-async def test_an_error_that_the_operator_can_fix_still_ends_the_node() -> None:
+async def test_an_error_of_the_ledger_still_ends_the_node() -> None:
     sustained = TaskSupervisor()
 
     async def measure() -> None:
         await trio.lowlevel.checkpoint()
-        raise OSError(errno.ENOSPC, "no space")
+        raise DatabaseError("disk.full", "no space")
 
     with pytest.raises(ExceptionGroup) as ended:
         await sustained.run(measure)
 
-    assert ended.group_contains(OSError)
+    assert ended.group_contains(DatabaseError)
     assert sustained.failed == []

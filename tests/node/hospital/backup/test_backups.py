@@ -169,9 +169,9 @@ def test_what_was_erased_goes_from_the_backups_with_the_last_one_that_had_it(nor
     north.vault.remove(bytes.fromhex(north.records[0]))
     north.data_keys(north.home).destroy(b"\x01" * 32)
 
-    soon = north.back_up(day=27)
+    soon = north.back_up(day=14)
     still_there = north.backups.blobs()
-    late = north.back_up(day=29)
+    late = north.back_up(day=28, keep_days=27)
 
     assert (soon.expired, sorted(still_there)) == ((), sorted(north.records))
     assert (late.expired, north.backups.blobs()) == ((first.name,), [north.records[1]])
@@ -279,7 +279,7 @@ def test_a_home_that_lost_its_keys_makes_no_backup_that_outlives_those_that_have
         north.home.key_file.write_bytes(left)
 
     with pytest.raises(KeyFileError):
-        north.back_up(day=99)
+        north.back_up(day=99, keep_days=0)
 
     assert north.backups.names() == [made.name]
 
@@ -290,7 +290,7 @@ def test_backups_of_another_home_are_left_alone(north: Hospital, tmp_path: Path)
     north.home.config_file.write_text(content.replace('name = "north"', 'name = "south"'))
 
     with pytest.raises(BackupError) as refused:
-        north.back_up(day=99)
+        north.back_up(day=99, keep_days=0)
 
     assert refused.value.code == "backup.other_home"
     assert north.backups.names() == [made.name]

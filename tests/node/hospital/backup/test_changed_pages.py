@@ -13,7 +13,7 @@ import pytest
 from pyrage import x25519
 
 from node.home import Home, load_config
-from node.hospital.backup import mirror, shared_files
+from node.hospital.backup import damage, shared_files
 from node.hospital.backup.backups import CreatedBackup, create_backup, restore_file
 from node.hospital.backup.packing import PAGE_BYTES, apply_changes
 from node.hospital.backup.sets import BackupError
@@ -80,7 +80,7 @@ def test_one_new_line_costs_a_few_pages_and_no_new_line_costs_none(north: Loggin
     assert second.sealed_bytes < whole.stat().st_size / 10
     assert north.parts(third) == [whole, changes]
     assert (north.restored(third), north.bad()) == ((lines_in(north.path), []), {})
-    assert {f"log/{whole.name}", f"log/{changes.name}"} < mirror._files(north.backups).keys()
+    assert {f"log/{whole.name}", f"log/{changes.name}"} < damage.list_backup_files(north.backups).keys()
 
 
 @pytest.mark.parametrize("order", range(3))

@@ -53,7 +53,7 @@ def test_a_damaged_database_is_named_and_comes_back_from_the_last_backup_that_ha
     damage(north.home.path / name)
     north.add(b"\x03" * 32, b"a later record")
 
-    made = [north.back_up(day) for day in (1, 99)][-1]
+    made = [north.back_up(day, keep_days=0) for day in (1, 99)][-1]
     restored = north.restore(made.name, Home(tmp_path / "other"))
 
     assert (list(made.damaged), list(north.bad()), north.backups.names()) == ([name], [name], [first.name, made.name])
@@ -72,15 +72,15 @@ def test_a_missing_book_is_named_by_every_backup_until_it_is_put_back(north: Hos
     north.book.close()
     book.unlink()
 
-    named = [list(north.back_up(day).damaged) for day in (1, 99)]
+    named = [list(north.back_up(day, keep_days=0).damaged) for day in (1, 99)]
     FileSchema("").open(book).close()  # As the next start does.
-    named.append(list(north.back_up(100).damaged))
+    named.append(list(north.back_up(100, keep_days=0).damaged))
     chosen, aside, _ = restore_file(
         north.backups, north.backups.newest(), [north.identity], north.home, config, "trade/book.db"
     )
 
     assert (named, chosen, aside.exists()) == ([["trade/book.db"]] * 3, first.name, True)
-    assert (north.back_up(101).damaged, first.name in north.backups.names()) == ({}, False)
+    assert (north.back_up(101, keep_days=0).damaged, first.name in north.backups.names()) == ({}, False)
     with closing(sqlite3.connect(book)) as file:
         assert file.execute("SELECT seed FROM keys").fetchall() == [("a key that holds goods",)]
 
@@ -101,7 +101,7 @@ def test_a_damaged_retired_key_stops_no_backup_and_comes_from_an_earlier_one(nor
     north.back_up()
     flip(north.home.path / name, len(whole) // 2)
 
-    made = north.back_up(99)
+    made = north.back_up(99, keep_days=0)
     north.restore(made.name, Home(tmp_path / "other"))
 
     assert ([*made.damaged], (tmp_path / "other" / name).read_bytes()) == ([name], whole)

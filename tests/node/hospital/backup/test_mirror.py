@@ -98,13 +98,13 @@ def test_the_bucket_gets_what_is_new_and_loses_what_has_expired(
     TombstoneFile(north.home.path).add("north", [b"first"])
     north.back_up()
     upload_backups(north.backups, bucket, ignored)
-    again = upload_backups(north.backups, bucket, ignored)
+    again = upload_backups(north.backups, bucket, ignored).sent
     north.vault.remove(bytes.fromhex(north.records[0]))
     north.data_keys(north.home).destroy(b"\x01" * 32)
     TombstoneFile(north.home.path).add("north", [b"second"])
-    north.back_up(99)
+    north.back_up(99, keep_days=0)
 
-    sent = upload_backups(north.backups, bucket, ignored)
+    sent = upload_backups(north.backups, bucket, ignored).sent
     download_backups(bucket, BackupFolder(tmp_path / "fetched"), ignored)
 
     # The set's three files, a piece of the keys, and the tombstones, whose file has kept its length.
@@ -128,7 +128,7 @@ def test_an_interrupted_upload_leaves_no_incomplete_set(
 
     with pytest.raises(BackupError, match="no backup"):
         download_backups(bucket, BackupFolder(tmp_path / "fetched"), ignored)
-    assert upload_backups(north.backups, bucket, ignored) == 2
+    assert upload_backups(north.backups, bucket, ignored).sent == 2
 
 
 def test_a_new_folder_removes_no_backup_from_the_bucket_and_continues_after_a_download(
@@ -156,8 +156,33 @@ def test_a_lost_object_is_sent_again_and_other_objects_are_left_alone(
     obstore.put(server.bucket(tmp_path.name), other := f"vault/{north.records[0]}/0", b"of a vault")
     bucket.delete([f"vault/{north.records[1]}"])
 
-    sent = upload_backups(north.backups, bucket, ignored)
+    sent = upload_backups(north.backups, bucket, ignored).sent
     download_backups(bucket, BackupFolder(tmp_path / "fetched"), ignored)
 
     assert (sent, other in bucket.lengths()) == (1, True)
     assert files_in(tmp_path / "fetched") == files_in(north.backups.folder)
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["overwritten", "lost"])
+def test_damage_in_the_folder_is_repaired_from_the_bucket(north: Hospital, bucket: S3Bucket, is_lost: bool) -> None:
+    made = north.back_up()
+    upload_backups(north.backups, bucket, ignored)
+    before = files_in(north.backups.folder)
+    # Removing a description gives its set up.
+    names = sorted(name for name in before if not (is_lost and name == f"sets/{made.name}.json"))
+    for name in names:
+        (north.backups.folder / name).unlink()
+        if not is_lost:
+            (north.backups.folder / name).write_bytes(bytes(len(before[name])))
+
+    assert upload_backups(north.backups, bucket, ignored) == (0, names, [])
+    assert files_in(north.backups.folder) == before
+
+
+def test_a_damaged_file_is_named_and_never_sent(north: Hospital, bucket: S3Bucket) -> None:
+    north.back_up()
+    (segment,) = north.backups.rows_folder.iterdir()
+    segment.write_bytes(bytes(segment.stat().st_size))
+
+    assert upload_backups(north.backups, bucket, ignored).damaged == [f"vault/rows/{segment.name}"]
+    assert f"vault/rows/{segment.name}" not in bucket.lengths()

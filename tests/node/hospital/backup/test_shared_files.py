@@ -88,7 +88,7 @@ def test_unchanged_months_are_not_read_again_and_outlive_their_first_backup(
     with log_of(north.home) as log:
         # A running node opens old months to read them.
         assert len(log.page("pia").waiting) == 3
-        later = north.back_up(day=40)
+        later = north.back_up(day=40, keep_days=0)
 
     assert [path.name[:15] for path in months] == ["own_log.2026-09", "own_log.2026-10"]
     assert sorted(copied) == ["2026-11.db", "book.db", "people.db"]
@@ -135,7 +135,7 @@ def test_a_deleted_month_goes_with_its_last_backup(north: Hospital) -> None:
 
     north.back_up(day=1)
     before = {path.name[8:15] for path in north.backups.months_folder.iterdir()}
-    north.back_up(day=29)
+    north.back_up(day=2, keep_days=1)
 
     assert before - {path.name[8:15] for path in north.backups.months_folder.iterdir()} == {"2026-09"}
 

@@ -62,7 +62,7 @@ def test_only_changes_are_copied_and_an_erased_key_expires_with_its_last_set(
     second = north.back_up(day=1)
     added, had_key = sum(size for path, size in store_files(north).items() if path not in before), has_key()
     assert SMALL.hex() in restored_rows(north, first.name, tmp_path / "first")
-    north.back_up(day=29)
+    north.back_up(day=2, keep_days=1)
 
     assert added < sum(before.values()) / 50
     assert restored_rows(north, second.name, tmp_path / "second") == dict(north.store.rows())
@@ -139,7 +139,7 @@ def test_a_home_without_its_database_makes_no_backup(north: Hospital) -> None:
     north.store.place.remove_database()
 
     with pytest.raises(StoreMismatchError):
-        north.back_up(day=99)
+        north.back_up(day=99, keep_days=0)
 
     assert north.backups.names() == [made.name]
 

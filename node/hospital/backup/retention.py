@@ -1,0 +1,30 @@
+"""Chooses the backup sets that may be removed. Each function takes their names in the order in which they were made.
+
+A name is the time on one machine's clock, and a backup has no ledger to compare it with. So a set ages only as later
+sets are made: a clock that jumps a year ahead costs one set, and not all of them.
+"""
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from itertools import accumulate, groupby, pairwise
+from statistics import median_low
+
+from node.hospital.backup.sets import TIME_FORMAT, time_of_set
+
+_NO_TIME, _DAY = timedelta(0), timedelta(days=1)
+
+
+def expired_sets(names: Sequence[str], keep: timedelta) -> set[str]:
+    """Return the sets that are older than ``keep``. No interval counts for more than a day, or than the usual one."""
+    intervals = [max(later - earlier, _NO_TIME) for earlier, later in pairwise(map(time_of_set, names))]
+    # With the extra zero, a single interval is never the usual one.
+    longest = max(_DAY, median_low([_NO_TIME, *intervals]))
+    ages = accumulate(min(each, longest) for each in reversed(intervals))
+    return {name for name, age in zip(reversed(names[:-1]), ages, strict=True) if age > keep}
+
+
+def sets_to_thin_out(names: Sequence[str], now: datetime) -> set[str]:
+    """Return the sets that may go: after an hour all but the first of each hour, and after a day of each day."""
+    hour_ago, day_ago = ((now - timedelta(hours=hours)).strftime(TIME_FORMAT) for hours in (1, 24))
+    periods = groupby(names, lambda name: name[: 8 if name < day_ago else 11 if name < hour_ago else None])
+    return {name for _, sets in periods for name in [*sets][1:]}
