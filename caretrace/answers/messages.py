@@ -86,3 +86,19 @@ class SentNotice(Struct, kw_only=True):
 
     id: Hex
     readers: int
+
+
+class RecalledProduct(Struct, kw_only=True):
+    """A medicine or device that a ``hospital`` gave to a patient. With ``is_uncertain``, theirs may be unaffected."""
+
+    hospital: str
+    product: str
+    lot: str
+    is_uncertain: bool
+
+
+class RecalledProducts(Struct, kw_only=True):
+    """The recalls that concern a patient, and the hospitals that did not answer."""
+
+    recalls: list[RecalledProduct]
+    unanswered: list[str]

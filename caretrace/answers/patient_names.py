@@ -88,12 +88,21 @@ class PatientDeath(Struct, kw_only=True):
     day: str | None
 
 
+class PatientContact(Struct):
+    """A telephone number of the patient, or with a ``relationship`` one of their next of kin."""
+
+    phone: str
+    name: str
+    relationship: str
+
+
 class PatientMatches(Struct, kw_only=True):
-    """The patients that were found, and the hospitals that did not answer. ``deaths`` come with the details."""
+    """The patients that were found, and the hospitals that did not answer. The rest comes with the details."""
 
     patients: list[PatientMatch]
     unanswered: list[str]
     deaths: Omittable[list[PatientDeath]] = UNSET
+    contacts: Omittable[list[PatientContact]] = UNSET
 
 
 class ForgottenName(Struct, kw_only=True):

@@ -4,6 +4,7 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
+from caretrace.answers.patient_names import PatientContact
 
 NAME_CHARS_MAX = 200
 
@@ -346,6 +347,14 @@ class Arrivals(Struct, kw_only=True):
     containers: list[ClosedContainer]
 
 
+class DispensedPack(Struct, kw_only=True):
+    """A pack that left the counter, and the pharmacist who dispensed it."""
+
+    serial: str | None
+    given: Time
+    given_by: Did | None
+
+
 class RecallTask(Struct, kw_only=True):
     """Something to do about a recall: clear the ``shelf``, or tell a ``patient`` or a ``ward``, which ``who`` names."""
 
@@ -354,6 +363,8 @@ class RecallTask(Struct, kw_only=True):
     who: str | None
     done: Time | None
     done_by: Did | None
+    packs: Omittable[list[DispensedPack]] = UNSET
+    contacts: Omittable[list[PatientContact]] = UNSET
 
 
 class RecallNotice(Struct, kw_only=True):

@@ -82,19 +82,25 @@ class CategoryCount(Struct, kw_only=True):
 
 
 class OverviewRecord(Struct, kw_only=True):
-    """What a reader needs to open a record, with its ``earlier`` versions."""
+    """What a reader needs to open a record, with its ``earlier`` versions.
+
+    ``dispute`` is set if the patient has asked to correct this version: ``open``, or ``declined`` by the hospital.
+    """
 
     record: Id
     custodian: str
     category: str
     waits_until: Time | None
     earlier: list[Id]
+    dispute: Omittable[str] = UNSET
+    paperwork: Omittable[bool] = UNSET
 
 
 class RecordOverview(Struct, kw_only=True):
     """A patient's current records, counted by category, with those of one category or of the summary.
 
-    ``newest`` is the record that was added or corrected last.
+    ``newest`` is the record that was added or corrected last. ``scope`` names the categories that a practitioner's
+    consents cover, unless they cover all.
     """
 
     kinds: list[CategoryCount]
@@ -103,6 +109,7 @@ class RecordOverview(Struct, kw_only=True):
     in_summary: int
     records: list[OverviewRecord]
     newest: Omittable[Id] = UNSET
+    scope: Omittable[list[str]] = UNSET
     incomplete: Omittable[list[RecordGap]] = UNSET
     ehr_copies: Omittable[list[EhrCopy]] = UNSET
 

@@ -110,6 +110,7 @@ class NameSearch(Struct, forbid_unknown_fields=True):
     birth_date: NameText = ""
     everywhere: bool = False
     by: ShortText = ""
+    for_consent: bool = False
 
 
 class SearchesQuestion(Struct, frozen=True, omit_defaults=True):

@@ -410,7 +410,9 @@ class NodeComponents(ReplicaComponents):
         waiting = replace(self.context, is_current=lambda: self._is_current() and not names.are_withheld)
         self.mailer = Mailer(waiting, *mail, self.staff, self.metrics, self.guardian_limits)
         limits, mailing = (self.guardian_limits, self.closures), self.mailer.subscriptions
-        self.messages = MessagingComponents(waiting, self.data_keys, *limits, mailing, self._recalls)
+        self.messages = MessagingComponents(
+            waiting, self.data_keys, *limits, mailing, self._recalls, records=self.catalogue
+        )
         self.namesakes.send_notice = self.messages.notify_of_possible_match
         self.network.on_connected(self.messages.announcements.on_connected)
         people = (self.patient_numbers, names, self.patient_search.notes)

@@ -336,7 +336,14 @@ class MemberNode:
     @cached_property
     def messages(self) -> MessagingComponents:
         limits, mail = (self.guardian_limits, self.closures), _CurrentMail(self)
-        return MessagingComponents(self.context, self.data_keys, *limits, mail, lambda: self.trade.recall_work.listed())  # noqa: PLW0108
+        return MessagingComponents(
+            self.context,
+            self.data_keys,
+            *limits,
+            mail,
+            lambda: self.trade.recall_work.listed(),  # noqa: PLW0108
+            records=self.catalogue,
+        )
 
     @cached_property
     def source(self) -> EhrConnector:
@@ -420,7 +427,7 @@ class DirectPeers:
         if node is None:
             raise PeerUnreachableError("connection refused")
         services: dict[str, Handler] = collect_peer_handlers(*vars(node).values(), *node.study_data.answering) | {}
-        if service in ("custody.request", "custody.messages", "custody.message-waits"):
+        if service in ("custody.request", "custody.messages", "custody.message-waits", "custody.recalls"):
             services |= collect_peer_handlers(*node.messages.answering)
         if service.startswith("trade."):
             services |= node.trade.services

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date
 from itertools import pairwise
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 from urllib.parse import unquote
 
 import msgspec
@@ -457,10 +457,22 @@ class _Particulars(msgspec.Struct, frozen=True, omit_defaults=True):
     sex: str = ""
 
 
+CONTACTS_MAX = 4
+
+
+class PhoneContact(NamedTuple):
+    """A telephone number of the patient, or with a ``name`` or ``relationship`` one of their next of kin."""
+
+    phone: str
+    name: str = ""
+    relationship: str = ""
+
+
 class Demographics(_Particulars, frozen=True, kw_only=True):
     """Who a patient is. Unknown parts are empty. ``death`` is its date, `yes` without one, or `no`."""
 
     death: str = ""
+    contacts: tuple[PhoneContact, ...] = ()
 
     @property
     def has_died(self) -> bool:
@@ -492,6 +504,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             tuple(dict.fromkeys(former))[-KEPT_MAX:],
             new.sex or self.sex,
             death=self.death if new.death == "yes" and self.has_died else new.death or self.death,
+            contacts=self.contacts if is_old else new.contacts or self.contacts,
         )
 
     def resource(self) -> dict[str, Any]:
@@ -521,7 +534,28 @@ def demographics_of(people: Sequence[dict[str, Any]]) -> Demographics:
         tuple(dict.fromkeys(each for _, each in parts if each and each != family))[:KEPT_MAX],
         next((sex for each in people if (sex := _text(each, "gender").lower()) in SEXES), ""),
         death=next(filter(None, map(_death, people)), ""),
+        contacts=next(filter(None, map(_phone_contacts, people)), ()),
     )
+
+
+def _phone_contacts(person: dict[str, Any]) -> tuple[PhoneContact, ...]:
+    """Return two of a Patient's current numbers, and one for each current contact person."""
+    found = [PhoneContact(phone) for phone in _phone_numbers(person)[:2]]
+    for kin in filter(_is_current, values_at(person, "contact")):
+        name = _text(kin, "name.text") or _text(kin, "name.given", "name.family") or _text(kin, "organization.display")
+        relationship = _text(kin, "relationship.text") or _text(kin, "relationship.coding.display")
+        found += [PhoneContact(phone, name, relationship or "contact") for phone in _phone_numbers(kin)[:1]]
+    return tuple(found[:CONTACTS_MAX])
+
+
+def _phone_numbers(holder: dict[str, Any]) -> list[str]:
+    points = _current_first(filter(_is_current, values_at(holder, "telecom")), ("mobile", "home", None))
+    numbers = (_text(each, "value").removeprefix("tel:") for each in points if each.get("system") in ("phone", "sms"))
+    return [*dict.fromkeys(filter(None, numbers))]
+
+
+def _is_current(element: object) -> bool:
+    return isinstance(element, dict) and element.get("use") != "old" and not _text(element, "period.end")
 
 
 def _death(person: dict[str, Any]) -> str:

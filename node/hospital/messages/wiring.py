@@ -5,9 +5,11 @@ from node.hospital.member.context import MemberContext
 from node.hospital.messages.announcements import AnnouncementWorker
 from node.hospital.messages.exchange import MessageExchange
 from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, VerdictNoticeWorker, build_notice
+from node.hospital.messages.recall_lookup import RecallLookup
 from node.hospital.messages.store import MessageDetails, MessageStore
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.records.record_search import RecordSearchService
 from node.hospital.vault.data_keys import DataKeyStore
 
 
@@ -26,6 +28,8 @@ class MessagingComponents:
         closures: ChartHolds,
         mail: MailSubscriptions,
         list_recalls: ListRecalls,
+        *,
+        records: RecordSearchService,
     ) -> None:
         """Connect the components; nothing is read or sent yet."""
         self._context = context
@@ -35,7 +39,8 @@ class MessagingComponents:
         self.announcements = AnnouncementWorker(context, data_keys, self.store, mail.announce_message)
         self.recall_notices = RecallNoticeWorker(context, self.store, list_recalls)
         self.verdict_notices = VerdictNoticeWorker(context, self.store)
-        self.answering = (self.exchange, self.announcements)
+        self.recall_lookup = RecallLookup(context, self.store, records)
+        self.answering = (self.exchange, self.announcements, self.recall_lookup)
 
     async def notify_of_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs."""

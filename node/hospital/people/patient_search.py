@@ -1,7 +1,7 @@
 """Lets clinicians find patients, and learn the names of those whom they treat.
 
 Nobody can list patients: a search needs an MRN, or a name and a birth date. In an emergency the other hospitals are
-asked too. Each hospital logs a search before it responds.
+asked too, and before a consent request they confirm an exact match. Each hospital logs a search before it responds.
 """
 
 import logging
@@ -19,7 +19,9 @@ from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.patient_matching import (
+    CONTACTS_MAX,
     SEXES,
+    PhoneContact,
     is_government_id,
     name_edit_distance,
     parse_birth_dates,
@@ -41,7 +43,7 @@ from node.ledger.contracts.entries import (
     current_member_name,
 )
 from node.ledger.contracts.people import has_enrolled_practitioners
-from node.ledger.contracts.signers import enrolment_refusal_code
+from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed
 from node.ledger.contracts.treatment import TREATING
 
 log = logging.getLogger("caretrace.custody")
@@ -88,6 +90,10 @@ class EmergencyRegistrar(Protocol):
         """Return the matches with the DIDs that the emergency may use, and whether all registrations are finished."""
         ...
 
+    async def is_listed(self, did: bytes) -> bool:
+        """Tell whether other hospitals may find a patient outside an emergency, and learn their contacts."""
+        ...
+
 
 class PatientSearchError(Exception):
     """A search is refused; ``code`` is stable."""
@@ -122,6 +128,15 @@ _Deaths = Annotated[tuple[tuple[Bytes32, NameText], ...], msgspec.Meta(max_lengt
 """The DID of each patient who has died, and the day if it is known."""
 DEATHS_SERVICE: PeerService[_Request, _Deaths] = PeerService(
     "custody.deaths", Form(_Request, 8192), Form(_Deaths, PATIENTS_MAX * 1024), REQUEST_TIMEOUT_S, lambda _: None
+)
+
+
+_Contacts = Annotated[tuple[tuple[NameText, NameText, NameText], ...], msgspec.Meta(max_length=CONTACTS_MAX)] | None
+CONTACTS_SERVICE: PeerService[_Request, _Contacts] = PeerService(
+    "custody.contacts", Form(_Request, 8192), Form(_Contacts, CONTACTS_MAX * 4096), REQUEST_TIMEOUT_S, lambda _: None
+)
+DISCOVERY_SERVICE: PeerService[_Request, _Answer] = PeerService(
+    "custody.discovery", Form(_Request, 8192), Form(_Answer, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
 
 
@@ -182,6 +197,19 @@ class PatientSearch:
         await self._note(who, self._context.member, found, everywhere=everywhere, **msgspec.structs.asdict(query))
         if isinstance(who, bytes):
             self._remember(who, found)
+        return found, silent
+
+    async def find_for_consent(self, query: PatientQuery, who: bytes) -> tuple[list[MatchedPatient], list[str]]:
+        """Like ``find``, with the exact matches of other hospitals whom a clinician can ask for a consent."""
+        if not (query.name and query.birth_date):
+            field = "birth_date" if query.name else "name"
+            raise PatientSearchError("search.incomplete", "give the name and the birth date", field)
+        self._check(query, who, everywhere=True)
+        request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
+        others, silent = await self._ask(dict.fromkeys(self.hospitals(), request), DISCOVERY_SERVICE)
+        found = _once([*others, *await in_thread(self._matches, query, False)])
+        await self._note(who, self._context.member, found, **msgspec.structs.asdict(query))
+        self._remember(who, found)
         return found, silent
 
     async def _find_everywhere(self, query: PatientQuery, who: bytes) -> tuple[list[MatchedPatient], list[str]]:
@@ -301,6 +329,24 @@ class PatientSearch:
         told = ((did, member, sanitise_text(day)) for member, answer in answers.items() for did, day in answer)
         return sorted(each for each in told if each[0] in treated)
 
+    async def contacts(self, patient: bytes, who: bytes) -> list[PhoneContact]:
+        """Return whom to telephone, as all hospitals tell the clinician who treats the patient."""
+        treated = await in_thread(self._treated, who, [patient])
+        answers = {"": await in_thread(self.own_contacts, treated)}
+
+        async def ask(member: str, request: _Request) -> None:
+            told = await CONTACTS_SERVICE.try_request(self._context.peers, member, request)
+            answers[member] = tuple(PhoneContact(*map(sanitise_text, each)) for each in told or ())
+
+        async with trio.open_nursery() as nursery:
+            for member, request in self._requests(who, treated).items():
+                nursery.start_soon(ask, member, request)
+        return [*dict.fromkeys(each for member in sorted(answers) for each in answers[member])]
+
+    def own_contacts(self, patients: Iterable[bytes]) -> tuple[PhoneContact, ...]:
+        """Return the telephone numbers that this hospital has for some patients. This blocks on the disk."""
+        return tuple(each for known in map(self.names.by_did, patients) if known for each in known.person.contacts)
+
     def _own_deaths(self, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
         known = ((did, each.person) for did in patients if (each := self.names.by_did(did)))
         return tuple((did, person.death.removeprefix("yes")) for did, person in known if person.has_died)
@@ -365,12 +411,14 @@ class PatientSearch:
 
         return [name for name in MEMBER_NAMES.get(state) if name != self._context.member and treats(name)]
 
-    async def _ask(self, requests: Mapping[str, _Request]) -> tuple[list[MatchedPatient], list[str]]:
+    async def _ask(
+        self, requests: Mapping[str, _Request], service: PeerService[_Request, _Answer] = NAMES_SERVICE
+    ) -> tuple[list[MatchedPatient], list[str]]:
         answers: dict[str, _Answer] = dict.fromkeys(sorted(requests))
         unknown: list[str] = []
 
         async def ask(member: str) -> None:
-            answers[member] = await NAMES_SERVICE.try_request(self._context.peers, member, requests[member])
+            answers[member] = await service.try_request(self._context.peers, member, requests[member])
             # That hospital may have registered a patient for this search, in a block that this node still lacks.
             if not await self._await_people([did for did, *_ in answers[member] or ()]):
                 unknown.append(member)
@@ -436,6 +484,37 @@ class PatientSearch:
         except VaultError as error:
             log.error("cannot answer the request of %s for patients' deaths: %s", peer, error)
             return None
+
+    @CONTACTS_SERVICE.handler
+    async def on_contacts_request(self, peer: str, request: _Request) -> _Contacts:
+        """Tell the telephone numbers of one patient whom a clinician of the asking member treats."""
+        if not await self._is_peers_clinician(peer, request):
+            return None
+        try:
+            treated = await in_thread(self._treated, request.practitioner, request.patients[:1])
+            return await in_thread(self.own_contacts, [did for did in treated if await self._files.is_listed(did)])
+        except VaultError as error:
+            log.error("cannot answer the request of %s for a patient's contacts: %s", peer, error)
+            return None
+
+    @DISCOVERY_SERVICE.handler
+    async def on_discovery_request(self, peer: str, request: _Request) -> _Answer:
+        """Confirm the exact matches who have a key, and so can answer a consent request. This registers nobody."""
+        if not await self._is_peers_clinician(peer, request) or TREATING.get(self._context.state, peer) is False:
+            return None
+        name, born = sanitise_text(request.name), sanitise_text(request.birth_date)
+        try:
+            found = {
+                each.did: each
+                for each in await in_thread(self.close_matches, PatientQuery("", name, born))
+                if each.is_exact and each.did and not is_unclaimed(self._context.state, each.did)
+                if await self._files.is_listed(each.did)
+            }
+            await self._note(request.practitioner, peer, [*found.values()], name=name, birth_date=born)
+        except VaultError as error:
+            log.error("cannot answer the patient search of %s: %s", peer, error)
+            return None
+        return tuple((did, each.name, each.birth_date, True) for did, each in found.items())
 
     @NAMES_SERVICE.handler
     async def on_request(self, peer: str, request: _Request) -> _Answer:

@@ -328,6 +328,11 @@ class PatientRegistrar:
                 nursery.start_soon(register, place, match)
         return found, not any(each.is_passing for each in errors)
 
+    async def is_listed(self, did: bytes) -> bool:
+        """Tell whether a patient has not objected, and the EHR does not protect them."""
+        policy = await in_thread(lambda: self.protections.policy_for(self._numbers.mrns_of(did)))
+        return policy == "open" and not await self.has_objected(did)
+
     def _is_hidden(self, did: bytes) -> bool:
         is_keyless = is_unclaimed(self._context.state, did)
         return is_keyless and self.protections.policy_for(self._numbers.mrns_of(did)) == "closed"

@@ -282,6 +282,27 @@ class RecordSearchService:
             log.error("records cannot be chosen for a chart: %s", error)
             return None
 
+    async def offers_all(self, peer: str, request: RelevanceRequest, categories: set[str]) -> bool | None:
+        """Tell whether nothing of some categories is closed to a reader; None unless their listing is on the ledger."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._offers_all, request, categories, reads_only=True)
+
+    def _offers_all(self, request: RelevanceRequest, categories: set[str]) -> bool:
+        state, now_ms = self._context.state, self._context.wall_ms()
+        reader, names = PEOPLE.get(state, request.reader), member_and_predecessors(self._context.member, state)
+        if not isinstance(reader, Practitioner):
+            return False
+        is_offered, known = self._offer(request), self._held.knowledge().known
+        own = [each for each in self.index.entries_of(request.patient) if each.custodian in names]
+        wanted = (each.record for each in own if categories.issuperset(each.categories))
+        # Only the release policy knows of holds, objections, and the exclusions of linked charts.
+        return (
+            PractitionerAccess(state, request.reader, reader, request.patient, now_ms).covers_all_of(categories)
+            and any(is_offered(each.record, known) for each in own)
+            and all(is_offered(each, known) for each in wanted if load_versions(state, each)[-1] == each)
+        )
+
     async def _is_readers_member(self, peer: str, request: SearchRequest | RelevanceRequest) -> bool:
         is_ready = await self._context.catch_up(request.height)
         reader = PEOPLE.get(self._context.state, request.reader)

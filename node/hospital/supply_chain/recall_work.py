@@ -1,13 +1,17 @@
 """Lists what a pharmacy must do about each recall, and records who has done it."""
 
-from caretrace.answers.product import RecallNotice, RecallTask
+from collections import defaultdict
+
+from msgspec import UNSET
+
+from caretrace.answers.product import DispensedPack, RecallNotice, RecallTask
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode, tagged_digest
 from caretrace.protocol.product import Run, lot_id
 from caretrace.protocol.product_state import SERIES, unit_count
 from node.hospital.supply_chain.inventory import Inventory
 from node.hospital.supply_chain.lot_stock import LotStock
-from node.hospital.supply_chain.serials import Unit
+from node.hospital.supply_chain.serials import Unit, is_placeholder
 from node.hospital.supply_chain.stock import PharmacyHandover, StockLocator, StockStore
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
@@ -53,7 +57,22 @@ class RecallTaskList:
         else:
             recall.patients = sorted({*recall.patients, encode_did(handover.recipient)})
 
+    def _packs_by_recipient(self, recall: RecallNotice) -> dict[str, list[DispensedPack]]:
+        """Return the recalled packs that left the counter, by the patient's DID or the ward's name."""
+        found = defaultdict[str, list[DispensedPack]](list)
+        for series in self._lots.series(recall.gtin, recall.lot):
+            for each in self._book.last_handovers(series):
+                if each.act == "give" and self._stock.recalled(series, (Run(each.number, 1),)):
+                    pack = DispensedPack(
+                        serial=None if is_placeholder(each.serial) else each.serial,
+                        given=format_time_s(each.time_s),
+                        given_by=encode_did(each.pharmacist) if each.pharmacist else None,
+                    )
+                    found[self._book.ward_name(each.recipient) or encode_did(each.recipient)].append(pack)
+        return found
+
     def _tasks(self, recall: RecallNotice) -> list[RecallTask]:
+        dispensed = self._packs_by_recipient(recall)
         extent = sum(unit_count(each.recalled) for each in self._lots.series(recall.gtin, recall.lot).values())
 
         def task(kind: str, who: str | None, packs: int = 0) -> RecallTask:
@@ -66,6 +85,7 @@ class RecallTaskList:
                 who=who,
                 done=None if time_s is None else format_time_s(time_s),
                 done_by=encode_did(pharmacist) if pharmacist else None,
+                packs=dispensed.get(who or "", UNSET),
             )
 
         return [

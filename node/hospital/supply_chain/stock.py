@@ -401,6 +401,11 @@ class StockStore:
         """Return the operations at the counter about a unit."""
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE series = ? AND number = ?", *unit)]
 
+    def last_handovers(self, series: bytes) -> list[PharmacyHandover]:
+        """Return the last operation at the counter about each unit of a series."""
+        found = map(_handover, self._rows("SELECT * FROM handovers WHERE series = ? ORDER BY rowid", series))
+        return [*{each.number: each for each in found}.values()]
+
     def unreported(self, unit: Unit | None = None) -> list[PharmacyHandover]:
         """Return the packs that were dispensed while offline and are not on the ledger: all, or only this one."""
         if unit is not None:

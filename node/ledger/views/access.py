@@ -482,6 +482,22 @@ class PractitionerAccess:
         return bool(self._emergencies)
 
     @property
+    def scope(self) -> set[str] | None:
+        """The categories that the consents and emergencies name; None if one covers all. It ignores exclusions."""
+        named = [*(set(grant.categories) for grant in self._grants), *self._emergencies]
+        return set[str]().union(*named) if all(named) else None
+
+    def covers_all_of(self, categories: set[str]) -> bool:
+        """Tell whether the practitioner may read any record of some categories for a treatment, whatever it says."""
+        if any(entry.is_exclusion or entry.provision.provisions or has_limits(entry) for _, entry in self._consents):
+            return False
+        return any(categories <= opened for opened in self._emergencies) or any(
+            "TREAT" in grant.purposes and categories <= set(grant.categories or categories)
+            for grant in self._grants
+            if not (grant.tags or grant.records or grant.days.start or grant.days.end)
+        )
+
+    @property
     def is_by_name(self) -> bool:
         """Whether a consent in force names the practitioner, or a care team that they belong to."""
         return any(map(self._is_named_in, self._grants))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from caretrace.answers.messages import (
     PatientMessage,
     PatientMessages,
+    RecalledProducts,
     ReceivedRequest,
     ReceivedRequests,
     SentNotice,
@@ -51,6 +52,7 @@ from node.servers.api import authorization
 from node.servers.api.delegates import limited_caller
 from node.servers.api.record_corrections import CorrectionRoutes
 from node.servers.api.responses import (
+    PatientDid,
     ProblemError,
     hint_for_code,
     message_for_code,
@@ -98,7 +100,7 @@ class MessagesQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True)
 
 
 class PatientMessageRoutes:
-    """The routes of patients, and of those who read for them."""
+    """The routes of patients, and of those who read for them or treat them."""
 
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
@@ -168,6 +170,18 @@ class PatientMessageRoutes:
             and bool(await limited_caller(request, services, patient)),
         )
 
+    @route("GET /v1/patient-recalls", reveals=Reveals.RECORDS, people=authorization.readers_of_records)
+    async def recalled_products(self, request: Request, patient: PatientDid) -> RecalledProducts:
+        """The recalled products that a patient got, for a clinician who may read all their medicines and devices.
+
+        The audit trail shows this as a listing of the patient's records.
+        """
+        did, reader = parse_did_param(patient, "patient"), authorization.caller_did(request)
+        if reader is None or authorization.caller_acts_for_patient(request, did):
+            raise ProblemError(403, "http.not_yours", "this is for clinicians; patients get recalls as messages")
+        await self._services.listings.log_listing(did, reader)
+        return await self._services.messages.recall_lookup.find(did, reader)
+
     async def _senders(self, reader: bytes, patient: bytes) -> dict[str, dict[bytes, None]]:
         """Return the members to ask, each with its patients. Only the reader's own hospital gets announcements."""
         state, own = self._services.ledger.state, self._services.custodian.member
@@ -236,13 +250,17 @@ class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 async def count_open_requests(services: NodeServices, request: Request) -> int:
-    """Return how many requests wait for this member's answer."""
-    await _add_ledgers_corrections(services, request)
-    return sum((await services.messages.store.open_counts()).values())
+    """Return how many requests wait for this member's answer, or for the correction that it has promised."""
+    promised = await _add_ledgers_corrections(services, request)
+    return len(promised) + sum((await services.messages.store.open_counts()).values())
 
 
-async def _add_ledgers_corrections(services: NodeServices, request: Request) -> None:
-    """Create a request for each open correction that has none, because the command sends only the transaction."""
+async def _add_ledgers_corrections(services: NodeServices, request: Request) -> list[tuple[bytes, StoredMessage]]:
+    """Create a request for each open correction that has none, because the command sends only the transaction.
+
+    Return the accepted requests whose new version has not arrived, each with its patient.
+    """
+    promised = list[tuple[bytes, StoredMessage]]()
     store, state, before = services.messages.store, services.ledger.state, None
     while MEMBERS.get(state, services.custodian.member):
         page = await CorrectionRoutes(services).corrections(request, is_open=True, before=before)
@@ -250,6 +268,7 @@ async def _add_ledgers_corrections(services: NodeServices, request: Request) -> 
             patient, record = parse_did(each.patient), IdKind.RECORD.parse(each.record)
             entry = CORRECTIONS.get(state, record)
             known = [one for one in await store.of(patient) if (one.kind, one.record) == ("correction", record)]
+            promised += [(patient, one) for one in known[-1:] if one.outcome == "agreed"]
             if entry and not any(one.is_open or one.ended_ms >= entry.time_ms for one in known):
                 message = StoredMessage(
                     id=entry.transaction[:16],
@@ -262,6 +281,7 @@ async def _add_ledgers_corrections(services: NodeServices, request: Request) -> 
                 await store.add(patient, message)
         if (before := page.next) is None:
             break
+    return promised
 
 
 class OfficerMessageRoutes:
@@ -289,16 +309,16 @@ class OfficerMessageRoutes:
         body=JSON.of(RequestsQuestion),
     )
     async def requests(self, request: Request) -> ReceivedRequests:
-        """The requests that wait for this hospital's answer, or all requests about one ``patient``."""
+        """The requests that wait for this hospital's answer or correction, or all requests about one ``patient``."""
         asked = await read_body(request, RequestsQuestion)
         officer = calling_officer(request, asked.by)
-        await _add_ledgers_corrections(self._services, request)
+        promised = await _add_ledgers_corrections(self._services, request)
         if asked.patient:
             patient = parse_did_param(asked.patient, "patient")
             found = [(patient, each) for each in await self._store.of(patient) if each.author]
         else:
             waiting = [did for did, count in (await self._store.open_counts()).items() if count]
-            found = [(did, each) for did in waiting for each in await self._store.of(did) if each.is_open]
+            found = [(did, each) for did in waiting for each in await self._store.of(did) if each.is_open] + promised
         first = sorted(found, key=lambda each: each[1].time_ms)[: asked.limit]
         if first:
             await in_thread(self._note, "requests", officer, [did for did, _ in first])

@@ -19,6 +19,7 @@ from caretrace.answers.patient_names import (
     NumberComparison,
     NumberHistory,
     NumberMove,
+    PatientContact,
     PatientDeath,
     PatientIdentifiers,
     PatientMatch,
@@ -419,7 +420,7 @@ class PatientNameRoutes:
         """Find up to 10 patients by MRN, or by name and birth date. Each search is logged.
 
         In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` lists those that did not
-        respond.
+        respond. With ``for_consent``, other hospitals confirm only exact matches who can answer a consent request.
         """
         search, asked = await read_body(request, NameSearch), request.scope.get("asked")
         who = (
@@ -438,7 +439,10 @@ class PatientNameRoutes:
                 raise ProblemError(403, code, detail, field="everywhere", hint=hint_for_code(code))
         query = patient_search.PatientQuery(*map(sanitise_text, (search.number, search.name, search.birth_date)))
         try:
-            found, silent = await self._search.find(query, who, everywhere=search.everywhere)
+            if search.for_consent and isinstance(who, bytes) and not search.everywhere:
+                found, silent = await self._search.find_for_consent(query, who)
+            else:
+                found, silent = await self._search.find(query, who, everywhere=search.everywhere)
         except PatientSearchError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
         return PatientMatches(patients=[_show_match(each) for each in found], unanswered=silent)
@@ -458,14 +462,16 @@ class PatientNameRoutes:
         asked: AuthorizationContext | None = request.scope.get("asked")
         own = [each for each in dids if asked is None or asked.is_trusted_by(each)]
         found, silent = await self._search.names_of(own, None)
-        deaths = []
+        deaths, contacts = [], []
         if asked and self._is_own_clinician(asked):
             others, silent = await self._search.names_of([each for each in dids if each not in own], asked.caller.did)
             found += await self._search.with_details(others, asked.caller.did) if wanted.details else others
             deaths = await self._search.deaths(dids, asked.caller.did) if wanted.details else []
+            if wanted.details and len(dids) == 1:
+                contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], asked.caller.did)]
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
-        return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET)
+        return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
 
     def _is_own_clinician(self, asked: AuthorizationContext) -> bool:
         who = asked.caller.person

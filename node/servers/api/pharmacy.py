@@ -10,8 +10,17 @@ from fastapi import Query, Request
 from msgspec import UNSET
 
 from caretrace.answers.fields import Omittable
-from caretrace.answers.product import Arrivals, CounterNotices, CounterVerdict, Custody, CustodyStep, UnreportedPack
-from caretrace.keys.did import encode_did
+from caretrace.answers.patient_names import PatientContact
+from caretrace.answers.product import (
+    Arrivals,
+    CounterNotices,
+    CounterVerdict,
+    Custody,
+    CustodyStep,
+    RecallNotice,
+    UnreportedPack,
+)
+from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.goods import Receive, Unpack
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
@@ -27,6 +36,7 @@ from node.hospital.supply_chain.verification import (
     may_dispense_offline,
 )
 from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import Patient
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.contracts.signers import load_key_owner
@@ -330,8 +340,20 @@ class PharmacyNoticeRoutes:
         since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
         gone = (each for each in self._trade.book.unreported() if each.refusal is None or each.time_s >= since_s)
         unreported = list(map(self._unreported, gone))
-        recalls = await trio.to_thread.run_sync(self._trade.recall_work.listed)
+        recalls = await trio.to_thread.run_sync(self._recalls_with_contacts)
         return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
+
+    def _recalls_with_contacts(self) -> list[RecallNotice]:
+        """Return the recalls. A task has a patient's telephone numbers only until it is done."""
+        recalls = self._trade.recall_work.listed()
+        try:
+            for task in (task for recall in recalls for task in recall.tasks):
+                if task.kind == "patient" and task.who and not task.done:
+                    known = self._services.patient_search.own_contacts([parse_did(task.who)])
+                    task.contacts = [PatientContact(*each) for each in known]
+        except VaultError as error:
+            log.error("recalls are listed without telephone numbers: %s", error)
+        return recalls
 
     def _unreported(self, handover: PharmacyHandover) -> UnreportedPack:
         state = self._services.ledger.state

@@ -29,6 +29,7 @@ from node.hospital.records.record_search import FOUND_MAX, RelevanceRequest, Sea
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
+from node.ledger.contracts.record import CORRECTIONS
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
 from node.servers.api import authorization
@@ -121,6 +122,9 @@ class RecordRoutes:
         shown = await _show_overview(self._services, did, reader, found.records, overview)
         shown.newest = found.records[0].record if found.records else UNSET
         shown.incomplete, shown.ehr_copies = found.incomplete, found.ehr_copies
+        asked: authorization.AuthorizationContext | None = request.scope.get("asked")
+        if asked and not is_own and (access := asked.treatment(did)) and access.scope is not None:
+            shown.scope = sorted(access.scope)
         return shown
 
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:
@@ -219,8 +223,8 @@ async def _page_of_records(
 
 # --- Overviews --------------------------------------------------------------------------------------------------------
 
-SUMMARY_COUNTS = {"allergy": 1000, "medication": 256, "condition": 256, "laboratory": 128, "vital-signs": 32}
-SUMMARY_COUNTS |= {"imaging": 8, "procedure": 64, "device": 32, "immunization": 32, "note": 24, "document": 16}
+SUMMARY_COUNTS = dict.fromkeys(("allergy", "device", "immunization"), 1000) | {"medication": 256, "condition": 256}
+SUMMARY_COUNTS |= {"laboratory": 128, "vital-signs": 32, "imaging": 8, "procedure": 64, "note": 24, "document": 16}
 SUMMARY_COUNTS |= {"genetics": 32}  # Inherited diseases are in this category.
 """How many of the newest records of each category a summary reads. Each read is an entry in the audit trail."""
 _SORTED_TYPES = {"medication": "MedicationRequest", "laboratory": "Observation", "vital-signs": "Observation"}
@@ -228,6 +232,8 @@ _SORTED_TYPES = {"medication": "MedicationRequest", "laboratory": "Observation",
 _WITH_PAPERWORK = ("laboratory", "note", "document")
 _WITH_LASTING = ("medication", "condition", "vital-signs", "imaging", "procedure")
 """Custodians are asked about these categories only if the summary cannot read all of their records."""
+_FOR_SAFETY = ("medication", "condition", "document")
+"""A summary reads all current medicines, problems and alerts, however many there are. Alerts are documents."""
 _UNDATED = 10_000
 
 
@@ -249,7 +255,8 @@ async def _show_overview(
             same.sort(key=lambda each: -_year(each))
             if reader and kind in _SORTED_TYPES and listed in ("summary", kind) and len(same) > SUMMARY_COUNTS[kind]:
                 nursery.start_soon(_sort_by_date, services, patient, reader, kind, same)
-    relevances = await _relevances(services, patient, reader, kinds) if reader and listed == "summary" else {}
+    named = {kind: same for kind, same in kinds.items() if listed in ("summary", kind)}
+    relevances = await _relevances(services, patient, reader, named) if reader else {}
     summary = [each for kind in SUMMARY_COUNTS for each in _for_summary(kind, kinds.get(kind, []), relevances)]
     return RecordOverview(
         kinds=[
@@ -271,10 +278,18 @@ async def _show_overview(
                 category=each.category,
                 waits_until=each.waits_until,
                 earlier=each.versions[:-1],
+                dispute=_dispute_of(services, each) or UNSET,
+                paperwork=relevances.get(each.record) == "paperwork" or UNSET,
             )
             for each in (summary if listed == "summary" else kinds.get(listed, []))
         ],
     )
+
+
+def _dispute_of(services: NodeServices, record: Record) -> str:
+    """Return the state of the patient's request to correct a current version; empty if there is none."""
+    entry = CORRECTIONS.get(services.ledger.state, IdKind.RECORD.parse(record.record))
+    return "" if entry is None else "open" if entry.refusal is None else "declined"
 
 
 async def _relevances(
@@ -298,7 +313,7 @@ async def _relevances(
 
 
 def _for_summary(category: str, same: Sequence[Record], relevances: Mapping[str, Relevance]) -> list[Record]:
-    """Return what a summary reads of a category: the newest, as many older lasting facts, and no paperwork."""
+    """Return what a summary reads of a category: the newest, older lasting facts, and no paperwork."""
     most = SUMMARY_COUNTS[category]
     wanted = [each for each in same[:FOUND_MAX] if relevances.get(each.record) != "paperwork"]
     newest = wanted[:most]
@@ -308,7 +323,7 @@ def _for_summary(category: str, same: Sequence[Record], relevances: Mapping[str,
         newest = [each for each in newest if _year(each) >= since]
     taken = {each.record for each in newest}
     lasting = (each for each in wanted if each.record not in taken and relevances.get(each.record) == "lasting")
-    return [*newest, *islice(lasting, most)]
+    return [*newest, *islice(lasting, None if category in _FOR_SAFETY else most)]
 
 
 def _year(record: Record) -> int:

@@ -13,6 +13,7 @@ import pytest
 
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import Words, find_words, open_message, seal_message, seal_words
+from caretrace.protocol.consent import Exclude
 from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember, Delegate
@@ -34,6 +35,7 @@ from tests.support.api_server import operating, services_of
 from tests.support.hospitals import content_of
 from tests.support.live_node import sealing_secret
 from tests.support.product_ledger import GTIN, LOT
+from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 from tests.support.trading_members import Traders, packs
@@ -230,6 +232,38 @@ async def test_a_correction_on_the_ledger_is_one_request_and_is_refused_there(
     about = Words(office.chain_id, PIA.key, MEMBERS.get(ledger.state, "north").organisation_key)
     assert (find_words([sealing_secret(PIA)], refusal.words, about) == "It is right.") == is_by_command
     assert (await office.officer("requests", "north"))["total"] == 0
+
+
+async def test_an_accepted_correction_stays_in_the_inbox_and_marks_its_record(office: Office) -> None:
+    record, key = await office.record(), office.north.custodian.encryption_key
+    body = office.request("correction", to="north", record=IdKind.RECORD.id(record))
+    await office.send(body)
+    words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
+    office.chain.do("record.request_correction", RequestCorrection(record, (words,)), [PIA])
+    await office.answer(body)
+
+    listed = await office.people["north"].get(f"/v1/records?patient={HERSELF}&overview=note", auth=By(PIA))
+    assert [each["dispute"] for each in listed.json()["records"]] == ["open"]
+    assert [each["outcome"] for each in (await office.officer("requests", "north"))["requests"]] == ["agreed"]
+    assert (await office.officers["north"].get("/v1/officer/inbox")).json()["requests"] == 1
+
+
+async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(office: Office) -> None:
+    async def lots() -> Any:
+        answer = (await office.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
+        return answer.get("code") or [*answer["unanswered"], *(each["lot"] for each in answer["recalls"])]
+
+    office.chain.enrol(DORA, "south")
+    await office.record()
+    await office.north.messages.store.add(PIA.key, build_notice("recall", MessageDetails(reference=LOT), 0))
+
+    assert await lots() == "http.not_yours"
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",), categories=("note",)))
+    assert await lots() == []
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    assert await lots() == [LOT]
+    office.chain.do("consent.exclude", Exclude(provision("deny", categories=("medication",)), False, None), [PIA])
+    assert await lots() == []
 
 
 async def test_a_delegate_sees_notices_and_own_requests_but_not_those_of_the_patient(office: Office) -> None:

@@ -278,6 +278,39 @@ async def test_another_hospital_tells_a_name_only_to_who_treats_the_patient(hosp
     assert sorted(each.patient for each in hospitals.notes("north")) == sorted([did(OTTO), did(TWIN)])
 
 
+async def test_telephone_numbers_are_told_only_to_who_treats_the_patient(hospitals: Hospitals) -> None:
+    own = [{"system": "email", "value": "o@example.org"}, {"system": "phone", "value": "555-0100"}]
+    own += [{"system": "phone", "value": "555-0199", "use": "old"}]
+    wife = {"name": {"given": ["Eva"], "family": "Weiß"}, "relationship": [{"text": "wife"}]}
+    kin = [wife | {"telecom": [{"system": "phone", "value": "tel:555-0101"}]}, "malformed"]
+    async with hospitals.desk() as desk:
+        await desk.file("http://north.example/mrn|4712", OTTO, name=[{"family": "Weiß"}], telecom=own, contact=kin)
+    before = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+    after = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
+
+    assert "contacts" not in before
+    assert [[*each.values()] for each in after["contacts"]] == [["555-0100", "", ""], ["555-0101", "Eva Weiß", "wife"]]
+
+
+async def test_a_search_for_a_consent_request_finds_only_exact_matches_who_are_not_protected(
+    hospitals: Hospitals,
+) -> None:
+    async def found(name: str) -> list[Any]:
+        answer = await hospitals.ask(BEN, "/find", "south", for_consent=True, name=name, birth_date="9.2.1951")
+        return [(each["patient"], each["number"]) for each in answer["patients"]]
+
+    async with hospitals.desk() as desk:
+        await desk.type("urn:north|4712")
+        await desk.type("urn:north|4713", None, given="Keyless")
+
+    assert await found("otto weiss") == [(did(OTTO), None)]
+    assert [(each.member, each.everywhere) for each in hospitals.notes("north")] == [("south", False)]
+    assert [await found(name) for name in ("Weiß", "Otto Weisz", "Keyless Weiß")] == [[], [], []]
+    hospitals.nodes["north"].registrar.protections.set_flags(["urn:north|4712"], {"ARV": True})
+    assert await found("Otto Weiß") == []
+
+
 async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes_it_back(hospitals: Hospitals) -> None:
     async def deaths_after(**said: Any) -> list[Any]:
         known = {"name": [{"given": ["Otto"], "family": "Weiß"}], "birthDate": "1951-02-09", **said}
@@ -336,6 +369,7 @@ async def test_an_overview_counts_only_readable_records_and_its_summary_takes_th
         counts, summary, notes = [(await client.get(each, auth=By(ANA))).json() for each in asked]
 
     assert counts["kinds"] == [{"category": "laboratory", "count": 3, "waiting": 0}]
+    assert counts["scope"] == ["laboratory"]
     assert counts["records"] == notes["records"] == []
     assert [each["record"] for each in summary["records"]] == [made["laboratory", 2025], made["laboratory", 2024]]
 

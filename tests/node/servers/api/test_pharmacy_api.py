@@ -284,6 +284,7 @@ def test_a_task_of_a_recall_stays_done_until_the_recall_grows(tmp_path: Path) ->
         await pharmacy.act("give", "0001", **FOR_PIA)
         await pharmacy.recall("0001", "0002")
         shelf, patient = await tasks()
+        assert [(each["serial"], each["given_by"]) for each in patient["packs"]] == [("0001", encode_did(PAULA.key))]
         for task, is_done in ((shelf, True), (patient, True), (shelf, False)):
             await pharmacy.post("tasks", task=task["task"], done=is_done)
         assert [each["done_by"] for each in await tasks()] == [None, encode_did(PAULA.key)]
