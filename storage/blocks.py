@@ -3,9 +3,11 @@
 A block that ended its epoch also has a link to the next validator set. The links form the chain of epochs.
 """
 
+import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from mmap import MAP_PRIVATE, mmap
 from threading import Lock
 from typing import Any, TypeVar
@@ -14,6 +16,7 @@ import msgspec
 
 from caretrace.merkle import list_tree
 from caretrace.protocol import block as schema
+from caretrace.protocol.access import RecordsDisclosed
 from caretrace.protocol.block import Certificate, Header, Outcome, Result
 from caretrace.protocol.codec import DecodeError, Form, encode
 from caretrace.protocol.epochs import LINK, EpochError, Epochs, Link
@@ -46,6 +49,10 @@ _LIST: Form[tuple[bytes, ...]] = Form(tuple[bytes, ...], 1 << 30)
 # The lowest stored block, if the ledger began with a snapshot.
 FROM = META + b"from"
 _ARRAY_OF_FOUR, _ARRAY_OF_FIVE = b"\x94", b"\x95"
+# No MessagePack value begins with this byte. Only blocks of protocol version 6 have it, which older releases refuse.
+_DEFLATED = b"\xc1"
+_DISCLOSED = encode(RecordsDisclosed.__struct_config__.tag)
+_FIRST_KIND_AT = len(encode(Outcome("transaction", bytes(32), "ok", ()))) + 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +100,19 @@ class BlockReader:
 
     def outcomes(self, height: int) -> tuple[bytes, ...]:
         """Return a block's encoded outcomes, in the order of execution."""
-        return self._decoded(OUTCOMES, height, _LIST.decode)
+        return self._decoded(OUTCOMES, height, partial(self._unpack_outcomes, height))
+
+    def _unpack_outcomes(self, height: int, stored: bytes) -> tuple[bytes, ...]:
+        if not stored.startswith(_DEFLATED):
+            return _LIST.decode(stored)
+        outcomes, envelopes = _LIST.decode(stored[1:]), self.envelopes(height)
+        try:
+            return tuple(
+                zlib.decompressobj(zdict=envelope).decompress(each[1:]) if each.startswith(_DEFLATED) else each
+                for each, envelope in zip(outcomes, envelopes, strict=True)
+            )
+        except (zlib.error, ValueError) as error:
+            raise DatabaseCorruptError(AREAS[OUTCOMES], str(error), height) from None
 
     def outcome(self, height: int, index: int) -> Outcome:
         """Return one decoded outcome."""
@@ -120,8 +139,8 @@ class BlockReader:
 
     def encoded_whole_block(self, height: int) -> bytes:
         """Return a block above height 0 as an encoded ``PastBlock``, for a node that lacks its history."""
-        parts = (self._stored(area, height) for area in (HEADER, CERTIFICATE, RESULT, BODY, OUTCOMES))
-        return _ARRAY_OF_FIVE + b"".join(parts)
+        parts = (self._stored(area, height) for area in (HEADER, CERTIFICATE, RESULT, BODY))
+        return _ARRAY_OF_FIVE + b"".join(parts) + encode(self.outcomes(height))
 
     def _decoded(self, area: bytes, height: int, decode: Callable[[bytes], T]) -> T:
         try:
@@ -152,9 +171,23 @@ def stage_block(
     batch.put(HEADER + key, encode(header))
     batch.put(RESULT + key, encode(result))
     batch.put(BODY + key, encode(envelopes))
-    batch.put(OUTCOMES + key, encode(outcomes))
+    batch.put(OUTCOMES + key, _pack_outcomes(outcomes, envelopes))
     if certificate is not None:
         batch.put(CERTIFICATE + key, encode(certificate))
+
+
+def _pack_outcomes(outcomes: tuple[bytes, ...], envelopes: tuple[bytes, ...]) -> bytes:
+    """Encode a block's outcomes. That of a disclosure repeats its transaction's ids, so deflate it against them."""
+    if not any(each.startswith(_DISCLOSED, _FIRST_KIND_AT) for each in outcomes):
+        return encode(outcomes)
+    return _DEFLATED + encode(tuple(map(_deflate_disclosure, outcomes, envelopes)))
+
+
+def _deflate_disclosure(outcome: bytes, envelope: bytes) -> bytes:
+    if not outcome.startswith(_DISCLOSED, _FIRST_KIND_AT):
+        return outcome
+    deflater = zlib.compressobj(zdict=envelope)
+    return _DEFLATED + deflater.compress(outcome) + deflater.flush()
 
 
 def unstage_block(batch: Any, height: int) -> None:

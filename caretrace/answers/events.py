@@ -31,6 +31,15 @@ class PermitEvent(Struct, kw_only=True):
     until: Time
 
 
+class GroundEvent(Struct, kw_only=True):
+    """What permits the records at some ``places`` of a disclosure: a ``consent``, or another ``ground``."""
+
+    consent: Id | None
+    ground: Omittable[str] = UNSET
+    until: Time
+    places: list[int]
+
+
 class RefusalEvent(Struct, kw_only=True):
     """One of the reads that a transaction has refused."""
 
@@ -114,6 +123,8 @@ class Event(Struct, kw_only=True):
     permitted: Omittable[list[PermitEvent]] = UNSET
     refused: Omittable[list[RefusalEvent]] = UNSET
     reads: Omittable[list[ReadEvent]] = UNSET
+    records: Omittable[list[Id]] = UNSET
+    grounds: Omittable[list[GroundEvent]] = UNSET
     participants: Omittable[list[EnrolledPatient]] = UNSET
     gtin: Omittable[str] = UNSET
     lot: Omittable[str] = UNSET

@@ -112,6 +112,8 @@ def _singles(outcome: list[Any]) -> tuple[list[tuple[str, list[Event]]], bool]:
         return [], False
     if first["kind"] in _REGISTRATIONS and len(events) > 1:
         return [(code, [event]) for event in events], True
+    if first["kind"] == "access.disclosed":
+        return [(code, [read]) for read in _disclosed_reads(outcome[1], first)], True
     names: tuple[str, ...]
     if first["kind"] == "access.decided":
         names, kind, done = ("access", "record", "consent", "until_ms"), "access.permitted", first["permitted"]
@@ -124,6 +126,15 @@ def _singles(outcome: list[Any]) -> tuple[list[tuple[str, list[Event]]], bool]:
         denied = first | {"kind": "access.denied", "record": record}
         singles.append((refusal, [denied, {"kind": "call.refused", "field": field}]))
     return singles, True
+
+
+def _disclosed_reads(transaction: bytes, event: Event) -> Iterator[Event]:
+    """Yield a permit for each record of a disclosure. Its own transaction has served it."""
+    grounds = {place: (consent, until_ms) for consent, until_ms, places in event["grounds"] for place in places}
+    for place, record in enumerate(event["records"]):
+        (consent, until_ms), access = grounds[place], bytes([place]) + transaction[:-1]
+        permit = {"access": access, "record": record, "consent": consent, "until_ms": until_ms}
+        yield event | permit | {"kind": "access.permitted", "is_served": True}
 
 
 def _actors(event: Event) -> list[Any]:
@@ -158,6 +169,8 @@ class _Trail:
             self.reasons[event["case"]] = event["reason"]
         elif kind == "emergency.reviewed":
             self.reviews[event["case"]] = time_of(entry.time_ms)
+        elif event.get("is_served"):
+            self.steps[event["access"], "served"] = entry
         elif kind in _STEPS:
             self.steps.setdefault((event["access"], _STEPS[kind]), entry)
 
@@ -429,6 +442,7 @@ _EVENTS = """
 access.decided|||patient,requester,member,custodian,purpose,case,permitted,refused
 access.denied|||record,patient,requester,member,purpose,case
 access.denied_often|||patient,count
+access.disclosed|||patient,requester,member,custodian,purpose,case,records,grounds
 access.listed|list-records|practitioner,reporter|patient,practitioner,reporter
 access.permitted|read|requester|access,record,patient,requester,member,custodian,purpose,consent,study,until_ms,case
 access.received|||access,record,patient,requester,member
@@ -536,6 +550,7 @@ EVENTS = {
 # Name, action, who acts.
 _METHODS = """
 access.ask|ask|person
+access.disclose|read|person
 access.emergency|emergency|person
 access.emergency/2|emergency|person
 access.listed|list-records|member

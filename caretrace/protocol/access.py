@@ -1,10 +1,10 @@
-"""Transactions and events about reading records: the request, the serving, and the reader's confirmation."""
+"""Transactions and events about reading records: requests, servings, confirmations and disclosures."""
 
 from typing import Annotated
 
 import msgspec
 
-from caretrace.protocol.codec import Bytes32, Code, MemberName, Uint, Value
+from caretrace.protocol.codec import Bytes32, Code, MemberName, Uint, Value, tagged_digest
 from caretrace.protocol.declaring import EventBase, method
 
 # --- One record -------------------------------------------------------------------------------------------------------
@@ -261,6 +261,87 @@ class ReadsReceived(_JointEvent, frozen=True, tag="access.received/2"):
 JointRead = ReadsDecided | ReadsServed | ReadsReceived
 
 
+# --- Disclosures ------------------------------------------------------------------------------------------------------
+# From protocol version 6 on, one transaction that both sides sign replaces request, serving and confirmation.
+
+
+DISCLOSURES_SINCE = 6
+DISCLOSED_MAX, GROUNDS_MAX = 200, 8
+"""With more records or grounds, an outcome could exceed the 8 KiB that all verifiers accept."""
+_Page = Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=DISCLOSED_MAX)]
+
+
+@method(
+    "access.disclose", signers="the reader, and the custodian's service key", action="read", since=DISCLOSURES_SINCE
+)
+class DiscloseRecords(Value, frozen=True):
+    """Permit and serve records of one patient that have one custodian.
+
+    ``custodian`` is the member that hands over their keys: that custodian, or one with copies. The other fields are as
+    in ``access.request/2``.
+    """
+
+    records: _Page
+    custodian: MemberName
+    purpose: Code
+    case: Bytes32 | None = None
+    login: Bytes32 | None = None
+
+    def __post_init__(self) -> None:
+        """Refuse a record that is named twice."""
+        _require_distinct(self.records)
+
+
+class DisclosureGround(Value, frozen=True):
+    """What permits the records at some ``places`` of a disclosure, counted from 0, and until when."""
+
+    consent: Bytes32 | None
+    until_ms: Uint
+    places: Annotated[tuple[Uint, ...], msgspec.Meta(max_length=DISCLOSED_MAX)]
+
+
+class RecordsDisclosed(_JointEvent, frozen=True, tag="access.disclosed", kw_only=True):
+    """The custodian may now hand over the keys of these records, which count as read. Each has one of ``grounds``."""
+
+    subjects = ("disclosures", "consents", "patient", "requester", "case")
+
+    custodian: MemberName
+    purpose: Code
+    case: Bytes32 | None
+    records: _Page
+    grounds: Annotated[tuple[DisclosureGround, ...], msgspec.Meta(max_length=GROUNDS_MAX)]
+
+    @property
+    def disclosures(self) -> bytes:
+        """The subject that lists the patient's disclosures. It saves an index entry for each record."""
+        return disclosures_subject(self.patient)
+
+    @property
+    def consents(self) -> tuple[bytes, ...]:
+        """The consents that permit something."""
+        return tuple(each.consent for each in self.grounds if each.consent is not None)
+
+    def records_with_grounds(self) -> list[tuple[bytes, DisclosureGround]]:
+        """Return each record with what permits it, in order."""
+        grounds = {place: ground for ground in self.grounds for place in ground.places}
+        return [(record, grounds[place]) for place, record in enumerate(self.records)]
+
+    def __post_init__(self) -> None:
+        """Refuse a record without a ground, or with two."""
+        if sorted(place for ground in self.grounds for place in ground.places) != list(range(len(self.records))):
+            raise ValueError("each record must have one ground")
+
+
+def disclosures_subject(patient: bytes) -> bytes:
+    """Return the subject under which a node's index lists the disclosures of a patient's records."""
+    return tagged_digest(b"CARETRACE/disclosures/1", patient)
+
+
+def disclosed_access_id(tx_id: bytes, place: int) -> bytes:
+    """Return the access id of a disclosed record. It leads to its transaction without an index entry of its own."""
+    return bytes([place]) + tx_id[:-1]
+
+
 # --- Lists of records -------------------------------------------------------------------------------------------------
 # No other event shows that somebody looked at the list of a patient's records.
 
@@ -300,5 +381,6 @@ AccessEvent = (
     | ReadsDecided
     | ReadsServed
     | ReadsReceived
+    | RecordsDisclosed
     | RecordsListed
 )

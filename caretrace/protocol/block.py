@@ -19,6 +19,8 @@ from caretrace.protocol.access import (
     ReadsDecided,
     ReadsReceived,
     ReadsServed,
+    RecordsDisclosed,
+    disclosed_access_id,
 )
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode, tagged_digest
 from caretrace.protocol.consent import ConsentEvent
@@ -409,6 +411,8 @@ def single_outcomes(outcome: Outcome) -> tuple[Outcome, ...]:
     event = outcome.events[0] if outcome.events else None
     if isinstance(event, RecordRegistered) and len(outcome.events) > 1:
         return tuple(Outcome(outcome.source, outcome.id, outcome.code, (each,)) for each in outcome.events)
+    if isinstance(event, RecordsDisclosed):
+        return tuple(Outcome(outcome.source, outcome.id, "ok", each) for each in _disclosed_reads(outcome.id, event))
     if not isinstance(event, JointRead):
         return (outcome,)
     done = [Outcome(outcome.source, outcome.id, "ok", (each,)) for each in _single_reads(event)]
@@ -426,6 +430,14 @@ def single_events(outcome: Outcome) -> Iterator[Event]:
     """Yield the events of an outcome. Split events about several records into one for each."""
     for single in single_outcomes(outcome):
         yield from single.events
+
+
+def _disclosed_reads(tx_id: bytes, event: RecordsDisclosed) -> Iterator[tuple[AccessPermitted, AccessServed]]:
+    shared = {name: getattr(event, name) for name in ("patient", "requester", "member", "custodian", "purpose")}
+    for place, (record, ground) in enumerate(event.records_with_grounds()):
+        read = shared | {"access": disclosed_access_id(tx_id, place), "record": record}
+        permit = AccessPermitted(**read, consent=ground.consent, study=None, until_ms=ground.until_ms, case=event.case)
+        yield permit, AccessServed(**read)
 
 
 def _single_reads(event: JointRead) -> Iterator[Event]:

@@ -986,6 +986,9 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "ask a member that holds it: caretrace record show",
         "refused",
     ),
+    "access.other_payer": Refusal(
+        "the reader's own member must pay for a disclosure", "name that member as the payer, and sign again"
+    ),
     "access.not_alike": Refusal(
         "all accesses in one transaction must have the same patient, custodian, reader and purpose",
         "send a separate transaction for each combination",

@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 
 from caretrace.merkle.list_tree import digest, leaf_hash
-from caretrace.protocol.access import AccessReceived, AccessServed
+from caretrace.protocol.access import AccessReceived, AccessServed, RecordsDisclosed
 from caretrace.protocol.block import OUTCOME, Event, Header, Outcome, RawOutcome, single_outcomes
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from caretrace.protocol.declaring import Key, Table
@@ -31,7 +31,9 @@ TRAIL_PROOF_VERSION = 0
 TRAIL_PROOF_BYTES_MAX = 256 << 20
 
 # These fields of events never name a person. A new field is looked up among the patients unless it is listed here.
-_THINGS = frozenset({"access", "accesses", "record", "records", "amends", "consent", "consents", "exclusion", "case"})
+_THINGS = frozenset(
+    {"access", "accesses", "record", "records", "amends", "consent", "consents", "exclusion", "case", "disclosures"}
+)
 
 
 class TrailHead(Value, frozen=True):
@@ -117,6 +119,8 @@ _RAW_OUTCOME: Form[RawOutcome] = Form(RawOutcome, OUTCOME.size_bytes_max)
 
 def needs_body(outcome: Outcome) -> bool:
     """Tell whether only the transaction says who did what: for refusals, and for events without an action."""
+    if outcome.events and isinstance(outcome.events[0], RecordsDisclosed):
+        return False
     return any(
         single.code != "ok" or not (event.action or isinstance(event, AccessServed | AccessReceived))
         for single in single_outcomes(outcome)

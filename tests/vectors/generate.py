@@ -64,6 +64,7 @@ def files() -> dict[str, bytes]:
                     *vector_rights.OF_OFFICERS,
                     *vector_products.FROM_VERSION_3,
                     *vector_studies.FROM_VERSION_4,
+                    vector_reads.DISCLOSE,
                     vector_transactions.PROPOSE_JOINING,
                 ]
             )

@@ -1,4 +1,4 @@
-"""Calls of protocol versions 2 and 3 about reads and emergencies, and their events. No block holds them."""
+"""Calls of protocol versions 2, 3 and 6 about reads and emergencies, and their events. No block holds them."""
 
 from typing import Any
 
@@ -74,6 +74,13 @@ FROM_VERSION_3 = [
     ),
     make("end a treatment", "south", [SERVICE["south"]], "treatment.end", [PATIENT.public]),
 ]
+DISCLOSE = make(
+    "disclose two records",
+    "south",
+    [PHYSICIAN, SERVICE["north"]],
+    "access.disclose",
+    [[RECORD, OTHER_RECORD], "north", "TREAT", None, LOGIN],
+)
 WHO = [PATIENT.public, PHYSICIAN.public, "south"]
 UNTIL_MS = BLOCK_TIME_MS + 600_000
 EVENTS: list[Any] = [
@@ -85,4 +92,5 @@ EVENTS: list[Any] = [
     ],
     ["access.served/2", *WHO, "north", "TREAT", None, [[ACCESS, RECORD]], [[OTHER_RECORD, "consent.denied", ""]]],
     ["access.received/2", *WHO, [[ACCESS, RECORD]]],
+    ["access.disclosed", *WHO, "north", "TREAT", None, [RECORD, OTHER_RECORD], [[CONSENT, UNTIL_MS, [0, 1]]]],
 ]

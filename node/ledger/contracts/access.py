@@ -134,13 +134,14 @@ def _check_of_request(
     return ConsentCheck(patient=record.patient, practitioner=asker, member=transaction.body.payer, study=study)
 
 
-def _patient_of(record_id: bytes, state: StateReader) -> bytes | None:
+def patient_of_record(record_id: bytes, state: StateReader) -> bytes | None:
+    """Return the patient of a record; None if there is no such record."""
     record = RECORDS.get(state, record_id)
     return None if record is None else record.patient
 
 
 def _patient_of_request(arguments: RequestAccess | RequestForStudy, state: StateReader) -> bytes | None:
-    return _patient_of(arguments.record, state)
+    return patient_of_record(arguments.record, state)
 
 
 @rule(
@@ -340,7 +341,7 @@ def _check_of_serving(
 
 def _patient_of_permit(access_id: bytes, state: StateReader) -> bytes | None:
     access = ACCESSES.get(state, access_id)
-    return None if access is None else _patient_of(access.record, state)
+    return None if access is None else patient_of_record(access.record, state)
 
 
 def _is_emergency_permit(access_id: bytes, state: StateReader) -> bool:
@@ -479,14 +480,15 @@ def _decide_each(
     return _Decisions(overlay.writes(), events, tuple(refused), first)
 
 
-def _check_requests(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+def consent_check_of_reads(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+    """Return whose consents decide about a transaction for several records."""
     return _check_of_request(transaction, state, transaction.arguments.records[0])
 
 
 @rule(
     RequestReads,
-    checks_consents=_check_requests,
-    patient_asked_about=lambda call, state: _patient_of(call.records[0], state),
+    checks_consents=consent_check_of_reads,
+    patient_asked_about=lambda call, state: patient_of_record(call.records[0], state),
     in_emergency=lambda call, _: call.case is not None,
     reads=lambda call: len(call.records),
 )
@@ -494,7 +496,7 @@ def request_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read several records of one patient that have one custodian."""
     arguments: RequestReads = call.arguments
     did, person = signing_person(call, state)
-    common = _in_common(arguments.records, state, call.height)
+    common = require_alike(arguments.records, state, call.height)
     if did != common.patient:
         most = max_decisions_per_transaction(state, common.patient, did, call.payer, call=call)
         if len(arguments.records) > most:
@@ -519,7 +521,7 @@ def request_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     return decided.changes(event)
 
 
-def _in_common(records: Sequence[bytes], state: StateReader, height: int) -> RecordEntry:
+def require_alike(records: Sequence[bytes], state: StateReader, height: int) -> RecordEntry:
     """Return the first of the records. All others must have the same patient and custodian."""
     first: RecordEntry | None = None
     for place, each in enumerate(records):
@@ -559,7 +561,7 @@ def serve_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
         "accesses",
         lambda state, place: _decide_serving(call, state, arguments.accesses[place]),
     )
-    first, patient = permits[0], _patient_of(permits[0].record, state)
+    first, patient = permits[0], patient_of_record(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
     event = ReadsServed(
         patient=patient,
@@ -578,7 +580,7 @@ def max_permits_per_transaction(
     state: StateReader, permit: AccessEntry, *, call: ExecutionContext | None = None
 ) -> int:
     """Return how many permits like this one a transaction may serve. Pass ``call`` while executing it."""
-    patient = _patient_of(permit.record, state)
+    patient = patient_of_record(permit.record, state)
     if patient is None or patient == permit.requester:
         return READS_MAX
     return max_decisions_per_transaction(state, patient, permit.requester, permit.member, permit.study, call=call)
@@ -592,7 +594,7 @@ def _permits(accesses: Sequence[bytes], state: StateReader, height: int) -> list
         permit = ACCESSES.get(state, access)
         if permit is None or permit.height == height:
             raise ContractError("access.not_found", f"accesses[{place}]")
-        its = (_patient_of(permit.record, state), permit.requester, permit.purpose, permit.study, permit.case)
+        its = (patient_of_record(permit.record, state), permit.requester, permit.purpose, permit.study, permit.case)
         common = common or its
         if its != common:
             raise ContractError("access.not_alike", f"accesses[{place}]")
@@ -617,7 +619,7 @@ def receive_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
         "accesses",
         lambda state, place: _confirm_receipt(call, state, did, arguments.accesses[place]),
     )
-    patient = _patient_of(permits[0].record, state)
+    patient = patient_of_record(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
     return decided.changes(ReadsReceived(patient, did, person.member, _reads(decided)))
 

@@ -5,6 +5,7 @@ from caretrace.protocol.transaction import METHODS, Transaction
 from node.ledger.contracts import (  # noqa: F401 - they declare the rules
     access,
     consent,
+    disclosure,
     emergency,
     log_checkpoints,
     members,

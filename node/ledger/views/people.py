@@ -25,7 +25,7 @@ from caretrace.answers.people import (
     RepresentedPatient,
     Succession,
 )
-from caretrace.protocol.access import AccessDenied, AccessPermitted, ReadsDecided, RecordsListed
+from caretrace.protocol.access import AccessDenied, AccessPermitted, ReadsDecided, RecordsDisclosed, RecordsListed
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import AnswerRequest, ChangeCareTeam, ConsentRequested, Grant
 from caretrace.protocol.declaring import StateReader
@@ -320,6 +320,7 @@ _DEALINGS = (
     AccessPermitted,
     AccessDenied,
     ReadsDecided,
+    RecordsDisclosed,
     RecordsListed,
     ConsentRequested,
     EmergencyOpened,

@@ -42,8 +42,9 @@ _LISTED = {
     "joining": "practitioner",
     "leaving": "practitioner",
     "sources": "holding",
+    "records": "record",
 }
-_NESTED = frozenset({"participants", "permitted", "refused", "reads"})
+_NESTED = frozenset({"participants", "permitted", "refused", "reads", "grounds"})
 
 
 def format_time_ms(time_ms: int) -> str:

@@ -13,7 +13,15 @@ from caretrace.answers import ledger as answers
 from caretrace.answers.record import MemberRemoval
 from caretrace.answers.trail import TrailLine
 from caretrace.keys.did import encode_did, parse_did
-from caretrace.protocol.access import AccessDeniedOften, AccessPermitted, AccessReceived, AccessServed, RecordsListed
+from caretrace.protocol.access import (
+    AccessDeniedOften,
+    AccessPermitted,
+    AccessReceived,
+    AccessServed,
+    RecordsDisclosed,
+    RecordsListed,
+    disclosures_subject,
+)
 from caretrace.protocol.block import OUTCOME, Event, Header, Outcome, single_outcomes
 from caretrace.protocol.consent import ConsentRequested, ConsentRevoked, ExclusionEnded, Provision, RequestEvent
 from caretrace.protocol.declaring import StateReader
@@ -222,7 +230,16 @@ def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[i
     """Yield the trail of a subject. Before version 3, refusals to a person's later keys are listed under those keys."""
     later = merge(*(ledger.trail(key, from_height=start) for key in load_signing_keys(ledger.state, subject)[:-1]))
     older = takewhile(lambda place: ledger.header(place[0]).version < HEADS_SINCE, later)
-    yield from merge(ledger.trail(subject, from_height=start), older)
+    yield from merge(ledger.trail(subject, from_height=start), older, _disclosures_of(ledger, subject, start))
+
+
+def _disclosures_of(ledger: LedgerReader, record: bytes, start: int) -> Iterator[tuple[int, int]]:
+    """Yield the disclosures of a subject that is a record. The index lists them only by patient."""
+    if entry := RECORDS.get(ledger.state, record):
+        for place in ledger.trail(disclosures_subject(entry.patient), from_height=max(start, entry.height)):
+            event = ledger.outcome(*place).events[0]
+            if isinstance(event, RecordsDisclosed) and record in event.records:
+                yield place
 
 
 def show_outcome(
@@ -288,7 +305,7 @@ def _show_entry(
     )
     _add_emergency(line, ledger.state, event)
     if isinstance(event, AccessPermitted):
-        _add_serving(line, ledger, event)
+        _add_serving(line, ledger, event, is_disclosed=isinstance(outcome.events[-1], AccessServed))
     add_study_fields(line, event, subject)
     _add_details(line, ledger.state, event)
     if isinstance(event, DelegationMade | GuardianAppointed):
@@ -332,11 +349,14 @@ def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
     return _Act(encode_did(did), body.payer, method.action)
 
 
-def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted) -> None:
+def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted, *, is_disclosed: bool) -> None:
     """Add whether, when and by which transaction a permitted read was served."""
+    line.access, line.until = format_id("access", event.access), format_time_ms(event.until_ms)
+    if is_disclosed:
+        line.served, line.served_transaction, line.served_time, line.received = True, line.transaction, line.time, False
+        return
     access = ACCESSES.get(ledger.state, event.access)
     assert access is not None, "the state has every permit"
-    line.access, line.until = format_id("access", event.access), format_time_ms(access.until_ms)
     line.served = access.served_height is not None
     if access.served_height is None:
         return

@@ -231,6 +231,7 @@ ARGUMENTS: dict[str, st.SearchStrategy[Value]] = {
     "access.served": st.builds(access.ServeAccess, digests),
     "access.received": st.builds(access.ReceiveAccess, digests),
     "access.request/2": st.builds(access.RequestReads, distinct, codes, keys, keys),
+    "access.disclose": st.builds(access.DiscloseRecords, distinct, st.just("north"), codes, keys, keys),
     "access.served/2": st.builds(access.ServeReads, distinct),
     "access.received/2": st.builds(access.ReceiveReads, distinct),
     "access.emergency/2": st.builds(emergency.OpenEmergencyByLogin, digests, codes, few(codes), few(words), login=keys),

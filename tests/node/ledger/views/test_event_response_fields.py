@@ -24,7 +24,7 @@ def example(kind: inspect.Type, choice: int) -> Any:
             return (example(kind.item_type, choice),)
         case inspect.LiteralType():
             return kind.values[0]
-    plain = {inspect.BytesType: bytes(range(32)), inspect.StrType: "north", inspect.IntType: 1, inspect.BoolType: True}
+    plain = {inspect.BytesType: bytes(range(32)), inspect.StrType: "north", inspect.IntType: 0, inspect.BoolType: True}
     return None if isinstance(kind, inspect.NoneType) else plain[type(kind)]
 
 

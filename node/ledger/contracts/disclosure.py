@@ -1,0 +1,100 @@
+"""The rule for a disclosure: one transaction that permits and serves a page of records (docs/adr/0082).
+
+Each record gets the decision of a single request. The state keeps no permit, only the counts of limited consents.
+"""
+
+from functools import partial
+
+from caretrace.protocol.access import (
+    GROUNDS_MAX,
+    AccessPermitted,
+    DiscloseRecords,
+    DisclosureGround,
+    RecordsDisclosed,
+    RequestAccess,
+)
+from caretrace.protocol.declaring import StateReader
+from node.ledger.contracts.access import consent_check_of_reads, decide_request, patient_of_record, require_alike
+from node.ledger.contracts.access_decisions import max_decisions_per_transaction, releasing_members
+from node.ledger.contracts.entries import ACCESSES, MEMBERS, Practitioner
+from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_state import require_record
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
+from node.ledger.contracts.signers import signing_person
+
+_UNSTORED = bytes(32)
+"""The id of each record's permit while it is decided."""
+
+
+@rule(
+    DiscloseRecords,
+    checks_consents=consent_check_of_reads,
+    patient_asked_about=lambda call, state: patient_of_record(call.records[0], state),
+    in_emergency=lambda call, _: call.case is not None,
+    reads=lambda call: len(call.records),
+)
+def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges:
+    """Let a holder release the keys of records to a practitioner. From now on, the records count as read.
+
+    If one record is refused, the whole transaction is refused, and the patient's trail shows that record's refusal.
+    """
+    arguments: DiscloseRecords = call.arguments
+    did, person = _require_signers(call, state)
+    patient = require_alike(arguments.records, state, call.height).patient
+    most = max_decisions_per_transaction(state, patient, did, call.payer, call=call)
+    if len(arguments.records) > most:
+        raise ContractError("access.too_many", "records", most=most)
+    counts, places, case = StateOverlay(state), dict[tuple[bytes | None, int], list[int]](), None
+    decisions = DecisionsByClass[AccessPermitted](state, did, patient, call.time_s, is_holder=False)
+    for place, record in enumerate(arguments.records):
+        decide_alone = partial(_decide_record, call, counts, did, person, record)
+        try:
+            permit = decisions.decide(record, require_record(state, record), decide_alone)
+        except ContractError as error:
+            error.field = f"records[{place}]" if error.field == "record" else error.field
+            raise
+        places.setdefault((permit.consent, permit.until_ms), []).append(place)
+        case = permit.case
+    if len(places) > GROUNDS_MAX:
+        raise ContractError("access.too_many", "records", most=GROUNDS_MAX)
+    event = RecordsDisclosed(
+        patient=patient,
+        requester=did,
+        member=person.member,
+        custodian=arguments.custodian,
+        purpose=arguments.purpose,
+        case=case,
+        records=arguments.records,
+        grounds=tuple(DisclosureGround(*ground, tuple(its)) for ground, its in places.items()),
+    )
+    return StateChanges(counts.writes(), (event,))
+
+
+def _require_signers(call: ExecutionContext, state: StateReader) -> tuple[bytes, Practitioner]:
+    """Return the reader, if the reader's member pays and the holder has signed too."""
+    did, person = signing_person(call, state, count=2)
+    if not isinstance(person, Practitioner):
+        raise ContractError("identity.not_practitioner", "signers")
+    holder = MEMBERS.get(state, call.arguments.custodian)
+    if holder is None or holder.service_key != call.signers[1]:
+        raise ContractError("access.not_custodian", "custodian")
+    # Attack: a reader names the holder as the payer, and uses up the holder's quotas.
+    if call.payer != person.member:
+        raise ContractError("access.other_payer", "payer")
+    return did, person
+
+
+def _decide_record(
+    call: ExecutionContext, counts: StateOverlay, did: bytes, person: Practitioner, record: bytes
+) -> AccessPermitted:
+    """Decide as about a request and its serving, and add the use of a limited consent to ``counts``."""
+    arguments: DiscloseRecords = call.arguments
+    asked = RequestAccess(record, arguments.purpose, arguments.case)
+    changes = decide_request(call, counts, did, person, asked, _UNSTORED)
+    permit, (event,) = changes.writes.pop(ACCESSES.key(_UNSTORED)), changes.events
+    assert permit is not None, "a permitted request writes its permit"
+    assert isinstance(event, AccessPermitted), "a permitted request has this event"
+    if arguments.custodian not in releasing_members(counts, ACCESSES.decode(permit), require_record(counts, record)):
+        raise ContractError("access.not_custodian", "record")
+    counts.apply(changes.writes)
+    return event

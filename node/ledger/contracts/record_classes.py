@@ -1,0 +1,125 @@
+"""Decides once for all records that a patient's rules cannot tell apart (docs/spec/contracts/decision.md).
+
+A chart has hundreds of records, and its consents test only a few of their facts. Records with the same tested facts are
+a *class*. A record is decided by itself if a rule names it, if it has corrections or other holders, or if a consent
+counts reads. So the decisions are always those that each record would get alone.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from typing import Generic, NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.erasure_certificate import HOLDERS
+from node.ledger.contracts.access_decisions import applicable_consents, build_practitioner_request, exclusions_naming
+from node.ledger.contracts.entries import PEOPLE, Practitioner, RecordEntry
+from node.ledger.contracts.policy import RecordFacts, has_limits
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import KINDS, VERSIONS
+from node.ledger.contracts.signers import DELEGATES
+
+T = TypeVar("T")
+
+
+class _Criteria(NamedTuple):
+    """What the rules for one reader test, beside categories and labels.
+
+    Attributes:
+        records: the records that they name.
+        day_cuts: the first day of each period that they name, and the number after its last day, in order.
+        counts_reads: whether one read can change the decision about the next.
+    """
+
+    records: frozenset[bytes]
+    day_cuts: tuple[int, ...]
+    counts_reads: bool
+
+
+class DecisionsByClass(Generic[T]):
+    """Caches one kind of decision about a reader and a patient's records. Use it for one request, and for no study."""
+
+    def __init__(self, state: StateReader, reader: bytes, patient: bytes, time_s: int, *, is_holder: bool) -> None:
+        """A record holder also applies the exclusions of former delegates, which the ledger does not read."""
+        self._state = state
+        self._reader = reader
+        self._patient = patient
+        self._time_s = time_s
+        self._is_holder = is_holder
+        self._criteria = {patient: self._load_criteria(patient)}
+        self._decisions: dict[Hashable, T] = {}
+
+    def decide(
+        self,
+        record: bytes,
+        entry: RecordEntry,
+        decide_alone: Callable[[], T],
+        *,
+        known: RecordFacts | None = None,
+        other_charts: Sequence[bytes] = (),
+        other_facts: Hashable = None,
+    ) -> T:
+        """Return what ``decide_alone`` has returned for a record of the same class, or else call it.
+
+        Pass all else that it depends on: the holder's ``known`` facts, the ``other_charts`` whose rules it applies, and
+        any ``other_facts``.
+        """
+        charts = (self._patient, *other_charts)
+        record_class = self._classify(record, entry, known, charts)
+        if record_class is None:
+            return decide_alone()
+        key = (record_class, charts, other_facts)
+        if key in self._decisions:
+            return self._decisions[key]
+        decision = decide_alone()
+        # A holder decides in a thread. A block may have brought a rule meanwhile that names just this record.
+        if not self._is_holder or all(self._load_criteria(chart) == self._criteria[chart] for chart in charts):
+            self._decisions[key] = decision
+        return decision
+
+    def _classify(
+        self, record: bytes, entry: RecordEntry, known: RecordFacts | None, charts: Sequence[bytes]
+    ) -> Hashable | None:
+        """Return the facts of a record that rules can test; None if it needs a decision of its own."""
+        state, periods, is_dated = self._state, list[int](), False
+        for chart in charts:
+            if chart not in self._criteria:
+                self._criteria[chart] = self._load_criteria(chart)
+            criteria = self._criteria[chart]
+            if criteria is None or criteria.counts_reads or record in criteria.records:
+                return None
+            if criteria.day_cuts:
+                is_dated = True
+                periods += [bisect_right(criteria.day_cuts, day) for day in known.days] if known else []
+        if entry.patient != self._patient or VERSIONS.get(state, record) or HOLDERS.get(state, record):
+            return None
+        kinds = KINDS.get(state, record)
+        stated = (entry.year, kinds) if is_dated else kinds and (kinds.categories, kinds.labels)
+        return entry.custodian, entry.category, entry.tags, stated, known and replace(known, days=(0, 0)), *periods
+
+    def _load_criteria(self, patient: bytes) -> _Criteria | None:
+        """Return what a patient's rules for the reader test; None if the reader is no practitioner."""
+        state, time_s, person = self._state, self._time_s, PEOPLE.get(self._state, self._reader)
+        if not isinstance(person, Practitioner):
+            return None
+        about, version = (state, self._reader, person, patient), version_in_force(state)
+        asked = build_practitioner_request(
+            *about, action="read", purpose="", study=None, time_s=time_s, version=version
+        )
+        rules = [entry for _, entry in applicable_consents(state, patient, asked)]
+        grantors = [each.delegate for each in rules if each.delegate] if self._is_holder else []
+        for delegate in dict.fromkeys((*DELEGATES.get(state, patient), *grantors)):
+            rules += [entry for _, entry in exclusions_naming(state, patient, delegate, time_s)]
+        provisions = list(_flatten(each.provision for each in rules))
+        starts = {each.days.start for each in provisions if each.days.start is not None}
+        ends = {each.days.end + 1 for each in provisions if each.days.end is not None}
+        records = frozenset(record for each in provisions for record in each.records)
+        return _Criteria(records, tuple(sorted(starts | ends)), any(map(has_limits, rules)))
+
+
+def _flatten(provisions: Iterable[Provision]) -> Iterator[Provision]:
+    for provision in provisions:
+        yield provision
+        yield from _flatten(provision.provisions)
