@@ -136,6 +136,29 @@ def as_owner_of_backups(home: Path, folder: Path) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def keeping_owner(folder: Path) -> Iterator[None]:
+    """Give the files that root creates in a folder to its owner.
+
+    Unlike ``as_owner``, this also works for a copy in a place that the owner cannot reach.
+    """
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    owner = os.fstat(descriptor)
+    try:
+        yield
+    finally:
+        try:
+            if os.geteuid() == _ROOT != owner.st_uid:
+                for name in os.listdir(descriptor):
+                    # Attack: the owner has linked a file of root's into the folder.
+                    with suppress(FileNotFoundError):
+                        found = os.lstat(name, dir_fd=descriptor)
+                        if found.st_uid == _ROOT and found.st_nlink == 1:
+                            os.chown(name, owner.st_uid, owner.st_gid, dir_fd=descriptor, follow_symlinks=False)
+        finally:
+            os.close(descriptor)
+
+
 def require_owner(home: Path) -> None:
     """Refuse to let root run another user's node, which could not use the files that root leaves.
 

@@ -35,7 +35,7 @@ _WRAPPED_MIN = 16
 _VERDICT_NAMES = {"decision", "ok", "ready", "valid", "verdict"}
 _WORDS = {
     "green": "genuine good justified permit yes",
-    "yellow": "cannot-say doubtful not-here scan-again serial-needed",
+    "yellow": "cannot-say doubtful not-here scan-again serial-needed warning",
     "red": "bad deny dispensed duplicate-scan expired no quarantined recalled unjustified unknown "
     "wrong-expiry wrong-lot",
 }
@@ -300,6 +300,8 @@ def _shown(value: object) -> str:
         return ", ".join(_shown(item) for item in value) or "-"
     if isinstance(value, dict):
         return ", ".join(f"{name} {_shown(item)}" for name, item in value.items())
+    if isinstance(value, ColouredVerdict) and value == "doubtful" and is_brief():
+        return ColouredVerdict("warning")
     text = printable(str(value)).replace("\n", " ")
     return ColouredVerdict(text) if isinstance(value, ColouredVerdict) else text
 

@@ -5,9 +5,12 @@ from pathlib import Path
 
 from typing_extensions import override
 
-from caretrace.client.locator import Locator, default_node_home, path_from_environment
+from caretrace.client.locator import Locator, default_node_home, path_from_environment, pid_holding_lock
 from caretrace.client.session import Session
+from cli.command import TerminalFeedback
+from node.config import Config, ConfigError
 from node.home import Home, load_config
+from node.running_settings import RunningSettings, load_running_settings
 
 
 def home_of(option: Path | None) -> Home:
@@ -24,14 +27,41 @@ def home_of_node(session: Session) -> Home:
     return Home(session.node_folder)
 
 
+def find_running_settings(home: Home) -> RunningSettings | None:
+    """Return the settings that a home's node has published; None if it is stopped, or this user may not read them."""
+    try:
+        return load_running_settings(home, pid_holding_lock(home.pid_file))
+    except (PermissionError, NotADirectoryError):
+        return None
+
+
+def load_config_in_force(home: Home) -> Config:
+    """Return the settings of a home's running node, or else those in its ``config.toml``.
+
+    Raises:
+        ConfigError: the file is needed, and it is missing or invalid.
+    """
+    running = find_running_settings(home)
+    return (running and running.config) or load_config(home, os.environ)
+
+
 class CliNodeLocator(Locator):
-    """Checks all settings of a home, because a fault in them explains why its node does not answer."""
+    """Finds a node's socket even if its other settings are wrong or from a newer release, and warns of them."""
 
     @override
     def socket_of(self, home: Path) -> Path:
         """Return the operator's socket of the node in a home.
 
         Raises:
-            ConfigError: the settings are missing or invalid.
+            ConfigError: the settings do not say where the socket is, and neither does a running node.
         """
-        return Home(home).socket(load_config(Home(home), os.environ))
+        running = find_running_settings(Home(home))
+        try:
+            config = load_config(Home(home), os.environ)
+            if running is None:
+                return Home(home).socket(config)
+        except ConfigError as error:
+            if running is None and (error.code != "config.invalid" or error.field == "socket"):
+                raise
+            TerminalFeedback().note(f"this release could not start the node: {error}")
+        return (home / running.socket).absolute() if running else super().socket_of(home)

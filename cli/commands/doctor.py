@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from importlib.metadata import version as version_of
+from itertools import islice
 from pathlib import Path
 from statistics import median
 from typing import Literal
@@ -24,19 +25,20 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
+from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
 from caretrace.keys.private_file import rights_of_others
 from caretrace.operations.node import STATUS
-from caretrace.protocol.codec import DecodeError
-from caretrace.protocol.members import decode_addresses
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
+from cli.addresses import DIAL_S, find_peer_at, is_port_open, load_peer_addresses
 from cli.command import CliCommand, CommandResult, user_name_of_uid
-from cli.home import RETENTION_UNSET, SET_RETENTION, home_option, load_genesis, running_pid
-from cli.layout import ColouredVerdict, format_table
+from cli.home import RETENTION_UNSET, SET_RETENTION, home_option, running_pid
+from cli.layout import ColouredVerdict, format_table, is_brief
 from cli.options import reading_command
 from cli.running import check_membership, last_node_failure
-from cli.session import home_of_node
-from cli.summary import StatusMark, format_count
+from cli.session import find_running_settings, home_of_node, load_config_in_force
+from cli.status_phrases import StatusPhrase, is_refused_by_members
+from cli.summary import StatusMark, format_count, format_size
 from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, LogSourceSettings, parse_multiaddr
 from node.home import Home, load_config, load_http_certificate
 from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
@@ -53,16 +55,15 @@ _FSYNC_MS_MAX = 50.0
 # Validators reject blocks whose time is further ahead than this (docs/spec/block.md).
 _CLOCK_BEHIND_S_MAX = 5.0
 _SYNCS = 40
-_DIAL_S = 2.0
+_FILES_MEASURED_MAX = 50_000
 _PROXY = "check the proxy and its settings: docs/operating/network.md"
 _FIREWALLS = "ask that hospital whether its node runs. If so, check the firewalls: docs/operating/network.md"
 _MAIL_S = 15.0
 _REKEY = "caretrace members rekey --key {name}-organisation.key {home}"
 _RESTART = f"restart it; if that does not help: {_REKEY}, then restart it again"
-# The keys here and in _ADVICE are substrings of the status messages of a node, which may run an older release.
 _WARNING_ADVICE = {
-    "backup of": "see docs/guide/merger.md",
-    "if one more validator fails": "work continues; stop no other validator until all vote again",
+    StatusPhrase.ADOPTED_BACKUP: "see docs/guide/merger.md",
+    StatusPhrase.NO_SPARE_VALIDATOR: "work continues; stop no other validator until all vote again",
 }
 _CORRECT_IN_TIME = "correct this before it stops the node or its users"
 _RECOVERS_ITSELF = "the node continues by itself once this is repaired"
@@ -71,19 +72,18 @@ _MOUNT_IT = (
 )
 _REPAIR_DISK = "make a backup now, then repair the disk: docs/operating/repair.md, A disk that takes no writes"
 _ADVICE = {
-    "another machine uses": "if that machine is not yours, the key is stolen: docs/operating/keys.md, Two machines "
-    "with one key",
-    "is not writable": _REPAIR_DISK,
-    "takes no writes": _REPAIR_DISK,
-    "needs a new node key": f"{_REKEY}, then restart it",
-    "a recovery that ends it lies in its home": "complete it: caretrace members recover apply; if it was given up: "
+    StatusPhrase.DUPLICATE_NODE: "if that machine is not yours, the key is stolen: "
+    "docs/operating/keys.md, Two machines with one key",
+    StatusPhrase.DISK_READ_ONLY: _REPAIR_DISK,
+    StatusPhrase.VOTE_LOG_LOST: f"{_REKEY}, then restart it",
+    StatusPhrase.REOPENING: "complete it: caretrace members recover apply; if it was given up: "
     f"{_REKEY}, then restart it",
-    "is not mounted": _MOUNT_IT,
-    "not admitted": "the node continues by itself once the members have admitted it",
-    "removed from the network": "its name cannot be used again: join with another one, caretrace init",
-    "not the one that the ledger states": _RESTART,
-    "still uses the old ones": _RESTART,
-    "refuse its key": "ask another member for caretrace members show {name}; if new keys are appointed: "
+    StatusPhrase.DISK_MISSING: _MOUNT_IT,
+    StatusPhrase.NOT_ADMITTED: "the node continues by itself once the members have admitted it",
+    StatusPhrase.REMOVED: "its name cannot be used again: join with another one, caretrace init",
+    StatusPhrase.NODE_KEY_REPLACED: _RESTART,
+    StatusPhrase.KEYS_REPLACED: _RESTART,
+    StatusPhrase.KEY_REFUSED: "ask another member for caretrace members show {name}; if new keys are appointed: "
     "caretrace members rekey --appointed",
 }
 
@@ -112,7 +112,11 @@ def doctor(session: Session) -> CommandResult:
     if any(each.subject == "node" and each.state == "good" for each in findings):
         findings += (DoctorFinding("access log", *each) for each in diagnose_log_sources(session))
     is_well = all(finding.state != "bad" for finding in findings)
-    rows = [[each.subject, ColouredVerdict(each.state), each.detail, each.try_this] for each in findings]
+    labels = {"duty": "alert"} if is_brief() else {}
+    rows = [
+        [labels.get(each.subject, each.subject), ColouredVerdict(each.state), each.detail, each.try_this]
+        for each in findings
+    ]
     text = format_table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"home": str(home.path), "well": is_well, "findings": [asdict(finding) for finding in findings]}
     faults, doubts = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
@@ -126,19 +130,28 @@ def doctor(session: Session) -> CommandResult:
 
 
 def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[DoctorFinding]:
-    """Yield the results of all checks of a home, in the order in which they depend on each other."""
+    """Yield the results of all checks of a home, in the order in which they depend on each other.
+
+    A running node is checked with the settings that it runs with. It reports itself where the file differs.
+    """
+    running = find_running_settings(home)
+    config = running.config if running else None
     try:
-        config = load_config(home, os.environ)
+        stored = load_config(home, os.environ)
     except ConfigError as error:
-        yield DoctorFinding(
-            "settings", "bad", str(error), "caretrace init, or correct the file as in configs/example-config.toml"
-        )
-        return
-    yield DoctorFinding("settings", "good", f"{config.name}, in {home.path}")
-    yield _retention(home, config)
+        is_missing = error.code == "config.not_found"
+        advice = "name the node's home: --home DIR" if is_missing else "correct it: docs/reference/settings.md"
+        yield DoctorFinding("settings", "bad", str(error), advice)
+        if config is None:
+            return
+    else:
+        config = config or stored
+        yield DoctorFinding("settings", "good", f"{config.name}, in {home.path}")
+    yield _retention(config, running.text if running else home.config_file.read_text("utf-8"))
     yield from _owners(home, config)
     yield _keys(home, config)
     yield from _disk(home, config)
+    yield _disk_use(home, config)
     if config.http_certificate:
         yield _certificate(home, config)
     if config.gateway.url:
@@ -147,8 +160,10 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Doctor
         yield _mail(home, config)
     pid = running_pid(home)
     yield from _ports(config, is_running=pid is not None)
+    if pid:
+        yield from _announced_addresses(home, config)
     peers = _peers(ask_status) if pid else None
-    yield from _founders(home, config) if peers is None else map(_connection, peers)
+    yield from _dial_peers(home, config) if peers is None else map(_connection, peers)
     if pid is None:
         yield _stopped(home)
         yield from _missed_upgrade(home, config)
@@ -156,13 +171,13 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Doctor
         yield from _running(home, pid, ask_status)
 
 
-def _retention(home: Home, config: Config) -> DoctorFinding:
+def _retention(config: Config, text: str) -> DoctorFinding:
     """Check that somebody has decided how long records are kept. An explicit 0 is a decision too."""
     if config.retain_years:
         return DoctorFinding(
             "retention", "good", f"records are kept for {config.retain_years} years ({config.retain_basis})"
         )
-    stated = tomllib.loads(home.config_file.read_text("utf-8"))
+    stated = tomllib.loads(text)
     if "retain_years" in stated or f"{ENVIRONMENT_PREFIX}RETAIN_YEARS" in os.environ:
         return DoctorFinding("retention", "good", "records are erased as soon as their patient asks")
     return DoctorFinding("retention", "doubtful", RETENTION_UNSET, SET_RETENTION)
@@ -256,6 +271,27 @@ def _disk(home: Home, config: Config) -> Iterator[DoctorFinding]:
             yield DoctorFinding(name, "good", found)
 
 
+def _disk_use(home: Home, config: Config) -> DoctorFinding:
+    records = [each for each in (config.vault, config.data_keys, config.store) if each and isinstance(each, str)]
+    parts = {
+        "ledger": [home.resolve(config.data)],
+        "records": [*map(home.resolve, records)],
+        "access log": [home.access_log_folder],
+        "logins": [home.logins_folder],
+        "goods": [home.resolve(config.trade)],
+    }
+    return DoctorFinding("disk use", "good", ", ".join(f"{name} {_format_use(each)}" for name, each in parts.items()))
+
+
+def _format_use(folders: Sequence[Path]) -> str:
+    found = (os.path.join(parent, name) for each in folders for parent, _, names in os.walk(each) for name in names)
+    used_bytes = 0
+    for file in set(islice(found, _FILES_MEASURED_MAX)):
+        with suppress(OSError):  # The node may just have removed it. Other checks report a failed disk.
+            used_bytes += os.lstat(file).st_blocks * 512
+    return ("over " if next(found, None) else "") + format_size(used_bytes)
+
+
 def _store(place: StorePaths) -> Iterator[DoctorFinding]:
     try:
         with translate_store_errors():
@@ -331,10 +367,29 @@ def _ports(config: Config, *, is_running: bool) -> Iterator[DoctorFinding]:
             yield DoctorFinding("port", "bad", f"the node runs, and {address} does not answer", "see the node's log")
 
 
+def _announced_addresses(home: Home, config: Config) -> Iterator[DoctorFinding]:
+    """Dial the node as the other members do. Open connections hide a wrong address until they end."""
+    move = "caretrace members move --host HOST --port PORT"
+    for address in config.advertise:
+        host, port = parse_multiaddr(address)
+        silent = f"the node announces {address}, and nothing answers there"
+        if other := find_peer_at(home, config.name, address):
+            yield DoctorFinding("address", "bad", f"the node announces {address}, the address of {other}", move)
+        elif address in config.listen:
+            continue  # The check of the ports has tried it.
+        elif is_port_open(host, port):
+            yield DoctorFinding("address", "good", f"{address} answers")
+        elif is_loopback(host):
+            yield DoctorFinding("address", "bad", silent, move)
+        elif configured_proxy(home, config) is None:
+            yield DoctorFinding("address", "doubtful", silent, f"unless a firewall hides it from this machine: {move}")
+
+
 def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
     """Return what the node says about its connections to the other members; None if it does not say."""
     with suppress(CareTraceError):
-        return convert_response(ask_status(), Status).peers
+        status = convert_response(ask_status(), Status)
+        return [] if is_refused_by_members(status) else status.peers
     return None
 
 
@@ -351,18 +406,9 @@ def _advice(why: str) -> str:
     return _PROXY if "proxy" in why else _FIREWALLS
 
 
-def _founders(home: Home, config: Config) -> Iterator[DoctorFinding]:
-    """Connect to the founding members. Only a running node knows who has left, and who joined later."""
-    try:
-        genesis = load_genesis(home)
-    except CareTraceError:
-        return  # The check of the keys has already reported this.
-    moved = _moved(home)
-    places = {
-        member.name: config.reach.get(member.name) or moved.get(member.name, member.addresses)
-        for member in genesis.body.members
-        if member.name != config.name
-    }
+def _dial_peers(home: Home, config: Config) -> Iterator[DoctorFinding]:
+    """Connect to the other members, for a node that cannot report its own connections."""
+    places = {name: config.reach.get(name) or known for name, known in load_peer_addresses(home, config.name).items()}
     proxy, addresses = configured_proxy(home, config), [address for each in places.values() for address in each]
     try:
         # One trial first: a wrong password that is sent once for each member could lock the account.
@@ -392,7 +438,7 @@ def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
     """Return whether a port answers through the proxy in time; raises ProxyError if the proxy fails or refuses."""
     tunnel = ConnectTunnel(host, port, proxy.login())
     try:
-        connection = socket.create_connection((proxy.host, proxy.port), timeout=_DIAL_S)
+        connection = socket.create_connection((proxy.host, proxy.port), timeout=DIAL_S)
     except OSError as error:
         raise ProxyError(f"the proxy is not reached: {error.strerror or error}") from None
     with connection, suppress(OSError):
@@ -400,15 +446,6 @@ def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
         while not tunnel.is_open:
             tunnel.feed(connection.recv(1))
     return tunnel.is_open
-
-
-def _moved(home: Home) -> dict[str, tuple[str, ...]]:
-    """Read the new addresses of moved members, as far as the node knows them."""
-    with suppress(FileNotFoundError, DecodeError):
-        return {
-            move.stated.member: move.stated.addresses for move in decode_addresses(home.addresses_file.read_bytes())
-        }
-    return {}
 
 
 def _stopped(home: Home) -> DoctorFinding:
@@ -472,7 +509,8 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
         advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
         yield DoctorFinding("node", "doubtful", warning, advice)
     for duty in status.duties or []:
-        yield DoctorFinding("duty", "doubtful", duty.what, duty.do)
+        if duty.kind != "settings_invalid":  # The first check has reported it.
+            yield DoctorFinding("duty", "doubtful", duty.what, duty.do)
     yield from _upgrade(status.protocol) if status.protocol else ()
     behind_s = status.time_ms / 1000 - time.time()
     if behind_s > _CLOCK_BEHIND_S_MAX:
@@ -495,16 +533,6 @@ def _has_ipv6() -> bool:
     return False
 
 
-def is_port_open(host: str, port: int) -> bool:
-    """Return whether a TCP port accepts connections. A wildcard address is tried on loopback."""
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - it is read, not bound
-    try:
-        with socket.create_connection((host, port), timeout=_DIAL_S):
-            return True
-    except OSError:
-        return False
-
-
 # --- The sources of the access log ------------------------------------------------------------------------------------
 
 
@@ -519,7 +547,7 @@ CheckResult = tuple[Literal["good", "doubtful", "bad"], str, str]
 
 def diagnose_log_sources(session: Session) -> Iterator[CheckResult]:
     """Check that the configured log sources still deliver, and that the node accepts their events."""
-    config = load_config(home_of_node(session), os.environ)
+    config = load_config_in_force(home_of_node(session))
     try:
         states = session.node.get(SOURCES, Sources).sources
     except CareTraceError as error:

@@ -21,6 +21,7 @@ from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_input, wants_json
+from cli.home import keeping_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading_command
 from cli.progress import Progress
@@ -203,7 +204,8 @@ def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
         where = "--data with the folder data in a stopped node's home, or a copy of it"
         raise CareTraceError("database.lost", f"{data} contains no ledger", hint=where)
     try:
-        with Progress("verified", "blocks") as progress:
+        # LevelDB rewrites files when it opens a folder, and the node must still be able to read them.
+        with keeping_owner(data / stored_ledger.LEDGER_FOLDER), Progress("verified", "blocks") as progress:
             found = stored_ledger.verify_folder(data, content, progress.tell)
     except stored_ledger.LedgerInspectionError as error:
         hint = (

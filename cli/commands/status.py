@@ -22,6 +22,7 @@ from cli.command import CliCommand, CommandResult, escape_control_codes, print_r
 from cli.layout import format_field_name, format_fields, format_table, is_brief, is_terminal
 from cli.options import reading_command
 from cli.session import home_of_node
+from cli.status_phrases import is_refused_by_members
 from cli.summary import StatusMark, Summary, format_age, format_count, format_list, format_local_time, format_with_mark
 
 LOSSES = ("records_missing", "files_damaged")
@@ -84,11 +85,12 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
     upgrade = found.protocol and found.protocol.upgrade
     lines = [
         *(format_with_mark(StatusMark.BAD, each) for each in found.why_not or ()),
-        *(format_with_mark(StatusMark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found.peers))),
+        *(format_with_mark(StatusMark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found))),
         *map(format_operator_alert, found.duties or ()),
     ]
     mark = StatusMark.BAD if not found.ready else StatusMark.WARNING if lines else StatusMark.GOOD
-    if found.protocol and FOUNDING <= (version := found.protocol.version) < RELEASED and not upgrade:
+    # A node that is not ready may know only an early block, and so an earlier version.
+    if found.ready and found.protocol and FOUNDING <= (version := found.protocol.version) < RELEASED and not upgrade:
         lines.append(f"The members can vote for newer rules: caretrace members propose upgrade {version + 1}")
     details = [
         f"block {found.height:,}, {format_age(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
@@ -103,7 +105,9 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
     rest = format_fields(
         (format_field_name(name), value) for name, value in fields.items() if name not in _SUMMARISED and value != []
     )
-    sentence = f"{found.name} is {'ready' if found.ready else 'not ready'}. {_votes(found)}"
+    sentence = f"{found.name} is {'ready' if found.ready else 'not ready'}."
+    if not is_refused_by_members(found):
+        sentence += f" {_votes(found)}"
     return Summary(sentence, details, "\n\n".join(filter(None, ("\n".join(lines), rest))), mark)
 
 
@@ -135,7 +139,8 @@ def format_operator_alert(duty: Duty) -> str:
     )
 
 
-def _unconnected(peers: Sequence[Peer]) -> list[str]:
+def _unconnected(found: Status) -> list[str]:
+    peers = [] if is_refused_by_members(found) else found.peers
     return [
         f"{each.name} is not connected{f': {each.why}' if each.why else ''}" for each in peers if not each.connected
     ]

@@ -56,6 +56,7 @@ from cli.layout import format_for_stderr, format_table, is_brief
 from cli.options import FILE, FOLDER, allow_fewer, normalise_case, passphrase_option, reading_command
 from cli.passphrases import CliPassphraseSource
 from cli.session import home_of
+from cli.status_phrases import StatusPhrase
 from cli.summary import format_count
 from node.home import Home
 
@@ -70,7 +71,7 @@ _POLL_INTERVAL_S = 0.2
 def _lacks_vote(node: Status, named: Reopening) -> bool:
     """Return whether the node would be a validator with a key whose vote log it lost: then it cannot vote."""
     stays = node.member in {each.name for each in named.validators.validators} - {each.name for each in named.keys}
-    return stays and any("only follows" in why for why in node.why_not or ())
+    return stays and any(StatusPhrase.NON_VOTING in why for why in node.why_not or ())
 
 
 class ReopeningFile:

@@ -12,8 +12,9 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
+from cli.addresses import is_port_open
 from cli.command import CliCommand, CommandResult
-from cli.commands.doctor import DoctorFinding, diagnose_node, is_port_open
+from cli.commands.doctor import DoctorFinding, diagnose_node
 from cli.commands.setup.steps import (
     SetupWizard,
     configure_atna_sender,

@@ -11,12 +11,14 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
+import click
+
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
-from cli.commands.doctor import is_port_open
+from cli.addresses import is_port_open
 from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.setup.gateway_command import BEHIND_PROXY, GatewayCommand
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
@@ -346,7 +348,7 @@ def configure_ehr(setup: SetupWizard) -> str:
     tested = check_ehr_searches(
         setup.home, setup.preview_config(changes), setup.ask("MRN of a test patient", "--test-patient")
     )
-    print_status("\n".join(filter(None, (tested.text, tested.note))))
+    print_status("\n".join(filter(None, (click.unstyle(tested.text), tested.note))))
     if tested.exit_code and not (
         sys.stdin.isatty() and ask_yes_or_no("Save this anyway? Readers are told of the gaps", "")
     ):

@@ -106,6 +106,8 @@ class PeerNetwork:
         """Counts since the start, for metrics."""
         self.addresses: tuple[str, ...] = ()
         """The addresses that this node listens on, once it runs."""
+        self.on_refused: Callable[[bytes], None] = lambda _node_key: None
+        """Called with the key of a node that has dialled this one, and is not a peer."""
         self._name = name
         self._listen = tuple(listen)
         self._peers = tuple(peers)
@@ -349,6 +351,8 @@ class PeerNetwork:
 
     def _is_welcome(self, peer_id: ID) -> bool:
         link = self._links_by_id.get(peer_id)
+        if link is None:
+            self.on_refused(peer_id.to_bytes()[-32:])  # The id of an Ed25519 key ends with that key.
         return link is not None and link.is_welcome
 
     async def _hold(self, muxer: Muxer) -> None:

@@ -1,0 +1,61 @@
+"""The settings that a node runs with. They differ from ``config.toml`` between an edit and the next restart."""
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from caretrace.keys.private_file import write_private
+from node.config import Config
+from node.home import Home
+
+
+class RunningSettings(msgspec.Struct, frozen=True):
+    """What a node publishes for the commands on its machine.
+
+    ``text`` is ``config.toml`` as the node last accepted it. ``values`` also has the node's environment variables.
+    """
+
+    pid: int
+    socket: str
+    text: str
+    values: msgspec.Raw
+
+    @property
+    def config(self) -> Config | None:
+        """The settings; None if a newer release runs the node, and has settings that this one does not know."""
+        with suppress(msgspec.ValidationError):
+            return msgspec.json.decode(self.values, type=Config)
+        return None
+
+
+def running_settings_file(home: Home) -> Path:
+    """Return the file in which a running node publishes its settings."""
+    return home.run_folder / "settings.json"
+
+
+def save_running_settings(home: Home, config: Config, text: str) -> None:
+    """Publish the settings of this process."""
+    published = RunningSettings(os.getpid(), config.socket, text, msgspec.Raw(msgspec.json.encode(config)))
+    write_private(running_settings_file(home), msgspec.json.encode(published), replace=True, is_durable=False)
+
+
+def load_running_settings(home: Home, pid: int | None) -> RunningSettings | None:
+    """Return the settings of the node with this process id; None if it has published none, as up to release 0.7.0."""
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        found = msgspec.json.decode(running_settings_file(home).read_bytes(), type=RunningSettings)
+        return found if found.pid == pid else None
+    return None
+
+
+def find_changed_settings(before: msgspec.Struct, after: msgspec.Struct) -> Iterator[str]:
+    """Yield the names of the settings that differ, such as ``retain_years`` and ``gateway.url``."""
+    for name in before.__struct_fields__:
+        old, new = getattr(before, name), getattr(after, name)
+        if isinstance(old, msgspec.Struct) and isinstance(new, msgspec.Struct):
+            yield from (f"{name}.{each}" for each in find_changed_settings(old, new))
+        # The order of a table counts: a person gets the first of their roles in gateway.roles.
+        elif msgspec.json.encode(old) != msgspec.json.encode(new):
+            yield name
