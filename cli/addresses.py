@@ -21,7 +21,7 @@ class _MembersFile(msgspec.Struct):
 
 
 def load_peer_addresses(home: Home, own_name: str) -> dict[str, tuple[str, ...]]:
-    """Return the other members' newest addresses that a home's node has saved; before its first start, the founders'."""
+    """Return the other members' newest addresses that a home's node has saved, or else the founders'."""
     found: dict[str, tuple[str, ...]] = {}
     with suppress(CareTraceError):
         found = {each.name: each.addresses for each in load_genesis(home).body.members}

@@ -150,13 +150,20 @@ def keeping_owner(folder: Path) -> Iterator[None]:
         try:
             if os.geteuid() == _ROOT != owner.st_uid:
                 for name in os.listdir(descriptor):
-                    # Attack: the owner has linked a file of root's into the folder.
-                    with suppress(FileNotFoundError):
-                        found = os.lstat(name, dir_fd=descriptor)
-                        if found.st_uid == _ROOT and found.st_nlink == 1:
-                            os.chown(name, owner.st_uid, owner.st_gid, dir_fd=descriptor, follow_symlinks=False)
+                    _chown_file_of_root(descriptor, name, owner)
         finally:
             os.close(descriptor)
+
+
+def _chown_file_of_root(folder: int, name: str, owner: os.stat_result) -> None:
+    with suppress(FileNotFoundError):  # The node runs, and has just removed it.
+        file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+        try:
+            # Attack: the owner has linked one of root's own files into the folder.
+            if (found := os.fstat(file)).st_uid == _ROOT and found.st_nlink == 1:
+                os.fchown(file, owner.st_uid, owner.st_gid)
+        finally:
+            os.close(file)
 
 
 def require_owner(home: Path) -> None:

@@ -57,6 +57,7 @@ SECTIONS = {
     "For hospital IT, every day": {
         "start": "cli.commands.start:start",
         "stop": "cli.commands.stop:stop",
+        "restart": "cli.commands.restart:restart",
         "status": "cli.commands.status:status",
         "health": "cli.commands.health:health",
         "peers": "cli.commands.peers:peers",

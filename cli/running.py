@@ -26,7 +26,7 @@ from cli.home import (
 )
 from cli.passphrases import CliPassphraseSource
 from node.config import Config
-from node.home import Home, load_config
+from node.home import Home, load_config, load_http_certificate
 
 if TYPE_CHECKING:
     import subprocess
@@ -80,6 +80,23 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
     return CommandResult(
         {"name": config.name, "home": str(home.path)}, exit_code=Exit.OK if status == 0 else Exit.ERROR
     )
+
+
+def require_startable(home: Home, passphrase_file: Path | None) -> None:
+    """Check what a node needs to start without a terminal: its settings, certificate, keys and passphrase.
+
+    Raises:
+        CareTraceError, ConfigError, KeyFileError: it would not start.
+    """
+    config, keys = load_config(home, os.environ), load_key_file(home.key_file)
+    load_http_certificate(home, config)
+    check_membership(home, config, keys)
+    passphrases = CliPassphraseSource(passphrase_file)
+    if keys.is_sealed and not passphrases.is_given:
+        detail = "a node in the background cannot ask for its passphrase"
+        hint = "start it with --passphrase-file FILE, or set CARETRACE_PASSPHRASE"
+        raise CareTraceError("passphrase.needed", detail, exit_code=Exit.USAGE, hint=hint)
+    passphrases.open(keys, f"the node {config.name}")
 
 
 def last_node_failure(home: Home) -> NodeFailure | None:

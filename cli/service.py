@@ -12,7 +12,9 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.locator import path_from_environment, pid_holding_lock
+from caretrace.keys.keyfile import KeyFileError, load_key_file
 from cli.home import start_with_pid_file, stop_by_pid_file
+from cli.passphrases import CliPassphraseSource
 from cli.session import home_of
 from node.home import Home
 
@@ -52,6 +54,10 @@ class SystemdService:
         _run("systemctl", "enable", self.name)
         _run("systemctl", "restart", self.name)
 
+    def stop(self) -> None:
+        """Stop the service until the next start or boot."""
+        _run("systemctl", "stop", self.name)
+
     def drop_in(self, name: str) -> Path:
         """Return the place for a drop-in of this service."""
         return Path(_run("systemd-path", "systemd-system-conf").strip()) / f"{self.name}.service.d" / name
@@ -69,10 +75,22 @@ class BackgroundProcess:
         """Return the process of a home's node."""
         return cls(home.pid_file, home.path / "node.log")
 
+    @classmethod
+    def of_gateway(cls, home: Home) -> "BackgroundProcess":
+        """Return the process of the gateway that ``setup`` has set up beside a home."""
+        folder = home.path.with_name(f"{home.path.name}.gateway")
+        return cls(folder / "gateway.pid", folder / "gateway.log")
+
+    def stop(self) -> bool:
+        """End the process, and tell whether it was running."""
+        was_running = pid_holding_lock(self.pid_file) is not None
+        stop_by_pid_file(self.pid_file, _STOP_S)
+        return was_running
+
     def restart(self, words: Sequence[str]) -> None:
         """End the process if it runs, and start it with these arguments."""
         self.pid_file.parent.mkdir(mode=0o700, exist_ok=True)
-        stop_by_pid_file(self.pid_file, _STOP_S)
+        self.stop()
         with self.log.open("ab") as log:
             start_with_pid_file(self.pid_file, [sys.executable, "-P", "-m", "cli.main", *words], log, self.log.parent)
         self._note.write_text(shlex.join([str(pid_holding_lock(self.pid_file)), *words]), "utf-8")
@@ -103,6 +121,30 @@ def home_and_service(option: Path | None) -> tuple[Home, SystemdService | None]:
     if os.geteuid() == 0 and not (option or path_from_environment("CARETRACE_HOME")):
         return Home(Path(stated)), service
     return home, service if Path(stated).resolve() == home.path.resolve() else None
+
+
+def node_arguments(home: Home, passphrase_file: Path | None) -> list[str]:
+    """Return the arguments that run a home's node from any folder."""
+    unlock = ["--passphrase-file", str(passphrase_file.absolute())] if passphrase_file else []
+    return ["start", "--home", str(home.path.absolute()), *unlock]
+
+
+def passphrase_file_of(home: Home, service: SystemdService | None) -> Path:
+    """Return where ``found`` and ``join`` store a node's passphrase, unless they are told another place."""
+    return service.passphrase_file if service else home.path.with_name(f"{home.path.name}.passphrase")
+
+
+def find_stored_passphrase(home: Home) -> CliPassphraseSource | None:
+    """Return the passphrase that ``found`` or ``join`` has stored; None unless it decrypts the home's keys."""
+    try:
+        keys = load_key_file(home.key_file)
+        if not keys.is_sealed:
+            return None
+        stored = CliPassphraseSource(passphrase_file_of(*home_and_service(home.path)))
+        stored.open(keys, "the node")
+    except (CareTraceError, KeyFileError, OSError):
+        return None  # The caller asks for the passphrase, and reports a damaged key file.
+    return stored
 
 
 def _run(*command: str) -> str:

@@ -131,3 +131,11 @@ class EvidencePage(Struct, kw_only=True):
 
     evidence: list[Evidence]
     next: Id | None = None
+
+
+class RemovalEffect(Struct, kw_only=True):
+    """How many records nobody could read any more without a member. Unless ``counted_all``, there may be more."""
+
+    member: str
+    unreadable_records: int
+    counted_all: bool

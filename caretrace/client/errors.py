@@ -37,6 +37,7 @@ _OTHER_EXITS = {
     "genesis.invalid": Exit.UNVERIFIED,
     "gs1.check_digit": Exit.USAGE,
     "gs1.malformed": Exit.USAGE,
+    "http.not_proxy": Exit.ERROR,
     "http.not_yours": Exit.REFUSED,
     "http.operator_only": Exit.REFUSED,
     "invite.invalid": Exit.UNVERIFIED,
@@ -53,15 +54,15 @@ _OTHER_EXITS = {
 }
 
 
-def exit_for(code: str) -> Exit:
-    """Return the exit code of a stable refusal code."""
+def exit_for(code: str, unknown: Exit = Exit.ERROR) -> Exit:
+    """Return the exit code of a stable refusal code; ``unknown`` for one that only a newer release knows."""
     # Imported late, because only commands that fail need the table.
     from caretrace.protocol.refusals import REFUSALS
 
     refusal = REFUSALS.get(code)
     if refusal is not None and code not in _OTHER_EXITS:
         return Exit[refusal.kind.upper()]
-    return _OTHER_EXITS.get(code, Exit.NOT_FOUND if code.endswith(".not_found") else Exit.ERROR)
+    return _OTHER_EXITS.get(code, Exit.NOT_FOUND if code.endswith(".not_found") else unknown)
 
 
 def hint_for(code: str) -> str:

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 from msgspec.structs import replace
 
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError, Exit, exit_for
 from caretrace.client.outbox import Outbox, OutboxEntry, new_entry_name
 from caretrace.client.receipts import Receipt, fetch_receipt
 from caretrace.client.resending import (
@@ -297,6 +297,13 @@ def _refusal(receipt: Receipt) -> CareTraceError:
     """Return the error for an outcome that is not ``ok``."""
     field, message = explain(receipt.proven.outcome)
     hint = hint_of_call(receipt.status, receipt.method)
-    error = CareTraceError(receipt.status, message, field=field or None, hint=hint, transaction=receipt.transaction)
+    error = CareTraceError(
+        receipt.status,
+        message,
+        exit_code=exit_for(receipt.status, Exit.REFUSED),
+        field=field or None,
+        hint=hint,
+        transaction=receipt.transaction,
+    )
     error.receipt = receipt.data
     return error

@@ -26,6 +26,7 @@ class OneEvidence(Struct, frozen=True):
 
 MEMBERS = Operation("GET /v1/members", NoQuestion, answers.MemberPage, Pages("members", "after"))
 MEMBER = Operation("GET /v1/members/{name}", OneMember, answers.Member)
+REMOVAL_EFFECT = Operation("GET /v1/members/{name}/removal", OneMember, answers.RemovalEffect)
 PROPOSALS = Operation("GET /v1/proposals", NoQuestion, answers.ProposalPage, Pages("proposals"))
 EVIDENCE = Operation("GET /v1/evidence", NoQuestion, answers.EvidencePage, Pages("evidence"))
 PROPOSAL = Operation("GET /v1/proposals/{proposal}", OneProposal, answers.Proposal)

@@ -11,10 +11,15 @@ from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
 from cli.command import CliCommand, CommandResult, read_input
 from cli.home import (
     as_owner,
+    require_owner,
+    running_pid,
 )
+from cli.layout import format_fields
+from cli.lifecycle import START_S, await_node, find_gateway, restart_gateway, restart_node
 from cli.options import FILE, FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
-from cli.running import run_node
+from cli.running import require_startable, run_node
+from cli.service import BackgroundProcess, find_stored_passphrase, home_and_service, node_arguments
 from cli.session import home_of
 from node.home import Home
 
@@ -25,20 +30,44 @@ from node.home import Home
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @click.option("--genesis", metavar="FILE", type=FILE, help="The network's genesis file, for the first start.")
 @click.option("--no-heal", "keeps", is_flag=True, help="Stop if the ledger is damaged, instead of fetching it again.")
+@click.option("--background", is_flag=True, help="Start the node and its gateway, unless they run, and return.")
 @passphrase_option
-def start(home: Path | None, genesis: Path | None, keeps: bool, passphrases: CliPassphraseSource) -> CommandResult:
-    """Run a node in the foreground until it is stopped.
+def start(
+    home: Path | None, genesis: Path | None, keeps: bool, background: bool, passphrases: CliPassphraseSource
+) -> CommandResult:
+    """Run a node until it is stopped, in the foreground or in the background.
 
     If the ledger is damaged or missing, the node moves it to data/quarantine and fetches it from the other members.
 
     The log goes to standard error. SIGTERM and SIGINT stop the node cleanly, a second one immediately. SIGHUP makes it
-    read its log level and address again.
+    read its log level, address and certificate again. All other settings need a restart.
     """
-    place = home_of(home)
+    place = home_and_service(home)[0] if background else home_of(home)
     if genesis:
         load_key_file(place.key_file)
         _place_genesis(place, genesis)
+    if not passphrases.is_given:
+        passphrases = find_stored_passphrase(place) or passphrases
+    if background:
+        return _start_in_background(place, passphrases.file, heals=not keeps)
     return run_node(place, passphrases, heals=not keeps)
+
+
+def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: bool) -> CommandResult:
+    _, service = home_and_service(home.path)
+    if running_pid(home) is None:
+        if service is None:
+            require_owner(home.path)
+        require_startable(home, service.passphrase_file if service else passphrase_file)
+        restart_node(home, service, node_arguments(home, passphrase_file) + ["--no-heal"] * (not heals))
+    name, gateway = await_node(home, service, START_S, ready=False).name, find_gateway(home, service)
+    if gateway and not gateway.is_listening():
+        restart_gateway(gateway)
+    fields = {"name": name, "home": str(home.path), "pid": running_pid(home), "gateway": gateway is not None}
+    return CommandResult(fields, format_fields(fields.items())).with_sentence(
+        f"The node and the gateway of {name} run." if gateway else f"The node of {name} runs.",
+        f"log: {f'journalctl -u {service.name}' if service else BackgroundProcess.of_node(home).log}",
+    )
 
 
 def _place_genesis(home: Home, source: Path) -> None:

@@ -13,13 +13,20 @@ from cli.home import (
     running_pid,
 )
 from cli.options import FOLDER
+from cli.preflight import accept_risks, find_stop_risks, force_option
+from cli.service import GATEWAY, BackgroundProcess, find_installed_service, home_and_service
 from cli.session import home_of
+from cli.summary import StatusMark
+from node.home import Home
 
 _STOP_S = 30.0
 _POLL_INTERVAL_S = 0.05
 
 
-@click.command(cls=CliCommand, example="caretrace stop --home /var/lib/caretrace")
+@click.command(
+    cls=CliCommand,
+    example="caretrace stop --home /var/lib/caretrace\ncaretrace stop --check && systemctl stop caretrace",
+)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @click.option(
     "--timeout",
@@ -30,13 +37,27 @@ _POLL_INTERVAL_S = 0.05
     show_default=True,
     help="How long to wait until it has ended.",
 )
-def stop(home: Path | None, timeout_s: float) -> CommandResult:
-    """Stop a home's node, and wait until it has ended."""
+@click.option("--check", is_flag=True, help="Stop nothing. Exit code 0 if the network can spare the node, else 8.")
+@click.option("--all", "with_gateway", is_flag=True, help="Also stop its gateway.")
+@force_option
+def stop(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, force: bool) -> CommandResult:
+    """Stop a home's node, and wait until it has ended.
+
+    If the ledger would halt without this node, the command refuses in a terminal. In a script, it warns and stops.
+    """
     place = home_of(home)
     pid = running_pid(place)
     if pid is None:
+        if with_gateway and not check and _stop_gateway(place):
+            return CommandResult({"home": str(place.path), "pid": None}, "stopped: the gateway; no node was running")
         raise CareTraceError("node.not_running", f"no node is running in {place.path}", exit_code=Exit.UNREACHABLE)
-    os.kill(pid, signal.SIGTERM)
+    if check:
+        return _report_risks(place, pid)
+    if not force:
+        accept_risks(find_stop_risks(place), force=False)
+    had_gateway = with_gateway and _stop_gateway(place)
+    if running_pid(place) == pid:  # It may have ended during the check.
+        os.kill(pid, signal.SIGTERM)
     deadline = time.monotonic() + timeout_s
     while running_pid(place) == pid:
         if time.monotonic() > deadline:
@@ -45,5 +66,23 @@ def stop(home: Path | None, timeout_s: float) -> CommandResult:
             )
         time.sleep(_POLL_INTERVAL_S)
     return CommandResult({"home": str(place.path), "pid": pid}, f"stopped: process {pid}").with_sentence(
-        f"The node in {place.path} has stopped."
+        f"The node in {place.path} {'and its gateway have' if had_gateway else 'has'} stopped."
     )
+
+
+def _stop_gateway(home: Home) -> bool:
+    home, node_service = home_and_service(home.path)
+    if node_service and (service := find_installed_service(GATEWAY)):
+        service.stop()
+        return True
+    return BackgroundProcess.of_gateway(home).stop()
+
+
+def _report_risks(home: Home, pid: int) -> CommandResult:
+    risks = list(find_stop_risks(home))
+    listed = [{"code": each.code, "what": each.what, "do": each.remedy} for each in risks]
+    fields = {"home": str(home.path), "pid": pid, "safe": not risks, "risks": listed}
+    if not risks:
+        return CommandResult(fields, "safe to stop").with_sentence("The network can spare this node.")
+    text = "\n".join(each.what + (f"\n  do: {each.remedy}" if each.remedy else "") for each in risks)
+    return CommandResult(fields, text, exit_code=Exit.UNHEALTHY).with_heading("Do not stop it now.", StatusMark.BAD)

@@ -3,7 +3,6 @@
 import os
 import secrets
 import time
-from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from functools import update_wrapper
 from pathlib import Path
@@ -29,12 +28,12 @@ from cli.home import (
     listen_addresses_for,
     load_card,
     require_member_name,
-    running_pid,
 )
+from cli.lifecycle import await_node
 from cli.options import FILE, FOLDER, Function, with_options
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_until_valid, print_status
-from cli.service import BackgroundProcess, SystemdService, home_and_service
+from cli.service import BackgroundProcess, SystemdService, home_and_service, node_arguments, passphrase_file_of
 from cli.session import CliNodeLocator
 from node.config import Config, format_multiaddr, is_multiaddr, parse_multiaddr
 from node.home import Home, load_config
@@ -109,8 +108,7 @@ class JoiningMember:
             if not os.path.lexists(link := default_node_home()) and os.access(link.parent, os.W_OK):
                 link.symlink_to(self.home.path)
             return
-        unlock = ["--passphrase-file", str(self.passphrase_file)] if self.passphrase_file else []
-        BackgroundProcess.of_node(self.home).restart(["start", "--home", str(self.home.path), *unlock])
+        BackgroundProcess.of_node(self.home).restart(node_arguments(self.home, self.passphrase_file))
 
     def wait_until_responding(self) -> None:
         """Wait until the node that was just started responds, ready or not.
@@ -118,17 +116,7 @@ class JoiningMember:
         Raises:
             CareTraceError: it does not.
         """
-        deadline, session = time.monotonic() + _READY_S, session_for_home(self.home)
-        while time.monotonic() < deadline and (self.service or running_pid(self.home)):
-            with suppress(CareTraceError):
-                session.node.why_not_ready()
-                return
-            time.sleep(_POLL_S)
-        log = (
-            f"journalctl -u {self.service.name}" if self.service else f"tail {BackgroundProcess.of_node(self.home).log}"
-        )
-        detail = f"the home of {self.card.name} is complete, but its node has not started"
-        raise CareTraceError("service.failed", detail, hint=log)
+        await_node(self.home, self.service, _READY_S, ready=False)
 
     def next_steps(self, *, has_started: bool) -> list[str]:
         """Return what the operator must still do or know."""
@@ -138,18 +126,13 @@ class JoiningMember:
             start = f"chown -R caretrace: {self.home.path} && systemctl enable --now caretrace"
         lines = [] if has_started else [f"Start the node: {start}"]
         if has_started and not self.service:
-            lines.append(f"The node runs in the background, and writes node.log. After a reboot: {start}")
+            lines.append(f"The node runs in the background, and writes node.log. After a reboot: {start} --background")
         if self.passphrase_file:
             lines.append(f"Keep a copy of {self.passphrase_file}: a restored node needs it.")
         if self.organisation_key.exists():
             lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
         is_found = home_and_service(None)[0] == self.home
         return [*lines, "Next: caretrace setup" + ("" if is_found else f" {home_option(self.home.path)}")]
-
-
-def passphrase_file_of(home: Home, service: SystemdService | None) -> Path:
-    """Return where ``found`` and ``join`` store a node's passphrase, unless they are told another place."""
-    return service.passphrase_file if service else home.path.with_name(f"{home.path.name}.passphrase")
 
 
 def session_for_home(home: Home) -> Session:

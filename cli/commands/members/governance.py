@@ -45,7 +45,7 @@ from caretrace.protocol.members import (
 from caretrace.protocol.refusals import refusal_of
 from cli.command import CliCommand, CommandGroup, CommandResult
 from cli.commands.members.members import describe_pending_changes
-from cli.commands.members.options import despite_silent_option, officer_key_options, parse_officers
+from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
     MemberSigner,
     format_new_member_role,
@@ -59,6 +59,7 @@ from cli.home import load_card
 from cli.layout import format_table, is_brief, short_id, shorten_ids_and_times
 from cli.lookup import find_evidence
 from cli.options import FILE, allow_fewer, normalise_case, reading_command
+from cli.preflight import accept_risks, find_removal_risks
 from cli.prompts import print_status
 from cli.summary import format_count
 from cli.times import MOMENT
@@ -78,7 +79,8 @@ def proposals(session: Session, only_open: bool, limit: int) -> CommandResult:
     listed = iter_list_entries(session, PROPOSALS, NoQuestion(), Proposal)
     found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
     cards = filter(None, (_card_in(each) for each, _ in found))
-    note = "\n".join(filter(None, (*map(_card_note, cards), _add_left_behind(session, found))))
+    removals = _describe_removals(session, [each for each, _ in found])
+    note = "\n".join(filter(None, (*map(_card_note, cards), *removals, _add_left_behind(session, found))))
     text = format_table(
         _PROPOSAL_COLUMNS,
         [_proposal_row(session, each) for each, _ in found],
@@ -89,6 +91,13 @@ def proposals(session: Session, only_open: bool, limit: int) -> CommandResult:
         found,
         f"Found {format_count(len(found), 'proposal')}. Open: {sum(_is_open(each) for each, _ in found) or 'none'}.",
     )
+
+
+def _describe_removals(session: Session, listed: list[Proposal]) -> Iterator[str]:
+    for each in listed:
+        if _is_open(each) and each.change.kind == "remove":
+            for risk in find_removal_risks(session, fetch_current_status(session), each.change.name or ""):
+                yield f"{short_id(each.proposal)}: {'; '.join(filter(None, (risk.what, risk.remedy)))}"
 
 
 def _format_change(session: Session, change: ProposedChange) -> str:
@@ -234,7 +243,7 @@ def _card_in(proposal: Proposal) -> Admit | None:
 @click.argument("name", metavar="NAME", type=normalise_case)
 @click.argument("role", metavar="ROLE", type=click.Choice(["observer", "validator"]))
 @allow_fewer
-@despite_silent_option
+@vote_force_option
 @_proposing
 def change_role(
     session: Session,
@@ -243,7 +252,7 @@ def change_role(
     signer: MemberSigner,
     evidence: str | None,
     allow_fewer: bool,
-    despite_silent: bool,
+    force: bool,
 ) -> CommandResult:
     """Propose that a member votes on blocks (validator), or only follows (observer).
 
@@ -253,16 +262,16 @@ def change_role(
     The vote only offers the validator role. The member's node accepts it within 14 days, once it has caught up. A new
     validator counts as treating patients, unless the members have voted that it treats none.
     """
-    return _propose(session, signer, SetRole(name, role, allow_fewer), evidence, despite_silent=despite_silent)
+    return _propose(session, signer, SetRole(name, role, allow_fewer), evidence, force=force)
 
 
 @propose.command("remove", example="caretrace members propose remove harbour --key north-organisation.key")
 @click.argument("name", metavar="NAME", type=normalise_case)
 @allow_fewer
-@despite_silent_option
+@vote_force_option
 @_proposing
 def remove(
-    session: Session, name: str, signer: MemberSigner, evidence: str | None, allow_fewer: bool, despite_silent: bool
+    session: Session, name: str, signer: MemberSigner, evidence: str | None, allow_fewer: bool, force: bool
 ) -> CommandResult:
     """Propose to remove a member permanently.
 
@@ -270,17 +279,17 @@ def remove(
     grant and revoke consents. No other member can have its name later. To keep its records readable, let another
     member take over: `members propose succeed`.
     """
-    return _propose(session, signer, Remove(name, allow_fewer), evidence, despite_silent=despite_silent)
+    return _propose(session, signer, Remove(name, allow_fewer), evidence, force=force)
 
 
 @propose.command("succeed", example="caretrace members propose succeed north east --key east-organisation.key")
 @click.argument("name", metavar="NAME", type=normalise_case)
 @click.argument("successor", metavar="SUCCESSOR", type=normalise_case)
 @allow_fewer
-@despite_silent_option
+@vote_force_option
 @member_signer_options
 def succeed(
-    session: Session, name: str, successor: str, signer: MemberSigner, allow_fewer: bool, despite_silent: bool
+    session: Session, name: str, successor: str, signer: MemberSigner, allow_fewer: bool, force: bool
 ) -> CommandResult:
     """Propose that SUCCESSOR takes over the patients, staff, records and goods of NAME, which leaves permanently.
 
@@ -288,7 +297,7 @@ def succeed(
 
     The vote moves no contents: first adopt the last backup of NAME with `caretrace vault adopt`.
     """
-    return _propose(session, signer, Succeed(name, successor, allow_fewer), despite_silent=despite_silent)
+    return _propose(session, signer, Succeed(name, successor, allow_fewer), force=force)
 
 
 @propose.command(
@@ -462,7 +471,7 @@ def _pointing_to(error: CareTraceError, proposal: str) -> CareTraceError:
 
 
 def _propose(
-    session: Session, signer: MemberSigner, change: Change, evidence: str | None = None, *, despite_silent: bool = False
+    session: Session, signer: MemberSigner, change: Change, evidence: str | None = None, *, force: bool = False
 ) -> CommandResult:
     against = (
         None
@@ -470,8 +479,7 @@ def _propose(
         else _resolve_evidence(session, change.name, evidence)
     )
     arguments = proposal_call(change, against)
-    if not despite_silent:
-        require_quorum_after_vote(session, arguments)
+    check_before_vote(session, arguments, force=force)
     try:
         return _decide(session, signer, arguments)
     except CareTraceError as error:
@@ -518,9 +526,9 @@ def _resolve_evidence(session: Session, name: str, which: str) -> bytes:
 )
 @click.argument("proposal", metavar="PROPOSAL")
 @click.option("--reject", is_flag=True, help="Vote against it.")
-@despite_silent_option
+@vote_force_option
 @member_signer_options
-def vote(session: Session, proposal: str, reject: bool, signer: MemberSigner, despite_silent: bool) -> CommandResult:
+def vote(session: Session, proposal: str, reject: bool, signer: MemberSigner, force: bool) -> CommandResult:
     """Vote on a proposal. You cannot change your vote.
 
     The change takes effect with the vote that completes the quorum. The command refuses to approve a change after which
@@ -532,8 +540,7 @@ def vote(session: Session, proposal: str, reject: bool, signer: MemberSigner, de
         card := _card_in(call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])
     ):
         print_status(_card_note(card))
-    if not despite_silent:
-        require_quorum_after_vote(session, arguments)
+    check_before_vote(session, arguments, force=force)
     answer = _decide(session, signer, arguments)
     if "decision" not in answer.fields:
         return answer
@@ -584,15 +591,15 @@ def check_quorum_after_change(status: Status, kind: str, name: str, role: str | 
             f"after this vote {needed} of {len(after)} validators must agree, and {count} answer now. "
             f"Nothing could be committed any more. Silent: {named}"
         )
-        hint = "start these nodes, or first remove a dead one. If only this node is cut off: --despite-silent"
+        hint = "start these nodes, or first remove a dead one. If only this node is cut off: --force"
         raise CareTraceError("network.would_stop", detail, exit_code=Exit.REFUSED, hint=hint, facts={"silent": silent})
 
 
-def require_quorum_after_vote(session: Session, call: Value) -> None:
-    """Refuse a proposal or an approval that would stop the network. Other transactions pass.
+def check_before_vote(session: Session, call: Value, *, force: bool) -> None:
+    """Run the pre-flight check of a proposal or an approval. Other transactions pass.
 
     Raises:
-        CareTraceError: too few validators would be reachable.
+        CareTraceError: too few validators would be reachable, or a removal would make records unreadable.
     """
     if isinstance(call, VoteOn) and call.approve:
         change = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
@@ -601,7 +608,11 @@ def require_quorum_after_vote(session: Session, call: Value) -> None:
         kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
     else:
         return
-    check_quorum_after_change(fetch_current_status(session), kind, name or "", role)
+    status = fetch_current_status(session)
+    if not force:
+        check_quorum_after_change(status, kind, name or "", role)
+    if kind == "remove" and name:
+        accept_risks(find_removal_risks(session, status, name), force=force)
 
 
 def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -> str:

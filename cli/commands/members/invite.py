@@ -33,14 +33,12 @@ from caretrace.protocol.members import ProposeJoining
 from cli.command import CliCommand, CommandResult
 from cli.founding.admission import deliver_invite
 from cli.founding.invitation import Invitation, is_invitation, read_invitation
-from cli.founding.new_member import passphrase_file_of
 from cli.home import (
     require_member_name,
 )
 from cli.layout import format_fields
 from cli.options import FILE, normalise_case, signing_command
-from cli.passphrases import CliPassphraseSource
-from cli.service import home_and_service
+from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from cli.summary import Summary
 from node.home import load_config
@@ -69,7 +67,7 @@ def invite(session: Session, name: str, out: Path | None) -> CommandResult:
     require_member_name(name)
     keys = load_key_file(home_of_node(session).key_file)
     made = _invite_for(session, keys, name)
-    data = sign_invite(made, session.passphrases.open(keys, f"the node {session.status.member}")["service"])
+    data = sign_invite(made, _open_node_keys(session, keys)["service"])
     place = out or Path(f"{name}.invite")
     fields = invite_fields(load_invite(data)) | {"file": str(place)}
     write_private(place, data, replace=True)
@@ -85,12 +83,9 @@ def format_invite_fingerprint(found: VerifiedInvite) -> str:
 
 
 def _invite_online(session: Session, invitation: Invitation, out: Path | None) -> CommandResult:
-    home, service = home_and_service(home_of_node(session).path)
-    keys, stored = load_key_file(home.key_file), passphrase_file_of(home, service)
-    source = (
-        CliPassphraseSource(stored) if stored.exists() and not session.passphrases.is_given else session.passphrases
-    )
-    seeds = source.open(keys, f"the node {session.status.member}")
+    home = home_of_node(session)
+    keys = load_key_file(home.key_file)
+    seeds = _open_node_keys(session, keys)
     card, data = deliver_invite(
         invitation,
         seeds["node"],
@@ -104,6 +99,11 @@ def _invite_online(session: Session, invitation: Invitation, out: Path | None) -
         propose += " --role validator --treats yes" if "validator" in card.roles else " --role observer --treats no"
     text = Summary(f"{card.name} has its invite, and you have its card.", [f"Next: {propose}"]).text()
     return CommandResult(invite_fields(load_invite(data)) | {"card": str(place)}, text)
+
+
+def _open_node_keys(session: Session, keys: KeyFile) -> dict[str, bytes]:
+    source = find_stored_passphrase(home_of_node(session)) or session.passphrases
+    return source.open(keys, f"the node {session.status.member}")
 
 
 def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:

@@ -15,7 +15,6 @@ from caretrace.client.http import Hex, Json
 from caretrace.client.lookup import fetch_current_status, fetch_member
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
-from caretrace.client.wallet import load_organisation_key
 from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_secrets
 from caretrace.operations.study import STUDIES
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
@@ -30,13 +29,17 @@ from cli.commands.members.transactions import (
     MemberSigner,
     key_option,
     officers_of,
+    organisation_passphrase_option,
     out_option,
     submit_member_transaction,
 )
 from cli.home import as_owner, home_option, install_appointed_keys, load_genesis, running_pid
 from cli.layout import format_fields
+from cli.lifecycle import format_restart_command
 from cli.options import FILE, FOLDER, INPUT, signing_command
 from cli.passphrases import CliPassphraseSource
+from cli.preflight import accept_risks, find_rekey_risks, force_option
+from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from node.home import Home, load_config
 
@@ -75,11 +78,18 @@ class _Member(msgspec.Struct, array_like=True):
 @click.option("--of", "folder_of", metavar="DIR", type=FOLDER, help="Home with the keys.  [that of --node]")
 @key_option
 @out_option
-@click.option("--organisation-passphrase-file", metavar="FILE", type=FILE, help="File with that key's passphrase.")
+@organisation_passphrase_option
+@click.option(
+    "--node-passphrase-file",
+    metavar="FILE",
+    type=FILE,
+    help="File with the node's passphrase.  [the one that found or join has stored, else --passphrase-file]",
+)
 @click.option(
     "--appointed", metavar="FILE", type=INPUT, help="Proof that the ledger has accepted the new keys in the home."
 )
 @click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, for that proof.")
+@force_option
 @signing_command
 def rekey(
     session: Session,
@@ -88,14 +98,16 @@ def rekey(
     key_file: Path | None,
     out: Path | None,
     organisation_passphrase_file: Path | None,
+    node_passphrase_file: Path | None,
     appointed: Path | None,
     epochs: Path | None,
+    force: bool,
 ) -> CommandResult:
     """Rotate a node's keys, without a vote, at most once in 24 hours.
 
     The organisation's key appoints the new keys, and the old ones become invalid. The old encryption key is kept to
     decrypt older data. If the command is interrupted, run it again. If the old keys are lost, submit through another
-    member's node: --node.
+    member's node: --node. If a thief's machine runs with them, add --force.
 
     If several officers sign for your member, give --out. After `members sign` and `members send`, run this command
     again without --out: it puts the new keys in place.
@@ -106,20 +118,22 @@ def rekey(
     """
     home = Home(folder_of) if folder_of else home_of_node(session)
     name = load_config(home, os.environ).name
-    cold = CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else None
-    signer = MemberSigner(load_organisation_key(key_file) if key_file else None, out, cold)
+    signer = MemberSigner.from_options(key_file, out, organisation_passphrase_file)
     proven = _proven(home, name, appointed, epochs) if appointed else None
     is_interrupted = home.next_key_file.exists()
     if not is_interrupted and not proven:
         signer.require_enough(name, 1)
     is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
     assert isinstance(session.passphrases, CliPassphraseSource), "a command can ask for a new passphrase"
-    fresh = (
-        load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, session.passphrases)
-    )
+    own = CliPassphraseSource(node_passphrase_file) if node_passphrase_file else find_stored_passphrase(home)
+    own = own or session.passphrases
+    fresh = load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, own)
     changed = None
     try:
-        changed = _await_ready(session, name, fresh, signer, proven)
+        if differing := _await_ready(session, name, fresh, signer, proven):
+            status, runs = fetch_current_status(session), running_pid(home) is not None
+            accept_risks(find_rekey_risks(status, name, is_home_running=runs), force=force)
+        changed = differing
         told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
     except BaseException as error:
         is_unsent = changed is None or getattr(error, "code", "").startswith(("passphrase.", "officers."))
@@ -130,11 +144,15 @@ def rekey(
     if changed and out:
         return told
     install_appointed_keys(home, fresh)
+    return _describe_new_keys(home, name, fresh, told)
+
+
+def _describe_new_keys(home: Home, name: str, fresh: KeyFile, told: CommandResult) -> CommandResult:
     keys = {f"{kind}_key": key.hex() for kind, key in fresh.public.items()}
     runs = running_pid(home) is not None
     fields = {"name": name, "home": str(home.path), **told.fields, **keys, "restart": runs}
     place = home_option(home.path)
-    after = f"Restart the node: caretrace stop {place}; caretrace start {place}" if runs else f"caretrace start {place}"
+    after = f"Restart the node: {format_restart_command(home)}" if runs else f"caretrace start {place}"
     return (
         CommandResult(fields, format_fields(fields.items()))
         .with_sentence(f"The node of {name} has new keys.")

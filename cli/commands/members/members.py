@@ -24,6 +24,7 @@ from cli.commands.members.transactions import (
 from cli.home import as_owner, home_option, listen_addresses_for, running_pid, update_card_addresses
 from cli.layout import format_fields, format_table
 from cli.options import normalise_case, reading_command
+from cli.preflight import accept_risks, find_move_risks, force_option
 from cli.session import home_of_node
 from cli.settings_file import with_settings
 from cli.summary import Summary, format_count
@@ -144,12 +145,13 @@ def show(session: Session, name: str) -> CommandResult:
 )
 @click.option("--host", help="Address or name by which others find the node now.  [as before]")
 @click.option("--port", type=click.IntRange(1, 65535), help="TCP port by which others find it.  [as before]")
+@force_option
 @reading_command
-def move(session: Session, host: str | None, port: int | None) -> CommandResult:
+def move(session: Session, host: str | None, port: int | None, force: bool) -> CommandResult:
     """Announce your node's new address to all members.
 
     It is written into the node's settings. The node signs it and sends it to the other members, and they pass it on
-    to those that are offline now. Nobody else has to do anything.
+    to those that are offline now. Nobody else has to do anything. The command refuses an address that is in use.
     """
     if host is None and port is None:
         raise usage_error("give the node's new address: --host, --port, or both")
@@ -165,6 +167,7 @@ def move(session: Session, host: str | None, port: int | None) -> CommandResult:
     planned = parse_config(settings.encode(), os.environ)
     if (planned.advertise, planned.listen) != (advertise, listen):
         raise usage_error("an environment variable overrides the settings: change CARETRACE_ADVERTISE or _LISTEN there")
+    accept_risks(find_move_risks(home, config, planned), force=force)
     with as_owner(home.path):
         write_private(home.config_file, settings.encode(), replace=True)
         update_card_addresses(home, advertise)

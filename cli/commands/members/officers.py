@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import call_operation
+from caretrace.client.lookup import call_operation, fetch_current_status
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import load_organisation_key
@@ -22,9 +22,9 @@ from caretrace.protocol.members import (
 )
 from caretrace.protocol.transaction import transaction_id
 from cli.command import CliCommand, CommandGroup, CommandResult
-from cli.commands.members.governance import require_quorum_after_vote, with_vote_tally
+from cli.commands.members.governance import check_before_vote, with_vote_tally
 from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
-from cli.commands.members.options import despite_silent_option, officer_key_options, parse_officers
+from cli.commands.members.options import officer_key_options, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
     MemberSigner,
     MultisigFile,
@@ -40,6 +40,7 @@ from cli.commands.members.transactions import (
 from cli.layout import format_for_stderr
 from cli.options import FILE, passphrase_option, writing_command
 from cli.passphrases import CliPassphraseSource
+from cli.preflight import accept_risks, find_rekey_risks
 from cli.writing import await_commit_result, with_summary_sentence
 
 _FINISH_REKEY = "Now run caretrace members rekey again on the node's machine. It puts the new keys in place."
@@ -126,9 +127,9 @@ def _confirm_signing(file: MultisigFile) -> None:
     "send", cls=CliCommand, example="caretrace members send vote.json\ncaretrace members send ann.json bob.json"
 )
 @click.argument("paths", metavar="FILE...", nargs=-1, required=True, type=FILE)
-@despite_silent_option
+@vote_force_option
 @writing_command
-def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> CommandResult:
+def send(session: Session, paths: tuple[Path, ...], force: bool) -> CommandResult:
     """Submit a transaction that enough officers have signed, in one file or in copies, to any member's node."""
     file = load_multisig_file(paths)
     call, complete = file.call.arguments, file.complete()
@@ -149,10 +150,12 @@ def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> Com
             detail = f"{file.missing} more of these keys must sign: {', '.join(key.hex() for key in file.may_sign)}"
             hint = f"caretrace members sign {paths[0]} --key KEY"
             raise CareTraceError("officers.too_few", detail, exit_code=Exit.REFUSED, hint=hint)
-        if not despite_silent:
-            require_quorum_after_vote(session, call)
+        check_before_vote(session, call, force=force)
         if isinstance(call, ReplaceKeys):
             await_quorum_and_sync(session)
+            # Which home has the new keys was checked when the file was written.
+            risks = find_rekey_risks(fetch_current_status(session), file.call.body.payer, is_home_running=True)
+            accept_risks(risks, force=force)
         done = submit_signed_transaction(session, *next(iter(complete.items())), made)
     if made is proposal_result_fields:
         return with_vote_tally(session, done, call)

@@ -26,9 +26,10 @@ def officer_key_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return keys(needed(function))
 
 
-despite_silent_option = click.option(
-    "--despite-silent", is_flag=True, help="Continue even if this node cannot reach enough of the next validators."
+vote_force_option = click.option(
+    "--force", "--despite-silent", "force", is_flag=True, help="Continue although the pre-flight check finds a risk."
 )
+"""``--force``, for the commands that had it under another name first."""
 
 
 def parse_officers(keys: Sequence[str], needed: int | None) -> Officers:

@@ -332,6 +332,9 @@ def _format_right_change(
 # --- Transactions in a member's name ----------------------------------------------------------------------------------
 
 
+organisation_passphrase_option = click.option(
+    "--organisation-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase of --key."
+)
 key_option = click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your organisation's or officer's key.")
 out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the transaction for the officers to sign.")
 
@@ -356,6 +359,12 @@ class MemberSigner:
     key: Key | None
     out: Path | None
     passphrases: CliPassphraseSource | None = None
+
+    @classmethod
+    def from_options(cls, key_file: Path | None, out: Path | None, passphrase_file: Path | None) -> "MemberSigner":
+        """Load the key that the options name."""
+        passphrases = CliPassphraseSource(passphrase_file) if passphrase_file else None
+        return cls(load_organisation_key(key_file) if key_file else None, out, passphrases)
 
     def member(self, session: Session) -> Member:
         """Return the member for which the key signs; without a key, the node's member.
@@ -393,12 +402,18 @@ def member_signer_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Decorate a command with ``--key`` and ``--out``, and pass it a writing session and a ``signer``."""
 
     @wraps(function)
-    def with_signer(session: Session, key_file: Path | None, out: Path | None, **values: Any) -> Any:
-        signer = MemberSigner(load_organisation_key(key_file) if key_file else None, out)
+    def with_signer(
+        session: Session,
+        key_file: Path | None,
+        out: Path | None,
+        organisation_passphrase_file: Path | None,
+        **values: Any,
+    ) -> Any:
+        signer = MemberSigner.from_options(key_file, out, organisation_passphrase_file)
         signer.require_enough("", 1)
         return function(session, signer=signer, **values)
 
-    return key_option(out_option(writing_command(with_signer)))
+    return key_option(out_option(organisation_passphrase_option(writing_command(with_signer))))
 
 
 def submit_member_transaction(

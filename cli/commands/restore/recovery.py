@@ -3,6 +3,7 @@
 It runs the commands that an operator would type, so each step has the same checks and messages.
 """
 
+import math
 import os
 import shutil
 import subprocess
@@ -26,6 +27,7 @@ from caretrace.operations.node import STATUS
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.commands.status import LOSSES
 from cli.passphrases import CliPassphraseSource
+from cli.preflight import Severity, accept_risks, find_original_node, find_rekey_risks, second_node_risk
 from cli.running import last_node_failure
 from node.home import Home, load_config
 
@@ -34,6 +36,8 @@ REACH_S = 120.0
 _POLL_INTERVAL_S = 0.25
 _SETTLE_S = 3.0
 """After it has caught up, the node needs this long to compare its files and its goods with the ledger."""
+_DUPLICATE_S = 8.0
+"""A running original dials its peers again within this time, and they then report both machines."""
 _COMMAND = (sys.executable, "-P", "-m", "cli.main")
 
 
@@ -89,7 +93,7 @@ def ask_key_passphrase(files: Sequence[Path], name: str, source: CliPassphraseSo
 
 
 def recover_restored_node(
-    home: Home, begun: RestoreProgress, own: bytes | None, key: Path, of_key: bytes | None
+    home: Home, begun: RestoreProgress, own: bytes | None, key: Path, of_key: bytes | None, *, force: bool
 ) -> RecoveryResult:
     """Run the node until it has new keys and has checked its records, and stop it again.
 
@@ -99,11 +103,15 @@ def recover_restored_node(
         CareTraceError: a step has failed. The same command continues with that step.
     """
     if load_key_file(home.key_file).public["node"].hex() == begun.node_key:
+        config = load_config(home, os.environ)
+        # Ask before the copy starts, because it would take the original's connections.
+        if address := find_original_node(config, bytes.fromhex(begun.node_key)):
+            accept_risks([second_node_risk(config.name, f"it answers at {address}")], force=force)
         _say("The node fetches the ledger from the other members.")
-        with _running(home, own):
+        with _running(home, own, must_be_alone=not force):
             _say("The organisation appoints new keys.")
-            secrets = {"--passphrase-file": own, "--organisation-passphrase-file": of_key}
-            _run(home, ("members", "rekey", "--key", str(key.resolve())), secrets)
+            secrets = {"--node-passphrase-file": own, "--organisation-passphrase-file": of_key}
+            _run(home, ("members", "rekey", "--key", str(key.resolve()), *["--force"] * force), secrets)
     _say("The node checks its records, and fetches those that other members have.")
     with _running(home, own) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
@@ -168,8 +176,11 @@ def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> 
 
 
 @contextmanager
-def _running(home: Home, passphrase: bytes | None) -> Iterator[NodeClient]:
-    """Run the node of a home, from the moment at which it has the other members' blocks."""
+def _running(home: Home, passphrase: bytes | None, *, must_be_alone: bool = False) -> Iterator[NodeClient]:
+    """Run the node of a home, from the moment at which it has the other members' blocks.
+
+    With ``must_be_alone``, it is stopped as soon as they report another machine with its key.
+    """
     config, log = load_config(home, os.environ), home.run_folder / "recovery.log"
     home.run_folder.mkdir(mode=0o700, exist_ok=True)
     with (
@@ -178,12 +189,18 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[NodeClient]:
     ):
         node = NodeClient(config.name, home.socket(config), REACH_S)
         progress, deadline, why = None, 0.0, "it does not answer"
+        alone_from = math.inf if must_be_alone else 0.0
         while process.poll() is None:
             status: Status | None = None
             with suppress(CareTraceError):
                 status = node.get(STATUS.path(), Status)
                 why = "; ".join(status.why_not or ())
-            if status and _is_caught_up(status):
+            if status and must_be_alone:
+                risks = find_rekey_risks(status, config.name, is_home_running=True)
+                accept_risks((each for each in risks if each.severity is Severity.WRONG_RESULT), force=False)
+                if any(each.connected for each in status.peers):
+                    alone_from = min(alone_from, time.monotonic() + _DUPLICATE_S)
+            if status and _is_caught_up(status) and time.monotonic() > alone_from:
                 yield node
                 return
             if progress != (progress := (status and status.height, why)):

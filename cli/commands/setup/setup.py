@@ -1,8 +1,7 @@
 """``caretrace setup``: connects a hospital's node with its staff, its login provider and its EHR."""
 
 import sys
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import asdict
 from pathlib import Path
 
@@ -12,7 +11,6 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
-from cli.addresses import is_port_open
 from cli.command import CliCommand, CommandResult
 from cli.commands.doctor import DoctorFinding, diagnose_node
 from cli.commands.setup.steps import (
@@ -23,13 +21,16 @@ from cli.commands.setup.steps import (
     configure_sso,
 )
 from cli.founding.new_member import await_readiness, session_for_home
-from cli.home import home_option
-from cli.layout import is_terminal
+from cli.home import home_option, running_pid
+from cli.lifecycle import START_S, restart_gateway, restart_node
 from cli.options import FOLDER, Function, with_options
+from cli.preflight import accept_risks, find_stop_risks, force_option
 from cli.prompts import print_status
 from cli.service import BackgroundProcess, home_and_service
+from cli.session import load_config_in_force
 from cli.summary import StatusMark, Summary
-from node.config import ConfigError, parse_host_port
+from node.config import Config, ConfigError
+from node.running_settings import find_changed_settings
 
 _PARTS = {
     "address": configure_gateway_address,
@@ -72,7 +73,6 @@ _OPTIONS = {
         ("--atna", "HOST:PORT", "Where the gateway receives them.  [all addresses, port 6514]"),
     ),
 }
-_START_S, _POLL_INTERVAL_S = 60.0, 0.25
 
 
 def _answers(function: Function) -> Function:
@@ -83,18 +83,21 @@ def _answers(function: Function) -> Function:
 @click.command(cls=CliCommand, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
 @click.argument("part", metavar="[address|login|ehr|audit]", type=click.Choice(list(_PARTS)), required=False)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
+@force_option
 @_answers
-def setup(part: str | None, home: Path | None, **options: str | None) -> CommandResult:
+def setup(part: str | None, home: Path | None, force: bool, **options: str | None) -> CommandResult:
     """Set up the gateway's address, the logins and the EHR; with audit, a system that reports its accesses.
 
     The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
-    a value. At the end it restarts the services, and runs doctor. Exit code 8 if a check fails.
+    a value. At the end it restarts what needs it, and runs doctor. A renewed certificate needs no restart.
+    Exit code 8 if a check fails.
     """
     parts = (part,) if part else _USUAL
     for other in _PARTS.keys() - parts:
         if given := [name for name, _, _ in _OPTIONS[other] if options[name[2:].replace("-", "_")] is not None]:
             raise usage_error(f"{given[0]} belongs to another part", f"caretrace setup {other}")
     run = SetupWizard(*home_and_service(home), options)
+    in_force = load_config_in_force(run.home)
     try:
         for name in parts:
             print_status(f"✓ {_until_it_works(_PARTS[name], run)}\n")
@@ -102,7 +105,7 @@ def setup(part: str | None, home: Path | None, **options: str | None) -> Command
         if run.has_saved:
             print_status("The parts with a ✓ are saved. They take effect when caretrace setup has finished.")
         raise
-    return _apply(run)
+    return _apply(run, _find_restarts(run, parts, in_force), force=force)
 
 
 def _until_it_works(part: Callable[[SetupWizard], str], run: SetupWizard) -> str:
@@ -118,32 +121,41 @@ def _until_it_works(part: Callable[[SetupWizard], str], run: SetupWizard) -> str
             )
 
 
-def _apply(run: SetupWizard) -> CommandResult:
-    """Restart node and gateway, and check them. If the operator runs the node in another way, say what to start."""
+def _find_restarts(run: SetupWizard, parts: Collection[str], in_force: Config) -> list[str]:
+    """Return which of "node" and "gateway" must start again. Both read a renewed certificate by themselves."""
+    changed = {each.partition(".")[0] for each in find_changed_settings(in_force, run.config)}
+    # The parts login and ehr also write secrets and CA certificates, which are read at the start.
+    node = changed & {"gateway", "log_sources"} or {"login", "ehr"} & {*parts} or not running_pid(run.home)
+    gateway = run.config.gateway.url and (
+        "gateway" in changed or "login" in parts or run.gateway.has_changed or not run.gateway.is_listening()
+    )
+    return ["node"] * bool(node) + ["gateway"] * bool(gateway)
+
+
+def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResult:
+    """Restart these processes, and check them. If the operator runs the node in another way, say what to type."""
     home, name, url = run.home, run.config.name, run.config.gateway.url
-    node = BackgroundProcess.of_node(home)
-    restarts = bool(run.service or node.running_arguments())
-    fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": restarts}
-    if not restarts:
-        stop = f"caretrace stop {home_option(home.path)}"
-        # A terminal keeps a command in one line only at the end of a sentence.
-        steps = [
-            f"Stop the node, then start it again: {stop}"
-            if is_terminal()
-            else f"Restart the node: {stop}, then start it again."
-        ]
-        steps += [f"Start the gateway: sh {run.gateway.script}"] if url else []
+    arguments = BackgroundProcess.of_node(home).running_arguments()
+    is_managed = bool(run.service or arguments)
+    fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": is_managed and bool(restarts)}
+    if restarts and not is_managed:
+        steps = [f"Stop node and gateway: caretrace stop --all {home_option(home.path)}"] * bool(running_pid(home))
+        steps += [f"Start node and gateway: caretrace start --background {home_option(home.path)}"]
         return CommandResult(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
-    print_status("Restarting node and gateway.")
-    if run.service:
-        run.service.restart()
-    else:
-        node.restart(node.running_arguments())
-    await_readiness(home, _START_S)
-    findings = [
-        *_start_gateway(run),
-        *diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json)),
-    ]
+    if "node" in restarts and running_pid(home):
+        try:
+            accept_risks(find_stop_risks(home), force=force)
+        except CareTraceError:
+            print_status(
+                f"The settings are saved. To apply them later: caretrace restart --all {home_option(home.path)}"
+            )
+            raise
+    print_status(f"Restarting {' and '.join(restarts)}." if restarts else "Nothing needs a restart.")
+    if "node" in restarts:
+        restart_node(home, run.service, arguments)
+        await_readiness(home, START_S)
+    findings = _start_gateway(run) if "gateway" in restarts else []
+    findings += diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json))
     is_well = all(each.state != "bad" for each in findings)
     found = "\n".join(
         f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"
@@ -157,17 +169,11 @@ def _apply(run: SetupWizard) -> CommandResult:
 
 
 def _start_gateway(run: SetupWizard) -> list[DoctorFinding]:
-    gateway, place = run.gateway, parse_host_port(run.gateway.get("--listen"))
-    if not (place and run.config.gateway.url):
-        return []
-    gateway.restart()
-    deadline = time.monotonic() + _START_S
-    while not is_port_open(*place):
-        if time.monotonic() > deadline:
-            log = f"journalctl -u {gateway.service.name}" if gateway.service else f"tail {gateway.background.log}"
-            return [DoctorFinding("gateway", "bad", f"nothing answers on port {place[1]}", log)]
-        time.sleep(_POLL_INTERVAL_S)
-    if not gateway.service:
-        print_status(f"The gateway runs in the background. To stop it: kill $(cat {gateway.background.pid_file})")
-        print_status(f"After a reboot: sh {gateway.script}")
+    try:
+        restart_gateway(run.gateway)
+    except CareTraceError as error:
+        return [DoctorFinding("gateway", "bad", error.message, error.hint or "")]
+    if not run.gateway.service:
+        print_status(f"Both run in the background. To stop them: caretrace stop --all {home_option(run.home.path)}")
+        print_status(f"After a reboot: caretrace start --background {home_option(run.home.path)}")
     return []

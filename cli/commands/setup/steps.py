@@ -20,8 +20,8 @@ from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
 from cli.addresses import is_port_open
 from cli.commands.login import prompt_browser_login, read_client_secret
-from cli.commands.setup.gateway_command import BEHIND_PROXY, GatewayCommand
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
+from cli.gateway_command import BEHIND_PROXY, GatewayCommand
 from cli.home import as_owner
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, print_status, prompt_user

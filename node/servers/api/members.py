@@ -2,6 +2,7 @@
 
 from typing import Annotated
 
+import trio
 from fastapi import Path, Query
 
 from caretrace.answers.members import (
@@ -11,12 +12,14 @@ from caretrace.answers.members import (
     MemberPage,
     Proposal,
     ProposalPage,
+    RemovalEffect,
 )
 from caretrace.operations import members as operations
 from caretrace.protocol.ids import IdKind
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PROPOSALS
 from node.ledger.contracts.members import EVIDENCE
+from node.ledger.views.member_removal import show_removal_effect
 from node.ledger.views.members import (
     list_evidence,
     list_members,
@@ -77,6 +80,12 @@ class MemberRoutes:
         if shown is None:
             raise not_found_error("member", "member.unknown")
         return self._located(shown)
+
+    @route(operations.REMOVAL_EFFECT.name, reveals=Reveals.NETWORK)
+    async def removal_effect(self, name: Name) -> RemovalEffect:
+        """How many records would become unreadable if this member were removed without a successor."""
+        require_found(show_member(self._ledger.state, name), "member", "member.unknown")
+        return await trio.to_thread.run_sync(show_removal_effect, self._ledger, name)
 
     def _located(self, member: Member) -> Member:
         """Show a member at its current address, which may be newer than the one on the ledger."""

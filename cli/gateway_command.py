@@ -8,6 +8,7 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
+from cli.addresses import is_port_open
 from cli.service import GATEWAY, BackgroundProcess, SystemdService, find_installed_service
 from node.config import parse_host_port
 from node.home import Home
@@ -28,9 +29,9 @@ class GatewayCommand:
         if node and not self.service:
             hint = "install it as the comments in caretrace-gateway.service say"
             raise CareTraceError("service.not_found", f"the service {GATEWAY} is not installed", hint=hint)
-        self.folder = node.passphrase_file.parent if node else home.path.with_name(f"{home.path.name}.gateway")
+        self.background = BackgroundProcess.of_gateway(home)
+        self.folder = node.passphrase_file.parent if node else self.background.pid_file.parent
         self.script = self.folder / "start.sh"
-        self.background = BackgroundProcess(self.folder / "gateway.pid", self.folder / "gateway.log")
         line = shlex.join(["--socket", str(node_socket), "--data", str(self.folder / "data")])
         if self.service:
             line = self.service.setting("ExecStart=")
@@ -42,6 +43,24 @@ class GatewayCommand:
                 self._options.append(word.split("=", 1))
             elif self._options:
                 self._options[-1].append(word)
+
+        self._first_options = sorted(self._options)
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether an option differs from those that were read."""
+        return sorted(self._options) != self._first_options
+
+    @property
+    def listen_address(self) -> tuple[str, int]:
+        """The host and port on which the gateway listens."""
+        place = parse_host_port(self.get("--listen")) or parse_host_port(BEHIND_PROXY)
+        assert place is not None
+        return place
+
+    def is_listening(self) -> bool:
+        """Tell whether the gateway's port answers."""
+        return is_port_open(*self.listen_address)
 
     def get(self, option: str) -> str:
         """Return the value of an option; empty if it is not given."""
@@ -67,13 +86,22 @@ class GatewayCommand:
         if self.service:
             self.service.restart()
         else:
+            self.background.stop()
+            if self.is_listening():
+                detail = f"a process that CareTrace has not started listens on port {self.listen_address[1]}"
+                raise CareTraceError("service.failed", detail, hint="stop it, then: caretrace start --background")
             self.background.restart(["gateway", *(word for each in self._options for word in each)])
 
     def save(self) -> None:
         """Write the command where it is started from."""
         command = " \\\n    ".join(["caretrace gateway", *map(shlex.join, self._options)])
         if self.service is None:
-            self.store_file(self.script.name, f"{_NOTE}exec {command}\n".encode(), is_secret=True)
+            # The script holds the same lock as a background process, so that stop and restart find its gateway.
+            pid_file = shlex.quote(str(self.background.pid_file.absolute()))
+            lock = f"exec 9<>{pid_file}\nflock -n 9 || {{ echo 'the gateway runs already' >&2; exit 1; }}\n"
+            self.store_file(
+                self.script.name, f"{_NOTE}{lock}echo $$ >{pid_file}\nexec {command}\n".encode(), is_secret=True
+            )
             return
         lines = ["[Service]", "ExecStart=", f"ExecStart={command}"]
         if self.service.setting("IPAddressAllow=") in ("localhost", "any"):

@@ -1,0 +1,174 @@
+"""The pre-flight check: asks the running node and its network what a command would break, before it acts.
+
+Each ``find_`` function yields the risks of one action. ``accept_risks`` decides alike for all commands.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from enum import Enum
+
+import click
+
+from caretrace.answers.status import Status
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.lookup import call_operation
+from caretrace.client.session import Session
+from caretrace.operations.members import REMOVAL_EFFECT, OneMember
+from caretrace.operations.node import STATUS
+from caretrace.protocol.block import majority, quorum
+from cli.addresses import find_peer_at, is_port_open
+from cli.prompts import print_status
+from cli.session import CliNodeLocator
+from cli.status_phrases import StatusPhrase, find_status_message
+from cli.summary import format_count, format_list
+from node.config import Config, ConfigError, parse_multiaddr
+from node.home import Home
+
+_STATUS_S = 10.0
+_SECOND_NODE_REMEDY = "switch that machine off and wait a minute. A restore test needs only backup verify --key"
+
+force_option = click.option("--force", is_flag=True, help="Continue although the pre-flight check finds a risk.")
+
+
+class Severity(Enum):
+    """Who is stopped by a risk, unless they give ``--force``."""
+
+    NOTICE = "nobody"
+    DISRUPTION = "a person at a terminal; a script gets a warning, so that it keeps working"
+    WRONG_RESULT = "everybody"
+
+
+@dataclass(frozen=True, slots=True)
+class Risk:
+    """Something that a command would break: a stable code, what would happen, and what to do instead."""
+
+    code: str
+    severity: Severity
+    what: str
+    remedy: str = ""
+
+
+def accept_risks(risks: Iterable[Risk], *, force: bool) -> None:
+    """Print each risk as a warning, and refuse the command for one that is severe enough.
+
+    Raises:
+        CareTraceError: the command must not go on.
+    """
+    is_attended = all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout))
+    refused = [] if force else [Severity.WRONG_RESULT, *[Severity.DISRUPTION] * is_attended]
+    found = list(risks)
+    worst = next((each for severity in refused for each in found if each.severity is severity), None)
+    for each in found:
+        if each is not worst:
+            print_status(f"warning: {each.what}" + (f"\n  try: {each.remedy}" if each.remedy and not force else ""))
+    if worst:
+        hint = f"{worst.remedy}. To continue anyway, add --force"
+        raise CareTraceError(worst.code, worst.what, exit_code=Exit.REFUSED, hint=hint)
+
+
+def fetch_local_status(home: Home) -> Status:
+    """Return the status of a home's node.
+
+    Raises:
+        CareTraceError, ConfigError: it cannot be asked.
+    """
+    return CliNodeLocator(home_option=home.path).connect(_STATUS_S).get(STATUS.path(), Status)
+
+
+def find_stop_risks(home: Home) -> Iterator[Risk]:
+    """Yield what stopping a home's running node would break. A node that hangs can always be stopped."""
+    try:
+        status = fetch_local_status(home)
+    except (CareTraceError, ConfigError) as error:
+        yield Risk("node.not_reachable", Severity.NOTICE, f"whether the network needs this node is unknown: {error}")
+    else:
+        yield from find_quorum_risks(status, status.name)
+
+
+def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:
+    """Yield a risk if a member's vote is the last one of the quorum."""
+    connected = {status.name, *(each.name for each in status.peers if each.connected)}
+    voters = set(status.voters) or connected.intersection(status.validators)  # Older nodes do not name the voters.
+    if not status.peers or member not in voters or status.quorum.have != status.quorum.need:
+        return
+    absent = [
+        f"{each} is {'non-voting' if each in connected else 'not connected'}"
+        for each in status.validators
+        if each not in voters
+    ]
+    what = (
+        f"without {member}, the ledger halts and no hospital can read a record: "
+        f"a block needs {status.quorum.need} of {format_count(len(status.validators), 'validator')}"
+    )
+    remedy = "wait until all validators vote again" if absent else "agree on a time with the other members"
+    yield Risk(
+        "network.would_stop", Severity.DISRUPTION, ", and ".join(filter(None, (what, format_list(absent)))), remedy
+    )
+
+
+def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> Iterator[Risk]:
+    """Yield what new keys in a member's home would break. ``status`` may come from another member's node."""
+    if status.name == member:
+        is_connected, phrases = True, list[str]((StatusPhrase.DUPLICATE_NODE, StatusPhrase.DUPLICATE_REPORTED))
+    else:
+        is_connected = any(each.name == member and each.connected for each in status.peers)
+        phrases = [f"{StatusPhrase.DUPLICATE_PEER} {member}:"]
+    if message := find_status_message(status, phrases):
+        yield second_node_risk(member, message)
+    elif is_connected and not is_home_running:
+        yield second_node_risk(member, "it runs in another home")
+    yield from find_quorum_risks(status, member)
+
+
+def second_node_risk(member: str, evidence: str) -> Risk:
+    """Return the risk of replacing a member's keys while its node runs somewhere else."""
+    what = f"new keys would shut out the running node of {member}, with its newer records ({evidence})"
+    return Risk("node.runs_elsewhere", Severity.WRONG_RESULT, what, _SECOND_NODE_REMEDY)
+
+
+def find_original_node(config: Config, node_key: bytes) -> str | None:
+    """Return the announced address at which a node with a restored home's key still answers; None if none does."""
+    for address in config.addresses:
+        if is_port_open(*parse_multiaddr(address)):
+            # Imported late: it loads libp2p. An open port alone may be a firewall's.
+            from node.runtime.key_probe import answers_with_key
+
+            if answers_with_key(address, node_key):
+                return address
+    return None
+
+
+def find_move_risks(home: Home, before: Config, after: Config) -> Iterator[Risk]:
+    """Yield what a node's new address would break."""
+    for address in after.advertise:
+        if other := find_peer_at(home, after.name, address):
+            what = f"{address} is the address of {other}, so nobody could dial {after.name}"
+            yield Risk("address.in_use", Severity.WRONG_RESULT, what, "check --host and --port")
+            return
+    own_ports = {parse_multiaddr(each)[1] for each in before.listen}
+    for host, port in map(parse_multiaddr, after.listen):
+        if port not in own_ports and is_port_open(host, port):
+            what = f"another program listens on port {port}, so the node could not start again"
+            yield Risk("address.in_use", Severity.WRONG_RESULT, what, "stop that program, or choose another --port")
+            return
+
+
+def find_removal_risks(session: Session, status: Status, member: str) -> Iterator[Risk]:
+    """Yield what the network loses if it removes a member without a successor."""
+    if member in status.validators and (left := len(status.validators) - 1):
+        spare = left - (majority if status.engine == "raft" else quorum)(left)
+        what = f"without {member}, the network has {format_count(left, 'validator')}, and {spare or 'none'} may fail"
+        yield Risk("network.fewer_validators", Severity.NOTICE, what)
+    merger = f"a merger keeps them readable (members propose succeed {member} SUCCESSOR)"
+    try:
+        effect = call_operation(session, REMOVAL_EFFECT, OneMember(member))[0]
+    except CareTraceError as error:
+        if error.code != "member.unknown":  # The ledger refuses that, with its own message.
+            what = f"records that only {member} holds would become unreadable, and the node has not counted them"
+            yield Risk("member.holds_records", Severity.NOTICE, f"{what}: {error}", merger)
+        return
+    if effect.unreadable_records:
+        count = ("" if effect.counted_all else "at least ") + format_count(effect.unreadable_records, "record")
+        what = f"{count} that only {member} holds would become unreadable"
+        yield Risk("member.holds_records", Severity.DISRUPTION, what, merger)
