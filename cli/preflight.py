@@ -3,6 +3,7 @@
 Each ``find_`` function yields the risks of one action. ``accept_risks`` decides alike for all commands.
 """
 
+import os
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -19,11 +20,12 @@ from caretrace.operations.node import STATUS
 from caretrace.protocol.block import majority, quorum
 from cli.addresses import find_peer_at, is_port_open
 from cli.prompts import print_status
-from cli.session import CliNodeLocator
+from cli.session import CliNodeLocator, find_running_settings
 from cli.status_phrases import StatusPhrase, find_status_message
 from cli.summary import format_count, format_list
-from node.config import Config, ConfigError, parse_multiaddr
+from node.config import Config, ConfigError, parse_config, parse_multiaddr
 from node.home import Home
+from node.running_settings import find_changed_settings
 
 _STATUS_S = 10.0
 _SECOND_NODE_REMEDY = "switch that machine off and wait a minute. A restore test needs only backup verify --key"
@@ -84,6 +86,16 @@ def find_stop_risks(home: Home) -> Iterator[Risk]:
         yield Risk("node.not_reachable", Severity.NOTICE, f"whether the network needs this node is unknown: {error}")
     else:
         yield from find_quorum_risks(status, status.name)
+
+
+def find_environment_risks(home: Home) -> Iterator[Risk]:
+    """Yield a risk if a background node has other ``CARETRACE_`` variables than the command that restarts it."""
+    running = find_running_settings(home)
+    if running and (config := running.config):
+        here = parse_config(running.text.encode(), os.environ)
+        if changed := sorted({*find_changed_settings(config, here)} - {"log_level", "advertise"}):
+            what = f"the node was started with other environment variables, so these would change: {', '.join(changed)}"
+            yield Risk("config.environment_differs", Severity.WRONG_RESULT, what, "set them as they were")
 
 
 def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:

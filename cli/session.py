@@ -30,7 +30,8 @@ def home_of_node(session: Session) -> Home:
 def find_running_settings(home: Home) -> RunningSettings | None:
     """Return the settings that a home's node has published; None if it is stopped, or this user may not read them."""
     try:
-        return load_running_settings(home, pid_holding_lock(home.pid_file))
+        found = load_running_settings(home)
+        return found if found and found.pid == pid_holding_lock(home.pid_file) else None
     except (PermissionError, NotADirectoryError):
         return None
 
@@ -43,6 +44,20 @@ def load_config_in_force(home: Home) -> Config:
     """
     running = find_running_settings(home)
     return (running and running.config) or load_config(home, os.environ)
+
+
+def load_usable_config(home: Home) -> Config:
+    """Return the settings in a home's ``config.toml``. If they are invalid, warn, and return the running node's.
+
+    Raises:
+        ConfigError: there are neither.
+    """
+    try:
+        return load_config(home, os.environ)
+    except ConfigError as error:
+        config = load_config_in_force(home)
+        TerminalFeedback().note(f"using the running node's settings, because of this: {error}")
+        return config
 
 
 class CliNodeLocator(Locator):

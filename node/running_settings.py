@@ -15,7 +15,7 @@ from node.home import Home
 class RunningSettings(msgspec.Struct, frozen=True):
     """What a node publishes for the commands on its machine.
 
-    ``text`` is ``config.toml`` as the node last accepted it. ``values`` also has the node's environment variables.
+    ``text`` is ``config.toml`` as it was at the start. ``values`` also has the node's environment variables.
     """
 
     pid: int
@@ -42,11 +42,10 @@ def save_running_settings(home: Home, config: Config, text: str) -> None:
     write_private(running_settings_file(home), msgspec.json.encode(published), replace=True, is_durable=False)
 
 
-def load_running_settings(home: Home, pid: int | None) -> RunningSettings | None:
-    """Return the settings of the node with this process id; None if it has published none, as up to release 0.7.0."""
+def load_running_settings(home: Home) -> RunningSettings | None:
+    """Return the settings of a home's node, which may have crashed since. Releases up to 0.7.0 publish none."""
     with suppress(FileNotFoundError, msgspec.DecodeError):
-        found = msgspec.json.decode(running_settings_file(home).read_bytes(), type=RunningSettings)
-        return found if found.pid == pid else None
+        return msgspec.json.decode(running_settings_file(home).read_bytes(), type=RunningSettings)
     return None
 
 

@@ -21,11 +21,11 @@ from cli.layout import format_fields, format_table
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
-from cli.session import home_of
+from cli.session import home_of, load_usable_config
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import AGO
 from node.config import BucketSettings, Config, ConfigError
-from node.home import Home, load_config
+from node.home import Home
 from node.hospital.backup import mirror
 from node.hospital.backup.backups import CreatedBackup, verify_decryption
 from node.hospital.backup.backups import create_backup as create_set
@@ -114,7 +114,7 @@ def create(
     pause or a jump of the clock counts as one day, or as the usual time between your backups if that is longer.
     """
     place = home_of(home)
-    config = load_config(place, os.environ)
+    config = load_usable_config(place)
     if upload and not config.backup_bucket:
         raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
     now = datetime.now(UTC)
@@ -381,4 +381,5 @@ def _detail(name: str, value: object) -> str:
         return ""
     if name.endswith("_bytes") and isinstance(value, int):
         return f"{format_size(value)} {name.removesuffix('_bytes')}"
-    return f"{name.replace('_', ' ')}: {', '.join(value) if isinstance(value, list) else value}"
+    label = "records" if name == "ciphertexts" else name.replace("_", " ")
+    return f"{label}: {', '.join(value) if isinstance(value, list) else value}"

@@ -1,6 +1,5 @@
 """``caretrace mail``: messages by e-mail for patients, and the operator's test of the mail server."""
 
-import os
 import secrets
 from typing import Any, cast, get_args
 
@@ -17,8 +16,7 @@ from caretrace.operations.people import OfPerson
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, printable
 from cli.options import reading_command, signing_command
-from cli.session import home_of_node
-from node.home import load_config
+from cli.session import home_of_node, load_usable_config
 from node.hospital.mail.messages import (
     MailError,
     MailServer,
@@ -119,7 +117,7 @@ def _shown(found: MailAddresses) -> CommandResult:
 @reading_command
 def send_test(session: Session, address: str) -> CommandResult:
     """Send a test message with the settings in a node's home. The node need not be running."""
-    config = load_config(home_of_node(session), os.environ)
+    config = load_usable_config(home_of_node(session))
     server = MailServer(home_of_node(session), config.mail, session.timeout_s)
     try:
         to = parse_email_address(address)

@@ -29,6 +29,7 @@ class SettingsWatch:
         """
         self._home, self._environment = home, environment
         self.running = load_config(home, environment)
+        self._text = home.config_file.read_text("utf-8")
 
     @contextmanager
     def published(self) -> Iterator[None]:
@@ -64,6 +65,6 @@ class SettingsWatch:
 
     def _publish(self) -> None:
         try:
-            save_running_settings(self._home, self.running, self._home.config_file.read_text("utf-8"))
+            save_running_settings(self._home, self.running, self._text)
         except OSError as error:
             log.warning("commands will read config.toml, because the running settings cannot be saved: %s", error)

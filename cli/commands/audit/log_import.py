@@ -1,6 +1,5 @@
 """``caretrace audit import``: imports the audit logs of the hospital's systems into its access log."""
 
-import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -30,10 +29,9 @@ from cli.layout import format_fields, format_table
 from cli.local_time import format_time_cell, zone_title
 from cli.options import reading_command
 from cli.progress import Progress
-from cli.session import home_of_node
+from cli.session import home_of_node, load_usable_config
 from cli.summary import StatusMark, format_count
 from node.config import Config, LogSourceSettings
-from node.home import load_config
 from node.hospital.access_log.days import hospital_zone_name, zone_of
 from node.hospital.access_log.entries import Access, ImportedFile
 from node.hospital.access_log.formats import NOT_UTF8, AuditFileReader
@@ -114,7 +112,7 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
     caretrace audit source proposes. Entries cannot be removed, so try --dry-run first.
     Importing a file again adds nothing twice. Exit code 1 if an event was refused; all others are stored.
     """
-    config = load_config(home_of_node(session), os.environ)
+    config = load_usable_config(home_of_node(session))
     name, settings = _choose_source(config, source)
     sender = _EntrySender(session=session, source=name, dry_run=dry_run)
     report, notes, failed = _read_log(files_in(file), settings, sender)

@@ -1,6 +1,5 @@
 """``caretrace officer import``: imports a hospital's tables of staff, patients and encounters."""
 
-import os
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -29,10 +28,9 @@ from cli.import_files import (
 from cli.layout import format_fields, format_table
 from cli.options import reading_command
 from cli.progress import Progress
-from cli.session import home_of_node
+from cli.session import home_of_node, load_usable_config
 from cli.summary import StatusMark, format_count
 from node.config import Config, LogSourceSettings
-from node.home import load_config
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
 from node.hospital.access_log.days import hospital_zone_name
 from node.hospital.access_log.formats import KINDS, AuditFileReader, TableFormat, TableRow, read_table_fields
@@ -77,7 +75,7 @@ def import_table(
     """
     if replaces and kind == "patients":
         raise usage_error("--replace is not for patients", "remove a patient with caretrace patient forget")
-    source, refusals = _source_of_table(load_config(home_of_node(session), os.environ), **chosen), _Refusals()
+    source, refusals = _source_of_table(load_usable_config(home_of_node(session)), **chosen), _Refusals()
     found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
     if replaces and not rows:
         raise CareTraceError(

@@ -1,4 +1,4 @@
 """``caretrace setup``: the interactive setup of gateway, single sign-on, EHR and ATNA.
 
-``setup`` has the command, ``steps`` its questions and checks, and ``gateway_command`` the gateway's options.
+``setup`` has the command, and ``steps`` its questions and checks.
 """

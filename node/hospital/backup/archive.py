@@ -1,6 +1,7 @@
 """The secret part of a home as an encrypted tar file. Unpacked, it is a home without ledger, store and ciphertext."""
 
 import errno
+import os
 import re
 import shutil
 import tarfile
@@ -13,8 +14,8 @@ import msgspec
 from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFile
-from node.config import Config, parse_config
-from node.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home
+from node.config import Config, ConfigError, parse_config
+from node.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home, load_config
 from node.hospital.backup.encryption import decrypting_reader
 from node.hospital.backup.packing import add_tar_entry, extract_private_file
 from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, BackupFolder, name_in_home
@@ -22,6 +23,7 @@ from node.hospital.backup.shared_files import MONTH_NAME, SharedFileWriter, pars
 from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, is_read_only, open_checked_copy
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.mounts import ROW_KEYS, UNPACKED_KEYS
+from node.running_settings import load_running_settings
 
 Progress = Callable[[int, int], None]
 """Gets how many things are done, and how many there are."""
@@ -69,12 +71,24 @@ def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFil
                 if name in lacks:
                     continue
                 try:
-                    if parts := shared.back_up(path, name):
+                    if name == _CONFIG and (accepted := _replace_invalid_settings(home)):
+                        add_tar_entry(archive, name, BytesIO(accepted))
+                    elif parts := shared.back_up(path, name):
                         _add_parts(archive, parts, name)
                     else:
                         add(archive, path, name)
                 except DamagedFileError as error:
                     lacks[name] = f"it is damaged: {error}"
+
+
+def _replace_invalid_settings(home: Home) -> bytes:
+    """Return the text with which the node has started, if ``config.toml`` is invalid: a restore could not read that."""
+    try:
+        load_config(home, os.environ)
+    except ConfigError:
+        if running := load_running_settings(home):
+            return running.text.encode()
+    return b""
 
 
 def _add_small_file(archive: tarfile.TarFile, path: Path, name: str) -> None:
