@@ -37,22 +37,21 @@ _OTHER_EXITS = {
     "genesis.invalid": Exit.UNVERIFIED,
     "gs1.check_digit": Exit.USAGE,
     "gs1.malformed": Exit.USAGE,
-    "http.not_proxy": Exit.ERROR,
     "http.not_yours": Exit.REFUSED,
     "http.operator_only": Exit.REFUSED,
     "invite.invalid": Exit.UNVERIFIED,
     "list.bad_line": Exit.USAGE,
     "list.unreadable": Exit.USAGE,
-    "log.unknown_client": Exit.ERROR,
     "program.too_old": Exit.UNHEALTHY,
     "receipt.invalid": Exit.UNVERIFIED,
     "record.damaged": Exit.UNVERIFIED,
     "record.not_held": Exit.NOT_FOUND,
-    "review.own": Exit.ERROR,
     "seal.cannot_open": Exit.UNVERIFIED,
     "signature.unknown_key": Exit.NOT_FOUND,
     "upgrade.not_next": Exit.USAGE,
     "vault.unreachable": Exit.UNREACHABLE,
+    # These come with status 403, which otherwise means a refusal. Scripts know them by this exit code.
+    **dict.fromkeys(("http.not_proxy", "log.unknown_client", "review.own", "search.not_clinician"), Exit.ERROR),
 }
 
 

@@ -1,9 +1,9 @@
 import json
+import tomllib
 from pathlib import Path
 
 import pytest
 
-from caretrace.client.errors import CareTraceError
 from cli.settings_file import with_settings
 from node.home import Home, load_config
 from tests.support.program import answer_of, caretrace
@@ -66,12 +66,16 @@ def test_a_setting_over_several_lines_is_replaced_whole() -> None:
 
     changed = with_settings(text, {("advertise",): ("/ip4/192.0.2.2/tcp/2",)})
 
-    assert changed == 'advertise = ["/ip4/192.0.2.2/tcp/2"]\n'.join(others)
+    assert changed == 'advertise = ["/ip4/192.0.2.2/tcp/2"]\r\n'.join(others)
 
 
-def test_settings_that_cannot_be_changed_safely_are_left_to_the_operator() -> None:
-    with pytest.raises(CareTraceError, match="cannot change advertise"):
-        with_settings('name = "a"\n"adver\\u0074ise" = ["x"]\n', {("advertise",): ("y",)})
+@pytest.mark.parametrize(
+    "text", ["gateway.url = 1\nb = 2\n", "b = 2\ngateway = { url = 1 }", 'b = 2\n["g\\u0061teway"]\nurl = 1']
+)
+def test_a_setting_is_added_to_a_table_in_any_notation(text: str) -> None:
+    changed = with_settings(text, {("gateway", "roles"): {"Arzt": "physician"}})
+
+    assert tomllib.loads(changed) == {"b": 2, "gateway": {"url": 1, "roles": {"Arzt": "physician"}}}
 
 
 def test_an_environment_variable_that_would_win_is_named(tmp_path: Path) -> None:

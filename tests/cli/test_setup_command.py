@@ -188,11 +188,11 @@ def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        ("a = 1", 'a = 1\n\n[gateway]\nroles = { "Arzt 1" = "physician" }\n'),
-        ("[gateway]\nroles = 1  # Kim\nurl = 2\n", '[gateway]\nroles = { "Arzt 1" = "physician" }  # Kim\nurl = 2\n'),
+        ("a = 1", 'a = 1\n\n[gateway]\nroles = {"Arzt 1" = "physician"}\n'),
+        ("[gateway]\nroles = 1  # Kim\nurl = 2\n", '[gateway]\nroles = {"Arzt 1" = "physician"}  # Kim\nurl = 2\n'),
         (
             "[x]\nroles = 1\n[gateway]\nurl = 2\n\n# Kim\n[gateway.roles]\nold = 1\n",
-            '[x]\nroles = 1\n[gateway]\nurl = 2\nroles = { "Arzt 1" = "physician" }\n\n# Kim\n',
+            '[x]\nroles = 1\n[gateway]\nurl = 2\n\n# Kim\nroles = {"Arzt 1" = "physician"}\n',
         ),
     ],
 )

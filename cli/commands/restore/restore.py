@@ -3,12 +3,14 @@
 import os
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import click
 from pyrage.x25519 import Identity
 
 from caretrace.client.errors import usage_error
+from caretrace.keys.keyfile import KeyFileError, load_key_file
 from caretrace.keys.private_file import write_private
 from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report
@@ -17,7 +19,10 @@ from cli.commands.vault.vault import SEND_AGAIN
 from cli.home import as_owner, home_option, running_pid
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
+from cli.preflight import find_original_node, force_option
 from cli.progress import Progress
+from cli.prompts import print_status
+from cli.service import find_stored_passphrase
 from cli.session import home_of
 from node.home import Home, load_config
 from node.hospital.backup.backups import RestoredHome, restore_file
@@ -47,6 +52,7 @@ from node.hospital.backup.sets import BackupFolder, restore_marker_file, time_of
 )
 @click.option("--organisation-passphrase-file", "of_cold", metavar="FILE", type=FILE, help="File with its passphrase.")
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with the node's passphrase.")
+@force_option
 @passphrase_option
 def restore(
     folder: Path,
@@ -57,13 +63,15 @@ def restore(
     cold: Path | None,
     of_cold: Path | None,
     own: Path | None,
+    force: bool,
     passphrases: CliPassphraseSource,
 ) -> CommandResult:
     """Restore a node's home from a backup.
 
     When you start the node, it fetches the ledger from the other members, destroys records that were erased since, and
     serves the others again. It votes once its organisation has appointed new keys. With --organisation-key, the command
-    does all that, fetches the records that other members have, and stops the node again.
+    does all that, fetches the records that other members have, and stops the node again. It refuses while the original
+    node runs. To test a backup, use `backup verify --key`.
 
     If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
     """
@@ -81,10 +89,24 @@ def restore(
             CliPassphraseSource(of_cold, "--organisation-passphrase-file"),
             CliPassphraseSource(own, "--node-passphrase-file"),
         )
-        return _recover(backups, chosen, identities, place, cold, *sources)
+        return _recover(backups, chosen, identities, place, cold, *sources, force=force)
     restored = _restore_home(backups, chosen, identities, place)
     if owner := find_service_owner(place):
         chown_home(place, owner)
+    _warn_of_original(place)
+    return _describe_restored_home(folder, chosen, restored, place)
+
+
+def _warn_of_original(home: Home) -> None:
+    with suppress(KeyFileError):  # The report names a key file that the backup lacks.
+        config = load_config(home, os.environ)
+        if address := find_original_node(config, load_key_file(home.key_file).public["node"]):
+            print_status(
+                f"warning: the node of {config.name} still runs at {address}. Do not start this copy beside it"
+            )
+
+
+def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, place: Home) -> CommandResult:
     rekey = f"caretrace members rekey {home_option(place.path)} --key {restored.member}-organisation.key"
     next_steps = {"start": _start_command(place), "rekey": rekey}
     fields = {
@@ -126,6 +148,8 @@ def _recover(
     cold: Path,
     of_cold: CliPassphraseSource,
     of_node: CliPassphraseSource,
+    *,
+    force: bool,
 ) -> CommandResult:
     # Imported late: it loads the commands that run a node.
     from cli.commands.restore import recovery
@@ -135,8 +159,9 @@ def _recover(
         restored = _restore_home(backups, name, identities, home)
         begun = recovery.begin_recovery(home, name, restored.blobs, restored.missing | restored.missing_files)
     member = load_config(home, os.environ).name
+    of_node = of_node if of_node.file else find_stored_passphrase(home) or of_node
     own = recovery.ask_key_passphrase([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
-    fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase)
+    fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase, force=force)
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
     since = time_of_set(begun.backup)

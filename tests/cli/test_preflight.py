@@ -1,0 +1,131 @@
+"""What commands find out before they disrupt anything, and whom that stops."""
+
+import ast
+import json
+import os
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from caretrace.answers.status import Status
+from caretrace.client import http
+from caretrace.client.errors import Exit, RefusedError
+from caretrace.keys.keyfile import create_key_file, new_secrets
+from cli.home import keeping_owner
+from cli.preflight import Risk, Severity, accept_risks, find_quorum_risks, find_rekey_risks
+from cli.service import find_stored_passphrase
+from cli.status_phrases import StatusPhrase
+from node.home import Home
+from tests.support.service_user_homes import SERVICE, not_of_service, only_for_root
+from tests.support.source_tree import ROOT
+from tests.support.statuses import status_with
+
+NAMES = ["east", "north", "south", "west"]
+
+
+def status_of_north(voters: list[str] = NAMES, **more: Any) -> Status:
+    peers = [{"name": each, "connected": True} for each in NAMES if each != "north"]
+    return status_with(validators=NAMES, voters=voters, peers=peers, quorum={"have": len(voters)}, **more)
+
+
+def test_the_last_vote_of_a_quorum_is_needed_although_all_members_are_connected() -> None:
+    (risk,) = find_quorum_risks(status_of_north(NAMES[:3]), "north")
+
+    assert risk.what.endswith("needs 3 of 4 validators, and west is non-voting")
+
+
+@pytest.mark.parametrize("voters", [NAMES, ["east", "south", "west"], ["east", "north"]])
+def test_a_node_may_stop_if_that_changes_nothing_for_the_ledger(voters: list[str]) -> None:
+    assert list(find_quorum_risks(status_of_north(voters), "north")) == []
+
+
+@pytest.mark.parametrize(
+    ("member", "is_home_running", "warning", "is_refused"),
+    [
+        ("north", True, "", False),
+        ("north", False, "", True),
+        ("south", False, "", True),
+        ("harbour", False, "", False),
+        ("north", True, "east reports another machine with this node's key, at 10.0.0.7", True),
+        ("south", True, "two machines use the node key of south: call that hospital", True),
+        ("south", True, "two machines use the node key of south-2: call that hospital", False),
+    ],
+)
+def test_no_second_home_replaces_the_keys_of_a_connected_node(
+    member: str, is_home_running: bool, warning: str, is_refused: bool
+) -> None:
+    risks = find_rekey_risks(status_of_north(warnings=[warning]), member, is_home_running=is_home_running)
+
+    assert [each.severity for each in risks] == [Severity.WRONG_RESULT] * is_refused
+
+
+@pytest.mark.parametrize(
+    ("is_terminal", "force", "refused"),
+    [(True, False, ["DISRUPTION", "WRONG_RESULT"]), (False, False, ["WRONG_RESULT"]), (True, True, [])],
+)
+def test_a_script_is_refused_only_a_wrong_result(
+    is_terminal: bool, force: bool, refused: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    found = []
+    with pytest.MonkeyPatch.context() as patch:
+        for stream in ("stdin", "stdout"):
+            patch.setattr(sys, stream, SimpleNamespace(isatty=lambda: is_terminal))
+        for severity in Severity:
+            try:
+                accept_risks([Risk("some.risk", severity, severity.name)], force=force)
+            except RefusedError as error:
+                found.append(error.message)
+
+    assert found == refused
+    assert capsys.readouterr().err.splitlines() == [
+        f"warning: {each.name}" for each in Severity if each.name not in refused
+    ]
+
+
+def test_each_phrase_that_commands_search_for_is_in_a_message_of_the_node() -> None:
+    files = ["node/runtime/status.py", "node/runtime/adoptions.py", "node/hospital/vault/mounts.py"]
+    files += ["node/hospital/vault/folder.py", "consensus/replica.py", "caretrace/protocol/refusals.py"]
+    nodes = [node for file in files for node in ast.walk(ast.parse((ROOT / file).read_text()))]
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    texts = "\n".join(str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings)
+
+    assert [each for each in StatusPhrase if each not in texts] == []
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "expected"),
+    [
+        (403, "consent.of_next_year", Exit.REFUSED),
+        (500, "disk.of_next_year", Exit.ERROR),
+        (403, "review.own", Exit.ERROR),
+    ],
+)
+def test_a_refusal_of_a_newer_node_exits_as_a_refusal(status: int, code: str, expected: Exit) -> None:
+    response = SimpleNamespace(status=status, getheader=lambda _name, default: default)
+
+    assert http._refusal(response, json.dumps({"code": code}).encode()).exit_code is expected
+
+
+def test_the_passphrase_beside_a_home_is_used_only_while_it_decrypts_the_keys(tmp_path: Path) -> None:
+    home, stored = Home(tmp_path / "north"), tmp_path / "north.passphrase"
+    home.key_file.parent.mkdir(parents=True)
+    create_key_file(home.key_file, "node", new_secrets("node"), b"generated")
+
+    assert find_stored_passphrase(home) is None
+    stored.write_text("generated\n")
+    assert find_stored_passphrase(home).file == stored
+    stored.write_text("outdated\n")
+    assert find_stored_passphrase(home) is None
+
+
+@only_for_root
+def test_what_root_writes_while_it_verifies_a_ledger_belongs_to_the_ledgers_owner(tmp_path: Path) -> None:
+    os.chown(tmp_path, SERVICE, SERVICE)
+
+    with keeping_owner(tmp_path):
+        (tmp_path / "MANIFEST-000007").touch()
+
+    assert not_of_service(tmp_path) == []

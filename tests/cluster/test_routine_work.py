@@ -1,0 +1,207 @@
+"""An operator's routine work on four real nodes takes no hospital down."""
+
+import ssl
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from signal import SIGHUP
+from threading import Event
+
+import pytest
+
+from cli.home import running_pid
+from cli.service import BackgroundProcess
+from cli.settings_file import with_settings
+from node.home import Home
+from tests.support.libp2p_members import free_port
+from tests.support.patience import PATIENCE_S
+from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.tls_proxy import make_certificate
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+HOST = "localhost"
+ROUTES = {"pia": ("north", "ben", "south"), "olga": ("east", "ida", "west")}
+"""Each patient's hospital, physician, and that physician's hospital. One route avoids any one node."""
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path_factory.mktemp("r") / "net") as running:
+        try:
+            yield running
+        finally:
+            BackgroundProcess.of_gateway(Home(running.place("north").home)).stop()
+
+
+@pytest.fixture(scope="module")
+def reads(network: RunningNetwork) -> dict[str, Callable[[], object]]:
+    """For each node, a read between two other hospitals."""
+    made = {}
+    for patient, (hospital, physician, other) in ROUTES.items():
+        network.ask("key", "new", patient, "--no-passphrase")
+        network.ask("key", "new", physician, "--kind", "practitioner", "--no-passphrase")
+        network.ask("patient", "register", "--as", patient, "--node", hospital)
+        network.ask("practitioner", "enrol", physician, "--role", "physician", "--node", other)
+        record = network.add_record(patient, hospital)
+        network.ask(
+            "consent",
+            "grant",
+            "--to",
+            physician,
+            "--category",
+            "laboratory",
+            "--purpose",
+            "TREAT",
+            "--until",
+            "30d",
+            "--as",
+            patient,
+            "--node",
+            hospital,
+        )
+        read = partial(
+            network.ask,
+            "record",
+            "get",
+            record,
+            "--purpose",
+            "TREAT",
+            "--out",
+            f"{patient}.json",
+            "--as",
+            physician,
+            "--node",
+            other,
+        )
+        made |= dict.fromkeys({*network.names} - {hospital, other}, read)
+    network.settle()
+    return made
+
+
+@contextmanager
+def repeating(action: Callable[[], object]) -> Iterator[None]:
+    """Repeat an action while the context lasts, and fail if it ever does."""
+    is_over = Event()
+
+    def repeat() -> None:
+        while not is_over.is_set():
+            action()
+        action()
+
+    with ThreadPoolExecutor(1) as pool:
+        repeated = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            is_over.set()
+        repeated.result()
+
+
+def at(network: RunningNetwork, name: str) -> tuple[str, str]:
+    return "--home", str(network.place(name).home)
+
+
+def key_of(network: RunningNetwork, name: str) -> str:
+    return str(next(network.folder.glob(f"cold/{name}*.key")))
+
+
+def await_all_votes(network: RunningNetwork) -> None:
+    until(lambda: all(network.is_ready(each) and len(network.status(each)["voters"]) == 4 for each in network.names))
+
+
+def test_no_read_fails_while_each_node_restarts_in_turn_the_leader_first(network: RunningNetwork, reads) -> None:
+    leader = network.status("north")["primary"]
+    for name in sorted(network.names, key=lambda each: each != leader):
+        until(lambda name=name: network.run("stop", "--check", *at(network, name)).returncode == 0)
+        with repeating(reads[name]):
+            assert network.ask("restart", *at(network, name))["ready"]
+
+
+def test_a_renewed_certificate_is_served_without_a_restart(network: RunningNetwork, reads, tmp_path: Path) -> None:
+    home, port = Home(network.place("north").home), free_port()
+    gateway = BackgroundProcess.of_gateway(home)
+    files = ("--certificate", str(tmp_path / "front.pem"), "--key", str(tmp_path / "front.key"), *at(network, "north"))
+    served = partial(ssl.get_server_certificate, ("127.0.0.1", port), timeout=PATIENCE_S)
+    make_certificate(tmp_path, HOST)
+    network.run("setup", "address", "--url", f"https://{HOST}:{port}", "--listen", f"127.0.0.1:{port}", *files)
+    await_all_votes(network)
+    first, processes = served(), (running_pid(home), gateway.pid_file.read_text())
+    make_certificate(tmp_path, HOST)
+
+    with repeating(lambda: (served(), reads["east"]())):
+        done = network.run("setup", "address", *files)
+
+    assert "Nothing needs a restart" in done.stderr
+    assert first != served() in (tmp_path / "front.pem").read_text()
+    assert (running_pid(home), gateway.pid_file.read_text()) == processes
+
+
+def test_while_one_hospital_is_down_the_others_are_told_not_to_stop(network: RunningNetwork) -> None:
+    network.ask("stop", "--all", *at(network, "north"))
+    until(lambda: network.status("east")["quorum"]["have"] == 3)
+
+    (risk,) = network.ask("stop", "--check", *at(network, "east"), exit_code=8)["risks"]
+
+    assert "north is not connected" in risk["what"]
+    assert not BackgroundProcess.of_gateway(Home(network.place("north").home)).running_arguments()
+    assert network.ask("start", "--background", *at(network, "north"))["gateway"]
+    await_all_votes(network)
+
+
+def test_an_address_of_another_member_is_refused_and_a_dead_one_is_found(network: RunningNetwork) -> None:
+    taken, file = network.place("east").p2p.rpartition("/")[2], Home(network.place("west").home).config_file
+    before = file.read_text()
+
+    refusal = network.refusal("members", "move", "--port", taken, *at(network, "west"), exit_code=4)
+    file.write_text(with_settings(before, {("advertise",): [f"/ip4/127.0.0.1/tcp/{free_port()}"], ("log_years",): 9}))
+    network.signal("west", SIGHUP)
+    until(lambda: "not in force: log_years; restart" in network.log("west"))
+    found = str(network.ask("doctor", *at(network, "west"), exit_code=8)["findings"])
+    file.write_text(before)
+    network.signal("west", SIGHUP)
+
+    assert "is the address of east" in refusal["message"]
+    assert "nothing answers there" in found
+    assert "not in force: log_years" in found
+
+
+@pytest.mark.usefixtures("reads")
+def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
+    proposing = ("members", "propose", "remove", "north", "--allow-fewer-than-four", "--key", key_of(network, "east"))
+    proposal = network.ask(*proposing, "--node", "south")["proposal"]
+
+    for words in (("proposals",), ("vote", proposal, "--key", key_of(network, "south"))):
+        told = network.run("members", *words, "--node", "south").stderr
+        assert "1 record that only north holds would become unreadable" in told
+        assert "3 validators, and none may fail" in told
+        assert "propose succeed north" in told
+
+
+def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwork) -> None:
+    file, keys = Home(network.place("south").home).config_file, network.status("south")["service_key"]
+    settings, recipient = file.read_text(), network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
+    file.write_text(f'{settings}\n[mail]\nmetrics_tcp = "127.0.0.1:9"\n')
+    network.ask("health", "--ready", *at(network, "south"))
+    network.ask("backup", "create", "backups", "--to", recipient, *at(network, "south"))
+    assert network.refusal("restart", *at(network, "south"), exit_code=2)["code"] == "config.invalid"
+    file.write_text(settings)
+    restoring = ("restore", "backups", "--key", "backup.key", "--organisation-key", key_of(network, "south"))
+
+    at_once = network.refusal(*restoring, "--home", "spare", exit_code=4)
+    assert network.is_ready("south")
+    elsewhere = [f"/ip4/127.0.0.1/tcp/{free_port()}"]
+    moved = with_settings(settings, {("listen",): elsewhere, ("advertise",): elsewhere, ("http_tcp",): "off"})
+    (network.folder.parent / "spare/config.toml").write_text(moved)
+    by_members = network.refusal(*restoring, "--home", "spare", exit_code=4)
+
+    assert "it answers at" in at_once["message"]
+    assert "another machine" in by_members["message"]
+    assert network.ask("members", "show", "south", "--node", "east")["service_key"] == keys
+    network.ask("stop", "--force", *at(network, "south"))
+    network.ask(*restoring, "--home", "spare", "--force")
+    until(lambda: "south got new keys" in network.log("east"))
+    network.ask("start", "--background", *at(network, "south"))
+    until(lambda: "refused a connection of south: it uses a node key that was replaced" in network.log("east"))
