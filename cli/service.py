@@ -73,7 +73,7 @@ class BackgroundProcess:
     @classmethod
     def of_node(cls, home: Home) -> "BackgroundProcess":
         """Return the process of a home's node."""
-        return cls(home.pid_file, home.path / "node.log")
+        return cls(home.pid_file, (home.run_folder if home.is_in_test_network else home.path) / "node.log")
 
     @classmethod
     def of_gateway(cls, home: Home) -> "BackgroundProcess":

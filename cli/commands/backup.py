@@ -283,7 +283,7 @@ def list_backups(folder: Path | None, home: Path | None) -> CommandResult:
 
 
 def _configured_folder(home: Home) -> Path:
-    if not (folder := load_config(home, os.environ).backup_folder):
+    if not (folder := load_usable_config(home).backup_folder):
         raise usage_error(f"{home.config_file} has no backup_folder", "name the folder: caretrace backup list FOLDER")
     return home.resolve(folder)
 
