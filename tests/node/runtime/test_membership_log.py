@@ -14,7 +14,7 @@ BLOCK = SimpleNamespace(members_changed=True, header=SimpleNamespace(height=7))
 
 def test_an_admission_a_removal_and_each_kind_of_refusal_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     council = Council()
-    logged = MembershipLog(council.ledger.state, lambda: 0)
+    logged = MembershipLog(council.ledger, lambda: 0)
     caplog.set_level(logging.INFO)
 
     council.admit("harbour")
