@@ -14,7 +14,6 @@ from node.ledger.contracts.entries import (
     load_member,
 )
 from node.ledger.replication.chain import NewBlock
-from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.runtime")
 
@@ -25,9 +24,9 @@ REPEAT_MS = 600_000
 class MembershipLog:
     """Writes one log entry for each admission, removal, new role, key rotation and refused node."""
 
-    def __init__(self, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, state: StateReader, wall_ms: Callable[[], int]) -> None:
         """Follow the members in the ledger's current state."""
-        self._ledger, self._wall_ms = ledger, wall_ms
+        self._state, self._wall_ms = state, wall_ms
         self._members = self._load_members()
         self._logged_ms: dict[str, int] = {}
 
@@ -44,10 +43,6 @@ class MembershipLog:
         if who not in self._logged_ms or abs(now_ms - self._logged_ms[who]) >= REPEAT_MS:
             self._logged_ms[who] = now_ms
             log.info("refused a connection of %s", who)
-
-    @property
-    def _state(self) -> StateReader:
-        return self._ledger.state
 
     def _load_members(self) -> dict[str, MemberEntry]:
         return {name: load_member(self._state, name) for name in MEMBER_NAMES.get(self._state)}

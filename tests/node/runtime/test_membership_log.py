@@ -14,7 +14,11 @@ BLOCK = SimpleNamespace(members_changed=True, header=SimpleNamespace(height=7))
 
 def test_an_admission_a_removal_and_each_kind_of_refusal_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     council = Council()
-    logged = MembershipLog(council.ledger, lambda: 0)
+
+    def get_current(key: bytes) -> bytes | None:
+        return council.ledger.state.get(key)
+
+    logged = MembershipLog(SimpleNamespace(get=get_current), lambda: 0)
     caplog.set_level(logging.INFO)
 
     council.admit("harbour")
