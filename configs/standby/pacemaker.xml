@@ -9,6 +9,8 @@
     <!-- Move after the first failure, and do not move back by itself: each move interrupts the service. -->
     <meta_attributes id="caretrace-meta">
       <nvpair id="caretrace-threshold" name="migration-threshold" value="1"/>
+      <!-- Without this, one failure bans a machine for good, and it could never take the service back. -->
+      <nvpair id="caretrace-failure-timeout" name="failure-timeout" value="10min"/>
       <nvpair id="caretrace-stickiness" name="resource-stickiness" value="INFINITY"/>
     </meta_attributes>
 
@@ -30,6 +32,8 @@
         <nvpair id="disk-options" name="options" value="errors=remount-ro"/>
       </instance_attributes>
       <operations>
+        <op id="disk-start" name="start" interval="0" timeout="60s"/>
+        <op id="disk-stop" name="stop" interval="0" timeout="60s"/>
         <!-- Level 20 writes to the disk. A machine whose disk hangs cannot unmount it, so it is switched off. -->
         <op id="disk-monitor" name="monitor" interval="10s" timeout="20s" on-fail="fence">
           <instance_attributes id="disk-monitor-settings">
@@ -46,6 +50,10 @@
         <nvpair id="home-type" name="fstype" value="none"/>
         <nvpair id="home-options" name="options" value="bind"/>
       </instance_attributes>
+      <operations>
+        <op id="home-start" name="start" interval="0" timeout="60s"/>
+        <op id="home-stop" name="stop" interval="0" timeout="60s"/>
+      </operations>
     </primitive>
 
     <primitive id="gateway-data" class="ocf" provider="heartbeat" type="Filesystem">
@@ -55,6 +63,10 @@
         <nvpair id="gateway-data-type" name="fstype" value="none"/>
         <nvpair id="gateway-data-options" name="options" value="bind"/>
       </instance_attributes>
+      <operations>
+        <op id="gateway-data-start" name="start" interval="0" timeout="60s"/>
+        <op id="gateway-data-stop" name="stop" interval="0" timeout="60s"/>
+      </operations>
     </primitive>
 
     <!-- The address of the hospital's node and gateway, on whichever machine runs them. -->
