@@ -7,7 +7,7 @@ import msgspec
 
 from node.formats.analysis.unsearchable import ALL_KINDS, unsearchable_types
 from node.formats.fhir.elements import R4_TYPES
-from node.formats.fhir.file_formats import UNREADABLE
+from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.relevance import Relevance, relevance_of
 from node.formats.fhir.search import DATES, Dates, Period, search_dates_of
 
@@ -41,6 +41,7 @@ def search_fields_of(resource: dict[str, Any] | None, categories: Iterable[str])
     # A file that is no resource stands as a Binary.
     if not resource or resource is UNREADABLE or isinstance(resource.get("data"), bytes):
         return SearchFields("", {}, unsearched, None)
+    resource = convert_to_r4(resource)
     kind = str(resource["resourceType"])
     found = search_dates_of(resource, kind, "") if kind in DATES else {}
     stated = {name: tuple(periods) for name, periods in found.items() if any(map(any, periods))}

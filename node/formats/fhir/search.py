@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from node.formats.fhir.elements import URI_SYSTEM, FhirError, parse_span_ms, values_at
+from node.formats.fhir.elements import R4_TYPES, URI_SYSTEM, FhirError, parse_span_ms, values_at
 
 # --- Consents and trails ----------------------------------------------------------------------------------------------
 
@@ -139,7 +139,28 @@ DOCUMENT = "DocumentReference"
 NEVER_MS = 1 << 50
 """Later than any date. It is the open end of a period, and the position of a record without the date to sort by."""
 
+_OF_PATIENTS = [kind for kind, elements in R4_TYPES.items() if elements.subjects]
+
+
+def _tokens(*names: str) -> dict[str, tuple[str, ...]]:
+    """Return ``identifier``, and further parameters that are named like their elements."""
+    return {name: (name,) for name in (*names, "identifier")}
+
+
 TOKENS: dict[str, dict[str, tuple[str, ...]]] = {
+    **{kind: _tokens() for kind in _OF_PATIENTS},
+    "CarePlan": _tokens("category", "intent", "status"),
+    "CareTeam": _tokens("category", "status"),
+    "Coverage": _tokens("status", "type"),
+    "Device": _tokens("status", "type"),
+    "FamilyMemberHistory": _tokens("relationship", "status") | {"code": ("condition.code",)},
+    "Flag": _tokens("category", "status"),
+    "Goal": _tokens("category") | {"lifecycle-status": ("lifecycleStatus",)},
+    "ImagingStudy": _tokens("status") | {"modality": ("modality", "series.modality")},
+    "MedicationDispense": _tokens("status", "type") | {"code": ("medicationCodeableConcept", "contained.code")},
+    "QuestionnaireResponse": _tokens("status"),
+    "ServiceRequest": _tokens("category", "code", "intent", "status"),
+    "Specimen": _tokens("status", "type"),
     "AllergyIntolerance": {
         "code": ("code", "reaction.substance"),
         "category": ("category",),
@@ -218,6 +239,13 @@ TOKENS: dict[str, dict[str, tuple[str, ...]]] = {
 }
 """The types that can be searched, with the elements of each parameter that has codes."""
 DATES: dict[str, dict[str, str]] = {
+    **{kind: {} for kind in _OF_PATIENTS},
+    **{kind: {"date": "period"} for kind in ("CarePlan", "CareTeam", "Flag")},
+    "Goal": {"target-date": "target.dueDate"},
+    "ImagingStudy": {"started": "started"},
+    "MedicationDispense": {"whenhandedover": "whenHandedOver"},
+    "QuestionnaireResponse": {"authored": "authored"},
+    "ServiceRequest": {"authored": "authoredOn", "occurrence": "occurrence[x]"},
     "AllergyIntolerance": {"date": "recordedDate", "last-date": "lastOccurrence"},
     "Condition": {"onset-date": "onset[x]", "abatement-date": "abatement[x]", "recorded-date": "recordedDate"},
     DOCUMENT: {"date": "date"},
@@ -240,6 +268,7 @@ CATEGORY_OF = {
     "DiagnosticReport": ("laboratory", "imaging"),
     "Immunization": ("immunization",),
     "MedicationAdministration": ("medication",),
+    "MedicationDispense": ("medication",),
     "MedicationRequest": ("medication",),
     "MedicationStatement": ("medication",),
     "Observation": ("laboratory", "vital-signs"),

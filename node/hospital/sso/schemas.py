@@ -46,6 +46,7 @@ READINGS = "/readings"
 """POST ``ReadingRequest``: returns ``Readings``, with permits, keys and contents of records. Unlike ``PERMITS``, it
 does not ask the ledger about records that it would refuse. So software that fetches ahead leaves no
 refusals in the patient's trail. With ``?confirm=true``, the node checks small contents, and confirms them itself."""
+DEMOGRAPHICS = "/demographics"
 CANDIDATES = "/candidates"
 """POST ``CandidateRequest``: returns ``Candidates``, the records that a search has to read with ``READINGS``."""
 CANDIDATES_MAX = 1000
@@ -389,6 +390,28 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     goes_on: bool
     gaps: tuple[RecordGap, ...] = ()
     ehr_copies: tuple[EhrCopy, ...] = ()
+
+
+class DemographicsRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Asks who the patient with a DID is."""
+
+    patient: str
+
+
+class PatientDemographics(msgspec.Struct, frozen=True, kw_only=True):
+    """Who a patient is; unknown parts are empty. Other hospitals state only the whole ``name``.
+
+    ``death`` is the day, empty if that is unknown, and null if no death is known. ``is_incomplete``: a hospital that
+    may know the patient has not answered.
+    """
+
+    name: str = ""
+    given: str = ""
+    family: str = ""
+    birth_date: str = ""
+    sex: str = ""
+    death: str | None = None
+    is_incomplete: bool = False
 
 
 class ConsentRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -7,7 +7,7 @@ treatments are here too, because callers use them when a read or a search is ref
 import logging
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -23,6 +23,7 @@ from caretrace.protocol.access import READS_MAX
 from node.formats.analysis.unsearchable import ALL_KINDS, unsearchable_types
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import is_markup, read_file_as_resource
+from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
 from node.formats.fhir.search import DOCUMENT
 from node.formats.fhir.xml_resources import json_of_xml
 from node.hospital.member.batching import RequestBatcher, run_concurrently
@@ -54,7 +55,7 @@ from node.ledger.views.rendering import format_time_s
 from node.servers.api.responses import FHIR_MEDIA_TYPE, OCTETS, ProblemError
 from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
 from node.servers.gateway.large_records import ChunkSource, LargeRecord, measure_content_length, stream_response
-from node.servers.gateway.medicines import has_unresolved_medication, inline_medication, referenced_medication_records
+from node.servers.gateway.medicines import has_unresolved_medication, inline_medication, referenced_medication_records, split_off_medication
 from node.servers.gateway.people import LocalPatient, find_patient
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -183,7 +184,7 @@ class SearchReadResults:
     Attributes:
         resources: those of the requested type.
         problems: why others could not be read.
-        unsearched: records of another type that may hold facts of the requested one.
+        unsearched: records that may hold further facts of the requested type, in another format or FHIR version.
         unnamed: prescriptions whose medicine is unknown.
     """
 
@@ -223,15 +224,17 @@ class FhirRecordReader:
         return content
 
     async def resources(
-        self, asked: FhirRequest, patient: LocalPatient, records: Sequence[str], *, are_counted: bool
+        self, asked: FhirRequest, patient: LocalPatient, records: Sequence[str], *, are_counted: bool, kinds: Collection[str]
     ) -> SearchReadResults:
         """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
         opened, stored = SearchReadResults(), list[tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: RecordContent) -> None:
             resource = await _resource_in(asked, content)
-            if resource.get("resourceType") == asked.kind:
+            if resource.get("resourceType") in kinds:
                 stored.append((resource, content.record))
+                if PARTLY_CONVERTED in values_at(resource, "meta.tag"):
+                    opened.unsearched.add(record)
             elif asked.kind != DOCUMENT and asked.kind in await trio.to_thread.run_sync(_unsearched, content):
                 opened.unsearched.add(record)
 
@@ -239,9 +242,9 @@ class FhirRecordReader:
             asked, patient, records, take, at_once=1 if are_counted else GROUPS_AT_ONCE
         )
         resources = await self._with_medicines(asked, patient, [resource for resource, _ in stored])
-        kinds = await _kinds_referred_to(asked, patient, resources)
+        referred = await _kinds_referred_to(asked, patient, resources)
         for resource, (_, record) in zip(resources, stored, strict=True):
-            opened.resources[record.permit.record] = _shown(asked, resource, record, patient, kinds)
+            opened.resources[record.permit.record] = _shown(asked, resource, record, patient, referred)
             opened.unnamed |= {record.permit.record} if has_unresolved_medication(resource) else set()
         return opened
 
@@ -319,16 +322,26 @@ class FhirRecordReader:
 
     async def resource(self, asked: FhirRequest) -> Response:
         """Return a version of a resource, or else the newest: reports still refer to the first version."""
+        return versioned_resource_response(await self._read_resource(asked, [asked.kind]))
+
+    async def medication(self, asked: FhirRequest) -> Response:
+        """Return the medicine of a prescription or a statement, as ``_include`` names it."""
+        found = await self._read_resource(asked, [kind for kind in RECORD_TYPES if kind.startswith("Medication")])
+        if (parts := split_off_medication(found)) is None:
+            raise ProblemError(404, "record.other_type", f"{found['resourceType']}/{asked.id} contains no Medication")
+        return versioned_resource_response(parts[1])
+
+    async def _read_resource(self, asked: FhirRequest, accepted: Collection[str]) -> Resource:
         name = asked.id if asked.version is None else (await find_requested_record(asked)).record
         content = await self.content(replace(asked, id=name), newest=asked.version is None)
         found = await _resource_in(asked, content)
-        if found.get("resourceType") != asked.kind:
+        if found.get("resourceType") not in accepted:
             name = content.record.permit.record
             detail = f"the record is {_a(found.get('resourceType'))}; its content is at Binary/{name}"
             raise ProblemError(404, "record.other_type", detail)
         (found,) = await self._with_medicines(asked, content.patient, [found])
         kinds = await _kinds_referred_to(asked, content.patient, [found])
-        return versioned_resource_response(
+        return (
             _shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id}
         )
 
@@ -340,7 +353,7 @@ def versioned_resource_response(resource: Resource) -> Response:
 
 async def _resource_in(asked: FhirRequest, content: RecordContent) -> Resource:
     """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
-    found = await in_thread_if_large(content.data, _stored_resource, content.data)
+    found = await in_thread_if_large(content.data, _stored_resource_in_r4, content.data)
     if attachment := _only_attachment(found):
         del attachment["data"]
         attachment["url"] = f"{asked.base}/Binary/{content.record.permit.record}"
@@ -355,6 +368,10 @@ def _stored_resource(content: bytes) -> Resource:
         return read_resource(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
     except ProblemError:
         return {}
+
+
+def _stored_resource_in_r4(content: bytes) -> Resource:
+    return express_in_r4(_stored_resource(content)) or {}
 
 
 def _unsearched(content: RecordContent) -> frozenset[str]:
@@ -388,7 +405,7 @@ def _shown(
     meta["lastUpdated"] = record.time
     if record.permit.case:
         meta["security"] = [*objects_in(meta, "security"), EMERGENCY]
-    subject = patient_element_of(asked.kind)
+    subject = patient_element_of(stored["resourceType"])
     called = {str(each["reference"]): patient.reference for each in objects_in(stored, subject) if "reference" in each}
     references = ReferenceRewriter("" if record.custodian == asked.about.member else record.custodian, kinds, called)
     return {**references.rewritten(stored), "id": record.permit.record, "meta": meta, subject: patient.reference}
@@ -512,7 +529,7 @@ def _only_attachment(resource: Resource) -> Json | None:
 
 
 def _a(kind: object) -> str:
-    return f"of type {kind}" if kind else "not a FHIR resource"
+    return f"of type {kind}" if kind else "not a FHIR resource that R4 can express"
 
 
 # --- Operations -------------------------------------------------------------------------------------------------------

@@ -69,11 +69,12 @@ from node.servers.gateway.people import (
     update_patient,
 )
 from node.servers.gateway.record import process_bundle, store_record
-from node.servers.gateway.requests import FORM, FhirRequest, FhirSearch, check_format, fhir_response, parse_search
+from node.servers.gateway.requests import FORM, FhirRequest, FhirSearch, check_format, fhir_response, parse_operation_query, parse_search
 from node.servers.gateway.searches import RecordSearchHandlers
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient
 from node.servers.gateway.trail import read_event, search_events
+from node.servers.gateway.whole_chart import WholeChartHandlers
 
 log = logging.getLogger("caretrace.gateway")
 
@@ -105,6 +106,7 @@ def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) ->
         return Route(name, reveals=reveals, tokens=True, body=body)
 
     searches, store = RecordSearchHandlers(reading), partial(store_record, PatientReferenceCache())
+    chart = WholeChartHandlers(reading)
     return {
         fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): process_bundle,
         fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
@@ -116,6 +118,12 @@ def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) ->
         fhir("GET /fhir/DocumentReference/{id}", Reveals.CONTENT): searches.read_document,
         fhir("GET /fhir/DocumentReference/{id}/_history/{version}", Reveals.CONTENT): searches.read_document,
         fhir("POST /fhir/DocumentReference/{id}/$request-access", Reveals.RECORDS): request_access,
+        fhir("GET /fhir/DocumentReference/$docref", Reveals.CONTENT): chart.documents,
+        fhir("GET /fhir/Medication/{id}", Reveals.CONTENT): reading.medication,
+        fhir("GET /fhir/Patient/$everything", Reveals.CONTENT): chart.everything,
+        fhir("GET /fhir/Patient/{id}/$everything", Reveals.CONTENT): chart.everything,
+        fhir("GET /fhir/Patient/$summary", Reveals.CONTENT): chart.summary,
+        fhir("GET /fhir/Patient/{id}/$summary", Reveals.CONTENT): chart.summary,
         fhir("POST /fhir/Patient", Reveals.IDENTITY, _RESOURCES): create_patient,
         fhir("PUT /fhir/Patient/{id}", Reveals.IDENTITY, _RESOURCES): update_patient,
         fhir("GET /fhir/Patient", Reveals.IDENTITY): search_patients,
@@ -169,7 +177,8 @@ class FhirGateway(Authenticator):
         if wanted.kind == TRANSACTION:
             names = ["POST /fhir"]
         elif wanted.operation:
-            names = [f"POST /fhir/{wanted.kind}{'/{id}' if wanted.id else ''}/${wanted.operation}"]
+            method = "GET" if wanted.query else "POST"
+            names = [f"{method} /fhir/{wanted.kind}{'/{id}' if wanted.id else ''}/${wanted.operation}"]
         else:
             kinds = (wanted.kind, "{type}") if wanted.kind in RECORD_TYPES else (wanted.kind,)
             names = [_REQUESTS[wanted.interaction].format(kind) for kind in kinds]
@@ -376,6 +385,8 @@ def _search(request: Request, wanted: RequestTarget, body: bytes) -> FhirSearch:
             raise ProblemError(415, "http.media_type", f"a search by POST must be {FORM}")
         return parse_search(wanted.kind, query, body if request.method == "POST" else b"")
     given = tuple(request.query_params.multi_items())
+    if wanted.query:
+        return parse_operation_query(wanted.kind, wanted.query, given, body)
     conditions = {"identifier"} if wanted.interaction == "update" and not wanted.id else set[str]()
     if unknown := sorted({name for name, _ in given} - OF_EVERY_READ - conditions):
         raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not supported here")

@@ -18,6 +18,8 @@ SCOPE_LETTERS: dict[Interaction, str] = {"create": "c", "read": "r", "search-typ
 """The letter of each interaction in SMART scopes, such as ``user/Observation.rs``."""
 
 FHIR_VERSION = "4.0.1"
+RECORD_TYPES = tuple(kind for kind in TOKENS if kind not in PEOPLE_AND_PLACES | {"Consent"})
+"""The types that can be records: those for which R4 defines the element that names the patient."""
 PAGE_LENGTH, PAGE_LENGTH_MAX = 50, 200
 # They control the form of the response. FHIR has them for every type.
 _OF_EVERY_SEARCH = frozenset({"_count", "_format", "_pretty", "_summary", "_total", PAGE})
@@ -32,11 +34,16 @@ class SearchParameter(NamedTuple):
 
 
 class FhirOperation(NamedTuple):
-    """An operation on one resource or, with ``is_of_type``, on its type; and the scope that it requires."""
+    """An operation on one resource or, with ``is_of_type``, on its type; and the scope that it requires.
+
+    One with a ``query`` changes nothing. It takes these parameters by GET or POST, and its handler finds them in the
+    request's ``search``. If ``identifier`` is among them, that can replace the id in the path.
+    """
 
     says: str
     scope: Interaction
     is_of_type: bool = False
+    query: tuple[str, ...] = ()
 
 
 class ResourceCapability(NamedTuple):
@@ -47,6 +54,8 @@ class ResourceCapability(NamedTuple):
     says: str = ""
     orders: tuple[str, ...] = ()
     operations: Mapping[str, FhirOperation] = {}
+    includes: Mapping[str, str] = {}
+    """The supported value of ``_include`` and of ``_revinclude``."""
 
     @property
     def parameters(self) -> frozenset[str]:
@@ -55,7 +64,7 @@ class ResourceCapability(NamedTuple):
             f"{name}{form}" for name, each in self.searched.items() if each.type == "reference" for form in _FORMS
         }
         more = {"_sort"} if self.orders else set[str]()
-        return _OF_EVERY_SEARCH | self.searched.keys() | chained | more
+        return _OF_EVERY_SEARCH | self.searched.keys() | self.includes.keys() | chained | more
 
 
 # A search may name a person by an identifier instead of a resource.
@@ -80,19 +89,33 @@ def _searched(kind: str, says: str) -> ResourceCapability:
     dates = (*DATES[kind], ADDED)
     types = dict.fromkeys(("_id", *TOKENS[kind]), "token") | dict.fromkeys(dates, "date")
     searched = {name: SearchParameter(each, _NOTES.get((kind, name), "")) for name, each in types.items()}
-    people = dict.fromkeys(("patient", R4_TYPES[kind].subjects[0]), _PATIENT)
+    people = dict.fromkeys(("patient", "subject") if "subject" in R4_TYPES[kind].subjects else ("patient",), _PATIENT)
     orders = tuple(f"{sign}{name}" for name in dates for sign in ("", "-"))
-    return ResourceCapability((*_OF_RECORDS, "search-type"), people | searched, says, orders)
+    includes = {"_revinclude": "Provenance:target"}
+    if kind.startswith("Medication"):
+        includes["_include"] = f"{kind}:medication"
+    return ResourceCapability((*_OF_RECORDS, "search-type"), people | searched, says, orders, includes=includes)
 
 
-_SPECIAL: dict[str, ResourceCapability] = {
+SUPPORTED: dict[str, ResourceCapability] = {
     "Patient": ResourceCapability(
         ("create", "read", "update", "search-type"),
         {"identifier": SearchParameter("token", "an MRN of this hospital, or a DID"), "_id": SearchParameter("token")},
-        "Links a patient's MRN to their DID. The node keeps the identifiers, name, birth date "
-        "and address, and returns only the identifiers. A conditional update with another DID moves the MRN and "
-        "its records to that patient.",
+        "Links a patient's MRN to their DID. A clinician who may read the chart also gets name, birth date, sex and "
+        "death. A conditional update with another DID moves the MRN and its records to that patient.",
         operations={
+            "everything": FhirOperation(
+                "Returns the Patient and all current records that the caller may read, in pages. Files are "
+                "DocumentReferences. Each record that is read appears in the patient's trail.",
+                "read",
+                query=("identifier", "_type", "_since", "_count", PAGE),
+            ),
+            "summary": FhirOperation(
+                "Returns a document with the sections of the International Patient Summary. Each record that is read "
+                "appears in the patient's trail.",
+                "read",
+                query=("identifier",),
+            ),
             "break-the-glass": FhirOperation(
                 "Opens an emergency, so that the caller can read records without a consent. Requires the parameters "
                 "reason and words, and a login within the last five minutes. It notifies the patient, their "
@@ -121,7 +144,7 @@ _SPECIAL: dict[str, ResourceCapability] = {
             ),
         },
     ),
-    **{kind: _searched(kind, _OF_SEARCHES) for kind in TOKENS},
+    **{kind: _searched(kind, _OF_SEARCHES) for kind in RECORD_TYPES},
     DOCUMENT: _searched(
         DOCUMENT,
         "All records of a patient that the caller may read, of any type, the last added first. Letters are read for "
@@ -130,12 +153,19 @@ _SPECIAL: dict[str, ResourceCapability] = {
         "left out.",
     )._replace(
         operations={
+            "docref": FhirOperation(
+                "Lists a patient's current documents, the last added first.",
+                "search-type",
+                is_of_type=True,
+                query=("patient", "_count", PAGE),
+            ),
             "request-access": FhirOperation(
                 "Asks the ledger whether the caller may read this record. A refusal appears in the patient's trail.",
                 "read",
             )
         },
     ),
+    "Medication": ResourceCapability(("read",), says="The medicine of the prescription or statement with this id."),
     "Practitioner": ResourceCapability(("read",), says="Only the caller's own, which their token names in fhirUser."),
     "Binary": ResourceCapability(
         ("read",), says="The content of a record: the document as it was stored, or else the FHIR resource."
@@ -168,15 +198,6 @@ _SPECIAL: dict[str, ResourceCapability] = {
         orders=("date", "-date", "_lastUpdated", "-_lastUpdated"),
     ),
 }
-_RECORD = ResourceCapability(
-    _OF_RECORDS,
-    says="Stored as a record of its patient. To find records, search for DocumentReferences.",
-)
-RECORD_TYPES = tuple(
-    kind for kind, elements in R4_TYPES.items() if elements.subjects and kind not in PEOPLE_AND_PLACES | {"Consent"}
-)
-"""The types that can be records: those for which R4 defines the element that names the patient."""
-SUPPORTED: dict[str, ResourceCapability] = {**dict.fromkeys(RECORD_TYPES, _RECORD), **_SPECIAL}
 """What the gateway supports, by resource type."""
 _TOGETHER = f"Up to {REGISTERED_MAX} new records of one patient are then added by one transaction: all or none."
 _ONE_BY_ONE = "Its records are then added one by one: this network's ledger follows an older protocol version."
@@ -246,6 +267,8 @@ def _described(kind: str, what: ResourceCapability) -> dict[str, Any]:
             {"name": name, "type": each.type} | ({"documentation": each.says} if each.says else {})
             for name, each in what.searched.items()
         ]
+    for name, value in what.includes.items():
+        described["searchInclude" if name == "_include" else "searchRevInclude"] = [value]
     if what.operations:
         described["operation"] = [
             {"name": name, "definition": f"urn:caretrace:operation:{name}", "documentation": each.says}
@@ -272,13 +295,18 @@ class RequestTarget(NamedTuple):
     operation: str = ""
     version: int | None = None
 
+    @property
+    def query(self) -> tuple[str, ...]:
+        """The parameters of an operation that changes nothing; empty for all other requests."""
+        return SUPPORTED[self.kind].operations[self.operation].query if self.operation else ()
+
 
 class NotSupportedError(ProblemError):
     """The path does not support this method. The response lists those that it supports."""
 
-    def __init__(self, what: str, allowed: Sequence[str], hint: str = "") -> None:
+    def __init__(self, what: str, allowed: Sequence[str]) -> None:
         """Name the request, and the methods that its path allows."""
-        super().__init__(405, "fhir.not_supported", f"{what} is not supported; see metadata", hint=hint)
+        super().__init__(405, "fhir.not_supported", f"{what} is not supported; see metadata")
         self._allowed = ", ".join(allowed)
 
     @override
@@ -304,10 +332,7 @@ def parse_request_target(method: str, parts: Sequence[str]) -> RequestTarget:
         raise ProblemError(404, "fhir.type_not_supported", f"{kind[:64]} is not supported; see metadata")
     methods = _methods(kind, parts[1:])
     if method not in methods:
-        what, hint = f"{method} {'/'.join(parts)[:200]}", ""
-        if kind in RECORD_TYPES and len(parts) == 1 and method in ("GET", "HEAD"):
-            hint = "find records by DocumentReference?patient=Patient/ID, which also has category"
-        raise NotSupportedError(what, list(methods), hint)
+        raise NotSupportedError(f"{method} {'/'.join(parts)[:200]}", list(methods))
     return methods[method]
 
 
@@ -334,14 +359,16 @@ def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, RequestTarget]:
         case [operation] if _has_operation(kind, operation, is_of_type=True):
             found["POST"] = RequestTarget(kind, "read", "", operation.removeprefix("$"))
     # HEAD for a record would be a read, which appears in the patient's trail.
-    if "GET" in found and kind not in {*RECORD_TYPES, "Binary"} - {"DocumentReference"}:
+    if "GET" in found and kind not in {*RECORD_TYPES, "Binary", "Medication"} - {"DocumentReference"}:
         found["HEAD"] = found["GET"]
+    if (posted := found.get("POST")) and posted.query:
+        found["GET"] = posted
     return found
 
 
 def _has_operation(kind: str, name: str, *, is_of_type: bool) -> bool:
     found = SUPPORTED[kind].operations.get(name.removeprefix("$"))
-    return found is not None and found.is_of_type is is_of_type
+    return found is not None and (found.is_of_type is is_of_type or (is_of_type and "identifier" in found.query))
 
 
 def is_supported_media_type(media_type: str) -> bool:

@@ -81,7 +81,8 @@ class SearchGaps:
 
     def add_unsearched(self, member: str, record: str) -> None:
         """Add a record of another type that may hold facts of the wanted one."""
-        detail = f"these records may hold more of the type {self._kind}, in a form that is not searched, such as CDA"
+        what = "more facts" if self._kind == DOCUMENT else f"more of the type {self._kind}"
+        detail = f"these records may hold {what}, in a form that is not searched, such as CDA"
         self._add("search.not_searched", member, "not_searched", f"{detail}. Read them", f"Binary/{record}")
 
     def add_unnamed(self, member: str, record: str) -> None:
@@ -96,11 +97,15 @@ class SearchGaps:
             issue.names.append(name)
             issue.gap.records.append(name.partition("/")[2])
 
+    def issues(self) -> list[Json]:
+        """Return the gaps as issues of an OperationOutcome."""
+        return [_shown(code, issue) for (code, _), issue in self._issues.items()]
+
     def write_into(self, bundle: Resource) -> None:
         """Add an OperationOutcome to a Bundle, unless it is complete. Its ``meta`` says when each EHR was asked."""
         if self._as_of:
             bundle["meta"] = {"extension": [_copy_extension(*each) for each in self._as_of.items()]}
-        if issues := [_shown(code, issue) for (code, _), issue in self._issues.items()]:
+        if issues := self.issues():
             outcome = {"resourceType": "OperationOutcome", "issue": issues}
             bundle.setdefault("entry", []).append({"resource": outcome, "search": {"mode": "outcome"}})
 

@@ -6,7 +6,7 @@ Earlier releases have stored a prescription and its Medication as two records, a
 from collections.abc import Iterable, Mapping
 
 from node.formats.analysis.identity_keys import RECORD_URN, title_of
-from node.formats.fhir.elements import values_at
+from node.formats.fhir.elements import values_at, walk_objects
 from node.servers.gateway.requests import RECORD_ID, Resource, objects_in
 
 _REFERENCE = "medicationReference"
@@ -30,6 +30,30 @@ def inline_medication(resource: Resource, medicines: Mapping[str, Resource]) -> 
     named = {"display": name} if (name := _name_of(medicine)) else {}
     reference = named | resource[_REFERENCE] | {"reference": f"#{inner['id']}"}
     return resource | {"contained": contained, _REFERENCE: reference}
+
+
+def split_off_medication(resource: Resource) -> tuple[Resource, Resource] | None:
+    """Return a resource without its contained Medication, and that Medication under the resource's id.
+
+    Return None if it contains none. Each of the two keeps the contained resources that it refers to.
+    """
+    contained = {f"#{each.get('id')}": each for each in objects_in(resource, "contained")}
+    medicine = contained.get(str(next(values_at(resource, f"{_REFERENCE}.reference"), "")))
+    if medicine is None or medicine.get("resourceType") != "Medication":
+        return None
+    rest = resource | {_REFERENCE: resource[_REFERENCE] | {"reference": f"Medication/{resource['id']}"}}
+    meta = {name: each for name, each in resource["meta"].items() if name != "profile"}
+    separate = _with_contained(medicine | {"id": resource["id"], "meta": meta}, contained)
+    return _with_contained(rest, contained), separate
+
+
+def _with_contained(resource: Resource, contained: Mapping[str, Resource]) -> Resource:
+    """Return a resource that contains exactly those of ``contained`` that it refers to, directly or not."""
+    left, reached = dict(contained), [{name: each for name, each in resource.items() if name != "contained"}]
+    for each in reached:
+        references = (str(element.get("reference")) for _, element in walk_objects(each))
+        reached += [left.pop(text) for text in references if text in left]
+    return reached[0] | ({"contained": reached[1:]} if reached[1:] else {})
 
 
 def has_unresolved_medication(resource: Resource) -> bool:

@@ -14,7 +14,7 @@ import msgspec
 from starlette.responses import Response
 
 from caretrace.keys.did import is_did
-from node.formats.fhir.elements import URI_SYSTEM
+from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
 from node.formats.fhir.patient_matching import (
     group_same_people,
     merge_links_of,
@@ -23,6 +23,7 @@ from node.formats.fhir.patient_matching import (
     shared_identifiers,
     trait_elements,
 )
+from node.hospital.sso.schemas import DEMOGRAPHICS, DemographicsRequest, PatientDemographics
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -36,6 +37,7 @@ from node.servers.gateway.requests import (
     person_reference,
     read_resource,
     stored_resource_response,
+    tag_as_subsetted,
     write_json,
 )
 
@@ -404,12 +406,41 @@ async def _require_registered(asked: FhirRequest, did: str) -> None:
         raise ProblemError(422, "identity.not_patient", f"{did} is not a patient", field="identifier")
 
 
-async def read_patient(asked: FhirRequest) -> Response:
-    """Return a Patient resource."""
-    found = await find_patient(asked, id=asked.id)
+async def resolve_operation_patient(asked: FhirRequest) -> LocalPatient:
+    """Return the patient whom a request names by the id in its path, or else by the parameter ``identifier``."""
+    identifier = asked.search.get("identifier")
+    if bool(identifier) == bool(asked.id):
+        detail = "name the patient once: by Patient/ID, or by identifier=SYSTEM|NUMBER"
+        raise ProblemError(400, "request.invalid", detail, field="identifier")
+    found = await (_by_number(asked, identifier) if identifier else find_patient(asked, id=asked.id))
     if found is None:
         raise ProblemError(404, "patient.unknown", "there is no such Patient here")
-    return fhir_response(found.resource)
+    return found
+
+
+async def describe_patient(asked: FhirRequest, patient: LocalPatient) -> Resource:
+    """Return the Patient resource, with demographics if the caller may read the chart."""
+    if not asked.who.is_person:
+        return patient.resource
+    try:
+        known = await asked.post(DEMOGRAPHICS, PatientDemographics, DemographicsRequest(patient=patient.patient))
+    except ProblemError:
+        # Clients need the id for every other request, also to break the glass. The tag says that more exists.
+        known = PatientDemographics(is_incomplete=True)
+    stated = {
+        "name": [{"text": known.name, "family": known.family, "given": known.given.split()}],
+        "gender": known.sex,
+        "birthDate": known.birth_date,
+        "deceasedDateTime": known.death,
+        "deceasedBoolean": True if known.death == "" else None,
+    }
+    resource: Resource = patient.resource | without_empty_elements(stated)
+    return tag_as_subsetted(resource) if known.is_incomplete else resource
+
+
+async def read_patient(asked: FhirRequest) -> Response:
+    """Return a Patient resource."""
+    return fhir_response(await describe_patient(asked, await resolve_operation_patient(asked)))
 
 
 async def search_patients(asked: FhirRequest) -> Response:
@@ -420,7 +451,7 @@ async def search_patients(asked: FhirRequest) -> Response:
     by_id = [await find_patient(asked, id=each) for each in ids]
     by_number = [await _find_identified(asked, each) for each in numbers]
     found = [each for each in dict.fromkeys(by_id if ids else by_number) if each and (not numbers or each in by_number)]
-    shown = [] if asked.search.only_counts else [each.resource for each in found]
+    shown = [] if asked.search.only_counts else [await describe_patient(asked, each) for each in found]
     return fhir_response(build_searchset(asked.base, asked.search, shown, total=len(found)))
 
 

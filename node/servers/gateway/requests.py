@@ -38,7 +38,7 @@ from node.formats.fhir.file_formats import as_utf8
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import Configuration, Who
 from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, message_for_code
-from node.servers.gateway.capabilities import PAGE_LENGTH, PAGE_LENGTH_MAX, SUPPORTED
+from node.servers.gateway.capabilities import OF_EVERY_READ, PAGE_LENGTH, PAGE_LENGTH_MAX, SUPPORTED
 from node.servers.gateway.large_records import LargeRecordSpool
 from node.servers.gateway.token_socket import NodeResponse, Sink, TokenSocketClient, response_to_problem
 
@@ -287,7 +287,7 @@ _IN_SUMMARY = {
     "MedicationRequest": "status intent priority doNotPerform reported[x] medication[x] subject authoredOn requester",
     "Observation": "identifier basedOn partOf status code subject focus encounter effective[x] issued performer "
     "value[x] hasMember derivedFrom component",
-    "Patient": "identifier active",
+    "Patient": "identifier active name gender birthDate deceased[x]",
 }
 _ALWAYS = frozenset({"resourceType", "id", "meta", "implicitRules", "modifierExtension", "contained"})
 _SUBSETTED = {"system": "http://terminology.hl7.org/CodeSystem/v3-ObservationValue", "code": "SUBSETTED"}
@@ -393,12 +393,39 @@ def parse_search(kind: str, query: str, form: bytes = b"") -> FhirSearch:
     return search
 
 
+def parse_operation_query(kind: str, known: Sequence[str], query: Sequence[tuple[str, str]], body: bytes) -> FhirSearch:
+    """Read the parameters of an operation that changes nothing, from the URL and from a Parameters resource.
+
+    Raises:
+        ProblemError: a parameter is unknown or repeated, or its value is not supported.
+    """
+    given = [(name, value.replace(" ", "+") if name == "_since" else value) for name, value in query if value]
+    for each in objects_in(read_resource(body, "Parameters"), "parameter") if body.strip() else ():
+        name, value = str(each.get("name")), next((each[key] for key in each if key.startswith("value")), None)
+        if isinstance(value, dict):
+            value = value.get("reference") or next(iter(identifiers_of({"identifier": value})), None)
+        if not isinstance(value, str | int):
+            raise ProblemError(400, "request.invalid", f"{name[:64]} needs a value, such as a valueString")
+        given.append((name, str(value)))
+    names = [name for name, _ in given if name != "_type" or name not in known]
+    if unknown := sorted({*names} - {*known} - OF_EVERY_READ):
+        raise _not_applied(f"{', '.join(unknown)[:200]}: this operation takes {', '.join(known)}")
+    if len(names) > len({*names}):
+        raise _not_applied("give each parameter once")
+    search = FhirSearch(kind, tuple(given))
+    _check_form(search)
+    return search
+
+
 def _check_form(search: FhirSearch) -> None:
     count, order = search.get("_count", "1"), search.get("_sort")
     if not (count.isascii() and count.isdecimal() and len(count) < 10):
         raise ProblemError(400, "request.invalid", "_count must be a whole number", field="_count")
     if order and order not in SUPPORTED[search.kind].orders:
         raise _not_applied(f"_sort: a {search.kind} can be sorted by {', '.join(SUPPORTED[search.kind].orders)}")
+    for name, value in SUPPORTED[search.kind].includes.items():
+        if search.get(name, value).removesuffix(":Medication") != value:
+            raise _not_applied(f"{name}: a {search.kind} supports only {value}")
     check_format(search.get("_format", "json"))
     if search.get("_total") not in _TOTALS:
         raise _not_applied("_total must be none, estimate or accurate")
@@ -457,7 +484,9 @@ def build_searchset(
 
 
 def _summary_of(resource: Resource) -> Resource:
-    """Return the summary of a resource."""
+    """Return the summary of a resource. FHIR lets a server return more, and other types stay whole."""
+    if resource["resourceType"] not in _IN_SUMMARY:
+        return resource
     kept = _ALWAYS.union(_IN_SUMMARY[resource["resourceType"]].split())
     choices = tuple(name.removesuffix("[x]") for name in kept if name.endswith("[x]"))
     return tag_as_subsetted(

@@ -5,7 +5,10 @@ position of a record, so new records do not shift it.
 """
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -31,6 +34,7 @@ from node.servers.gateway.access import (
     no_consent_error,
     versioned_resource_response,
 )
+from node.servers.gateway.includes import add_included_resources
 from node.servers.gateway.incomplete import SearchGaps, may_omit_silently
 from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.requests import (
@@ -49,7 +53,7 @@ from node.servers.gateway.requests import (
 LOOK_S = 10.0
 """How long a search reads records before it returns a page that is not full."""
 _PAGE = re.compile(rf"(-?\d{{1,16}})_({RECORD_ID.pattern})", re.ASCII)
-_ASK_FOR_WITHDRAWN = ("status", "verification-status", "_id", "identifier")
+_ASK_FOR_WITHDRAWN = ("status", "lifecycle-status", "verification-status", "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
 _NOT_READABLE = "the consent is for another purpose, or its reads are used up"
@@ -59,12 +63,64 @@ Rank = tuple[int, str]
 
 
 @dataclass(slots=True)
-class _Result:
+class SearchResult:
     """The matches with their ranks, what is missing, and where the next page begins."""
 
     gaps: SearchGaps
     matches: list[tuple[Rank, Resource]] = field(default_factory=list)
     following: Rank | None = None
+    custodians: dict[str, str] = field(default_factory=dict)
+
+    def add(self, candidate: Candidate, position: int, resource: Resource) -> None:
+        """Add a match."""
+        self.matches.append(((position, candidate.record), resource))
+        self.custodians[resource["id"]] = candidate.custodian
+
+
+class SearchPage(NamedTuple):
+    """One page of matches. ``following`` is where the next one begins, and ``custodians`` are by resource id."""
+
+    matches: list[Resource]
+    following: str
+    total: int | None
+    gaps: SearchGaps
+    custodians: dict[str, str]
+    refusal: ProblemError | None
+
+    def require_answer(self) -> None:
+        """Raise the refusal of a search that could read nothing: an empty Bundle would mislead the client."""
+        if self.refusal:
+            raise self.refusal
+
+
+async def find_page(
+    asked: FhirRequest,
+    make_scan: Callable[[FhirRequest, LocalPatient, dict[str, str]], "ChartScan"],
+    *,
+    is_unpaged: bool = False,
+) -> SearchPage:
+    """Scan each chart that a search names, and return the requested page, or all matches."""
+    search = asked.search
+    scans = [make_scan(asked, *each) for each in (await _searched_patients(asked)).items()]
+    # Ids name at most a page of records, but possibly of several patients.
+    wants_all = is_unpaged or search.wants_total or bool(search.get("_id"))
+    after, result = _read_page(search.page), SearchResult(SearchGaps(asked.kind))
+    for scan in scans:
+        await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
+    is_whole = wants_all or not (after or result.following)
+    if (names := search.any_of("_id")) and not search.get("_sort"):
+        result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
+    later = sorted((each for each in result.matches if after is None or each[0] > after), key=lambda each: each[0])
+    shown = [] if search.only_counts else later if is_unpaged else later[: search.length]
+    following = shown[-1][0] if shown and len(later) > len(shown) else result.following
+    return SearchPage(
+        matches=[resource for _, resource in shown],
+        following="_".join(map(str, following or ())),
+        total=len(result.matches) if is_whole and result.gaps.is_counted else None,
+        gaps=result.gaps,
+        custodians=result.custodians,
+        refusal=None if result.matches or result.following else result.gaps.refusal,
+    )
 
 
 class RecordSearchHandlers:
@@ -76,25 +132,11 @@ class RecordSearchHandlers:
 
     async def search(self, asked: FhirRequest) -> Response:
         """Return a page of the records that match, and that the caller may read."""
-        search = asked.search
-        scans = [_Scan(self._reading, asked, *each) for each in (await _searched_patients(asked)).items()]
-        # Ids name at most a page of records, but possibly of several patients.
-        wants_all = search.wants_total or bool(search.get("_id"))
-        after, result = _read_page(search.page), _Result(SearchGaps(asked.kind))
-        for scan in scans:
-            await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
-        if result.gaps.refusal and not result.matches and not result.following:
-            raise result.gaps.refusal
-        is_whole = wants_all or not (after or result.following)
-        total = len(result.matches) if is_whole and result.gaps.is_counted else None
-        if (names := search.any_of("_id")) and not search.get("_sort"):
-            result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
-        later = sorted((each for each in result.matches if after is None or each[0] > after), key=lambda each: each[0])
-        shown = [] if search.only_counts else later[: search.length]
-        following = shown[-1][0] if shown and len(later) > len(shown) else result.following
-        page = "_".join(map(str, following or ()))
-        bundle = build_searchset(asked.base, search, [resource for _, resource in shown], page, total)
-        result.gaps.write_into(bundle)
+        page = await find_page(asked, partial(ChartScan, self._reading))
+        page.require_answer()
+        bundle = build_searchset(asked.base, asked.search, page.matches, page.following, page.total)
+        add_included_resources(asked, bundle, page.custodians)
+        page.gaps.write_into(bundle)
         return fhir_response(bundle)
 
     async def read_document(self, asked: FhirRequest) -> Response:
@@ -103,18 +145,18 @@ class RecordSearchHandlers:
         if record.erasure:
             raise ProblemError(410, "record.erased", "the patient has had this record erased")
         patient = await resolve_patient(asked, {"reference": record.patient})
-        scan = _Scan(self._reading, replace(asked, search=FhirSearch(DOCUMENT, ())), patient, {record.record: ""})
-        await scan.run(result := _Result(SearchGaps(DOCUMENT)), None, 1)
+        scan = ChartScan(self._reading, replace(asked, search=FhirSearch(DOCUMENT, ())), patient, {record.record: ""})
+        await scan.run(result := SearchResult(SearchGaps(DOCUMENT)), None, 1)
         found = [resource for _, resource in result.matches]
         if record.servable and not found:
             # The custodian knows more than the ledger, and does not list it for this caller.
             raise no_consent_error(asked, "http.not_yours")
         return versioned_resource_response(
-            (found[0] if found else _document_reference(asked, record, patient)) | {"id": asked.id}
+            (found[0] if found else build_document_reference(asked, record, patient)) | {"id": asked.id}
         )
 
 
-class _Scan:
+class ChartScan:
     """One search among the records of one patient."""
 
     def __init__(
@@ -141,7 +183,7 @@ class _Scan:
             records=tuple(named),
         )
 
-    async def run(self, result: _Result, after: Rank | None, length: int | None) -> None:
+    async def run(self, result: SearchResult, after: Rank | None, length: int | None) -> None:
         """Add at least ``length`` matches after a rank, if there are so many and time permits. None finds all."""
         deadline, reached = trio.current_time() + LOOK_S, after
         # The first round reads no more than a page. If that is not enough, records are read in full groups.
@@ -164,7 +206,7 @@ class _Scan:
                 return
             limit, is_first = max(limit, READS_MAX), False
 
-    async def _open(self, candidates: list[Candidate], result: _Result) -> None:
+    async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
         """Read records, and add those that match to the result."""
         asked, is_list = self._asked, self._asked.kind == DOCUMENT
         letters = {each.record for each in candidates if is_list and self._may_be_letter(each)}
@@ -178,31 +220,34 @@ class _Scan:
             if (each.record in letters and (may_count or not each.is_counted) if is_list else each.record not in others)
         ]
         are_counted = any(each.is_counted for each in candidates)
-        opened = await self._reading.resources(asked, self._patient, wanted, are_counted=are_counted)
+        opened = await self._reading.resources(asked, self._patient, wanted, are_counted=are_counted, kinds=[asked.kind])
         for candidate in candidates:
             resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
                 result.gaps.add_unsearched(candidate.custodian, candidate.record)
-            elif problem and not may_omit_silently(problem):
-                result.gaps.add_refused(candidate.custodian, candidate.record, problem)
-            elif problem and problem.status == 403 and candidate.kind and not is_list:
-                # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
-                is_by_consent = problem.code.startswith("consent.")
-                refusal = no_consent_error(asked, problem.code, _NOT_READABLE) if is_by_consent else problem
-                result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
+            elif problem:
+                self._report_refusal(candidate, problem, result, is_offered=not is_list)
             if is_list:
                 entry = msgspec.convert(candidate.entry, LedgerRecordEntry, from_attributes=True)
-                listed = _document_reference(asked, entry, self._patient)
+                listed = build_document_reference(asked, entry, self._patient, resource)
                 is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
-                resource = (
-                    _with_letter(listed, resource) if resource else tag_as_subsetted(listed) if is_closed else listed
-                )
+                resource = tag_as_subsetted(listed) if is_closed else listed
             elif resource:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unnamed(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):
-                result.matches.append((rank, resource))
+                result.add(candidate, rank[0], resource)
+
+    def _report_refusal(self, candidate: Candidate, problem: ProblemError, result: SearchResult, *, is_offered: bool) -> None:
+        """Add a gap for a record that cannot be read, unless that would reveal an exclusion."""
+        if not may_omit_silently(problem):
+            result.gaps.add_refused(candidate.custodian, candidate.record, problem)
+        elif problem.status == 403 and candidate.kind and is_offered:
+            # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
+            is_by_consent = problem.code.startswith("consent.")
+            refusal = no_consent_error(self._asked, problem.code, _NOT_READABLE) if is_by_consent else problem
+            result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
 
     def _may_be_letter(self, candidate: Candidate) -> bool:
         """Tell whether to read a record for its DocumentReference. A token that may only search reads none."""
@@ -248,8 +293,8 @@ def _read_page(text: str) -> Rank | None:
     return (int(found[1]), found[2]) if found else None
 
 
-def _document_reference(asked: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient) -> Resource:
-    """Return a record's DocumentReference, with what the ledger knows."""
+def build_document_reference(asked: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient, letter: Resource | None = None) -> Resource:
+    """Return a record's DocumentReference: what the ledger knows, and the stored ``letter`` if it is one."""
     system = f"urn:caretrace:{asked.about.chain_id}"
     codings = [
         {"system": each.system, "code": each.code, "display": each.display}
@@ -283,7 +328,7 @@ def _document_reference(asked: FhirRequest, record: LedgerRecordEntry, patient: 
     if record.amends:
         target = {"reference": f"DocumentReference/{record.amends}"}
         found["relatesTo"] = [{"code": "replaces", "target": target}]
-    return found
+    return _with_letter(found, letter) if letter else found
 
 
 def _with_letter(listed: Resource, letter: Resource) -> Resource:

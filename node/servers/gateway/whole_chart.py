@@ -1,0 +1,203 @@
+"""The operations that read across resource types: ``$everything``, ``$docref`` and ``$summary``.
+
+They are made of searches, so the same consents, exclusions, gaps and audit entries apply.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from functools import partial
+from uuid import uuid4
+
+import msgspec
+from starlette.responses import Response
+from typing_extensions import override
+
+from node.formats.analysis.classification import is_entered_in_error
+from node.formats.analysis.identity_keys import title_of
+from node.formats.fhir.elements import URI_SYSTEM, make_codeable_concept, values_at
+from node.formats.fhir.patient_summary import LOINC, SUMMARY_TYPES, SummaryEntry, build_narrative, build_sections
+from node.formats.fhir.search import ADDED, DOCUMENT, PAGE
+from node.hospital.member.batching import run_concurrently
+from node.hospital.sso.schemas import Candidate
+from node.ledger.views.rendering import format_time_ms
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.access import FhirRecordReader, LedgerRecordEntry
+from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
+from node.servers.gateway.people import LocalPatient, describe_patient, resolve_operation_patient
+from node.servers.gateway.requests import FhirRequest, FhirSearch, Json, Resource, build_searchset, fhir_response
+from node.servers.gateway.searches import ChartScan, SearchPage, SearchResult, build_document_reference, find_page
+
+RESULTS_MAX = 50
+"""A summary has so many of the newest laboratory results, of the newest Observations, and of the newest reports."""
+_SAFETY_TYPES = ("AllergyIntolerance", "Flag", "MedicationRequest", "MedicationStatement", "Condition")
+_RESULT_TYPES = ("Observation", "DiagnosticReport")
+_DOCUMENT_TYPES = (DOCUMENT, "Composition")
+
+
+class WholeChartHandlers:
+    """Answers the operations that return several types of a patient's records."""
+
+    def __init__(self, reading: FhirRecordReader) -> None:
+        """Read records with ``reading``."""
+        self._reading = reading
+
+    async def everything(self, asked: FhirRequest) -> Response:
+        """Return a page of a patient's current records, the last added first. The first page has the Patient."""
+        kinds = {kind.strip() for each in asked.search.all("_type") for kind in each.split(",")} or {*RECORD_TYPES}
+        if unknown := sorted(kinds - {*RECORD_TYPES, "Patient"}):
+            raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not a type of record", field="_type")
+        _require_scopes(asked, kinds - {"Patient"})
+        patient = await resolve_operation_patient(asked)
+        given = [("patient", patient.patient), *((ADDED, f"ge{each}") for each in asked.search.all("_since"))]
+        given += [pair for pair in asked.search.given if pair[0] in ("_count", PAGE)]
+        path = "/".join(filter(None, ("Patient", asked.id, "$everything")))
+        bundle = await self._list_records(asked, path, FhirSearch(DOCUMENT, tuple(given)), kinds & {*RECORD_TYPES})
+        if "total" in bundle:
+            bundle["total"] += 1
+        if not asked.search.page and not asked.search.only_counts:
+            entry = await _build_patient_entry(asked, patient) | {"search": {"mode": "match"}}
+            bundle["entry"] = [entry, *bundle.get("entry", ())]
+        return fhir_response(bundle)
+
+    async def documents(self, asked: FhirRequest) -> Response:
+        """Return a page of a patient's current documents, without the records that are single facts."""
+        _require_scopes(asked, [DOCUMENT])
+        return fhir_response(await self._list_records(asked, f"{DOCUMENT}/$docref", asked.search, {DOCUMENT}))
+
+    async def _list_records(self, asked: FhirRequest, path: str, search: FhirSearch, kinds: Collection[str]) -> Resource:
+        page = await find_page(replace(asked, kind=DOCUMENT, search=search), partial(_MixedScan, kinds, self._reading))
+        page.require_answer()
+        bundle = build_searchset(asked.base, FhirSearch(path, asked.search.given), page.matches, page.following, page.total)
+        page.gaps.write_into(bundle)
+        return bundle
+
+    async def summary(self, asked: FhirRequest) -> Response:
+        """Return an International Patient Summary of the records that the caller may read."""
+        _require_scopes(asked, [kind for kind in SUMMARY_TYPES if kind in RECORD_TYPES])
+        patient = await resolve_operation_patient(asked)
+
+        async def search(kind: str, *given: tuple[str, str]) -> tuple[str, SearchPage]:
+            newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _RESULT_TYPES else ()
+            typed = replace(asked, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest, *given)))
+            return kind, await find_page(typed, partial(ChartScan, self._reading), is_unpaged=not newest)
+
+        # If a consent limits the number of reads, the safety sections get them.
+        pages = await run_concurrently([partial(search, kind) for kind in _SAFETY_TYPES])
+        pages += await run_concurrently([partial(search, kind) for kind in SUMMARY_TYPES if kind not in _SAFETY_TYPES])
+        if dict(pages)["Observation"].following:  # A day of vital signs must not displace the laboratory results.
+            pages.append(await search("Observation", ("category", "laboratory")))
+        if not any(page.matches for _, page in pages):
+            for _, page in pages:
+                page.require_answer()
+        return fhir_response(_build_summary(asked, await _build_patient_entry(asked, patient), pages))
+
+
+class _MixedScan(ChartScan):
+    """Returns the current records of several types. One that is no R4 resource appears as its DocumentReference."""
+
+    def __init__(
+        self, kinds: Collection[str], reading: FhirRecordReader, asked: FhirRequest, patient: LocalPatient, named: dict[str, str],
+    ) -> None:
+        super().__init__(reading, asked, patient, named)
+        self._kinds = kinds
+
+    @override
+    async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
+        entries = {each.record: msgspec.convert(each.entry, LedgerRecordEntry, from_attributes=True) for each in candidates}
+        current = [
+            each
+            for each in candidates
+            if entries[each.record].newest == each.record and not entries[each.record].entered_in_error
+            if self._is_wanted(each.kind)
+        ]
+        wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
+        are_counted = any(each.is_counted for each in current)
+        opened = await self._reading.resources(self._asked, self._patient, wanted, are_counted=are_counted, kinds=RECORD_TYPES)
+        for candidate in current:
+            resource = opened.resources.get(candidate.record, {})
+            kind = resource.get("resourceType")
+            if problem := opened.problems.get(candidate.record):
+                # This list also names the withdrawn records of other hospitals.
+                self._report_refusal(candidate, problem, result, is_offered=problem.code != "record.misfiled")
+                result.gaps.is_counted = False
+            elif (resource and is_entered_in_error(resource)) or not self._is_wanted(kind):
+                continue
+            elif kind in self._kinds and kind != DOCUMENT:
+                result.add(candidate, candidate.position, resource | {"id": candidate.first})
+                if candidate.record in opened.unsearched:
+                    result.gaps.add_unsearched(candidate.custodian, candidate.record)
+                if candidate.record in opened.unnamed:
+                    result.gaps.add_unnamed(candidate.custodian, candidate.first)
+            elif DOCUMENT in self._kinds:
+                letter = resource if kind == DOCUMENT else None
+                listed = build_document_reference(self._asked, entries[candidate.record], self._patient, letter)
+                result.add(candidate, candidate.position, listed)
+            else:
+                result.gaps.add_unsearched(candidate.custodian, candidate.record)
+
+    def _is_wanted(self, kind: str | None) -> bool:
+        """Tell whether a record is of a requested type, or is a document, which may hold facts of any type."""
+        return kind in self._kinds or kind in _DOCUMENT_TYPES or kind not in RECORD_TYPES
+
+
+def _require_scopes(asked: FhirRequest, kinds: Collection[str]) -> None:
+    """Refuse a token that may not search and read all of these types: a part would look like the whole."""
+    if missing := sorted(kind for kind in kinds if not (asked.who.may(kind, "r") and asked.who.may(kind, "s"))):
+        scopes = " ".join(f"user/{kind}.rs" for kind in (missing if len(missing) <= len(SUMMARY_TYPES) else ["*"]))
+        raise ProblemError(403, "token.scope", f"the token needs the scope {scopes}")
+
+
+async def _build_patient_entry(asked: FhirRequest, patient: LocalPatient) -> Json:
+    resource = await describe_patient(asked, patient)
+    if patient.id:
+        return {"fullUrl": f"{asked.base}/Patient/{patient.id}", "resource": resource}
+    del resource["id"]
+    return {"fullUrl": uuid4().urn, "resource": resource}
+
+
+def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]]) -> Resource:
+    """Return the document Bundle. Its first section lists the gaps, if there are any."""
+    subject, now = {"reference": patient["fullUrl"]}, format_time_ms(asked.now_ms)
+    found = {
+        f"{kind}/{each['id']}": SummaryEntry(
+            each | {patient_element_of(kind): subject}, title_of(each), page.custodians[each["id"]]
+        )
+        for kind, page in pages
+        for each in page.matches
+    }
+    sections = list(build_sections(list(found.values()), _format_notices(pages)))
+    listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
+    entries = [{"fullUrl": f"{asked.base}/{name}", "resource": found[name].resource} for name in listed]
+    if issues := [issue for _, page in pages for issue in page.gaps.issues()]:
+        entries.append({"fullUrl": uuid4().urn, "resource": {"resourceType": "OperationOutcome", "issue": issues}})
+        text = build_narrative(list(dict.fromkeys(each["diagnostics"] for each in issues)))
+        title, reference = "Missing information", {"reference": entries[-1]["fullUrl"]}
+        sections.insert(0, {"title": title, "code": {"text": title}, "text": text, "entry": [reference]})
+    author = {"fullUrl": uuid4().urn, "resource": {"resourceType": "Organization", "name": asked.about.member}}
+    composition = {
+        "resourceType": "Composition",
+        "id": str(uuid4()),
+        "status": "final",
+        "type": make_codeable_concept(LOINC, "60591-5"),
+        "subject": subject,
+        "date": now,
+        "author": [{"reference": author["fullUrl"]}],
+        "title": "International Patient Summary",
+        "section": sections,
+    }
+    first = {"fullUrl": f"{asked.base}/Composition/{composition['id']}", "resource": composition}
+    return {
+        "resourceType": "Bundle",
+        "identifier": {"system": URI_SYSTEM, "value": uuid4().urn},
+        "type": "document",
+        "timestamp": now,
+        "entry": [first, patient, author, *entries],
+    }
+
+
+def _format_notices(pages: list[tuple[str, SearchPage]]) -> Mapping[str, str]:
+    """Return, by resource type, the sentences that say what its sections lack."""
+    notices = {kind: f"Only the newest entries were read. Search {kind} for older ones." for kind, page in pages if page.following}
+    for kind in {kind for kind, page in pages if page.gaps.issues()}:
+        notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()
+    return notices
