@@ -139,4 +139,6 @@ def _format_value(value: Any) -> str:
     for first, between, last in (("start", "to", "end"), ("low", "to", "high"), ("numerator", ":", "denominator")):
         if first in value or last in value:
             return f"{_format_values(value, first) or '…'} {between} {_format_values(value, last) or '…'}"
-    return next((str(each) for path in ("text", "coding.display", "coding.code") for each in values_at(value, path)), "")
+    return next(
+        (str(each) for path in ("text", "coding.display", "coding.code") for each in values_at(value, path)), ""
+    )

@@ -135,7 +135,7 @@ def _convert_value(value: Any, kind: str, lost: list[str]) -> Any:
         case "decimal", str() if _NUMBER.fullmatch(value):
             return Decimal(value)
         case "Reference", {"agent": dict(person), **rest} | {"actor": dict(person), **rest}:
-            lost += rest
+            lost += map(str, rest)
             return _convert_elements(person, kind, lost)
         case _, dict():
             return _convert_elements(value, kind, lost)

@@ -26,7 +26,7 @@ from caretrace.protocol.transaction import calls_of
 from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import read_stream_as_resource
-from node.formats.fhir.search import Span, span_of_days
+from node.formats.fhir.search import DATES, Span, span_of_days
 from node.formats.text_extraction import PDF
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
@@ -53,7 +53,8 @@ OPENED_BYTES_MAX = 4 << 20
 OPENED_PER_TURN = 50
 PAUSE_S = 0.01
 _DATES_CHARACTERS_MAX = 512
-_RELEASE = version("caretrace")
+_RELEASE = f"{version('caretrace')}+{crc32(msgspec.json.encode(DATES)):x}"
+"""Pages of another release, or for other search parameters, are rebuilt."""
 _NOTE = "index for searches"
 _EVERYBODY = b""
 _WRITING = Lock()

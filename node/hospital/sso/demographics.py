@@ -1,11 +1,10 @@
 """Tells a logged-in clinician who a patient is, on the same terms as the list of that patient's records."""
 
-from caretrace.keys.did import encode_did
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import is_clinician
 from node.hospital.services import NodeServices
-from node.hospital.sso.schemas import PatientDemographics
-from node.hospital.sso.users import LoggedInPerson, parse_did_field
+from node.hospital.sso.schemas import PatientDemographics, parse_did_field
+from node.hospital.sso.users import LoggedInPerson
 from node.ledger.views.access import PractitionerAccess
 
 

@@ -55,7 +55,12 @@ from node.ledger.views.rendering import format_time_s
 from node.servers.api.responses import FHIR_MEDIA_TYPE, OCTETS, ProblemError
 from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
 from node.servers.gateway.large_records import ChunkSource, LargeRecord, measure_content_length, stream_response
-from node.servers.gateway.medicines import has_unresolved_medication, inline_medication, referenced_medication_records, split_off_medication
+from node.servers.gateway.medicines import (
+    has_unresolved_medication,
+    inline_medication,
+    referenced_medication_records,
+    split_off_medication,
+)
 from node.servers.gateway.people import LocalPatient, find_patient
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -224,7 +229,13 @@ class FhirRecordReader:
         return content
 
     async def resources(
-        self, asked: FhirRequest, patient: LocalPatient, records: Sequence[str], *, are_counted: bool, kinds: Collection[str]
+        self,
+        asked: FhirRequest,
+        patient: LocalPatient,
+        records: Sequence[str],
+        *,
+        are_counted: bool,
+        kinds: Collection[str],
     ) -> SearchReadResults:
         """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
         opened, stored = SearchReadResults(), list[tuple[Resource, ReadRecord]]()
@@ -341,9 +352,7 @@ class FhirRecordReader:
             raise ProblemError(404, "record.other_type", detail)
         (found,) = await self._with_medicines(asked, content.patient, [found])
         kinds = await _kinds_referred_to(asked, content.patient, [found])
-        return (
-            _shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id}
-        )
+        return _shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id}
 
 
 def versioned_resource_response(resource: Resource) -> Response:

@@ -69,7 +69,15 @@ from node.servers.gateway.people import (
     update_patient,
 )
 from node.servers.gateway.record import process_bundle, store_record
-from node.servers.gateway.requests import FORM, FhirRequest, FhirSearch, check_format, fhir_response, parse_operation_query, parse_search
+from node.servers.gateway.requests import (
+    FORM,
+    FhirRequest,
+    FhirSearch,
+    check_format,
+    fhir_response,
+    parse_operation_query,
+    parse_search,
+)
 from node.servers.gateway.searches import RecordSearchHandlers
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient

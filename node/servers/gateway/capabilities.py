@@ -162,7 +162,7 @@ SUPPORTED: dict[str, ResourceCapability] = {
             "request-access": FhirOperation(
                 "Asks the ledger whether the caller may read this record. A refusal appears in the patient's trail.",
                 "read",
-            )
+            ),
         },
     ),
     "Medication": ResourceCapability(("read",), says="The medicine of the prescription or statement with this id."),

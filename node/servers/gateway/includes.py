@@ -1,7 +1,6 @@
 """Adds the resources that a search asks for with ``_include`` and ``_revinclude``. That reads no further record."""
 
 from collections.abc import Mapping
-from uuid import uuid4
 
 from node.formats.fhir.elements import make_codeable_concept
 from node.servers.gateway.medicines import split_off_medication
@@ -19,7 +18,9 @@ def add_included_resources(asked: FhirRequest, bundle: Resource, custodians: Map
             entry["resource"], medication = parts
             included.append((f"{asked.base}/Medication/{match['id']}", medication))
         if asked.search.get("_revinclude"):
-            included.append((uuid4().urn, _build_provenance(asked, match, custodians[match["id"]])))
+            included.append(
+                (f"urn:uuid:{asked.derive_uuid(match['id'])}", _build_provenance(asked, match, custodians[match["id"]]))
+            )
     for url, resource in included:
         bundle["entry"].append({"fullUrl": url, "resource": resource, "search": {"mode": "include"}})
 

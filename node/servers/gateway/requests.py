@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
 from email.utils import format_datetime
+from hashlib import sha256
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 from urllib.parse import parse_qsl, unquote, urlencode
 
@@ -572,6 +573,13 @@ class FhirRequest:
     version: int | None = None
     interaction: str = ""
     large: LargeRecordSpool = field(default_factory=LargeRecordSpool)
+
+    def derive_uuid(self, name: str) -> str:
+        """Return a UUID for something that exists only in this response."""
+        text = sha256(
+            write_json([self.base, self.who.token_id, self.now_ms, self.id, self.search.given, name])
+        ).hexdigest()
+        return f"{text[:8]}-{text[8:12]}-8{text[13:16]}-a{text[17:20]}-{text[20:32]}"
 
     async def get(self, path: str, form: type[T], **query: object) -> T:
         """Send a GET request to the node with the caller's token.

@@ -220,7 +220,9 @@ class ChartScan:
             if (each.record in letters and (may_count or not each.is_counted) if is_list else each.record not in others)
         ]
         are_counted = any(each.is_counted for each in candidates)
-        opened = await self._reading.resources(asked, self._patient, wanted, are_counted=are_counted, kinds=[asked.kind])
+        opened = await self._reading.resources(
+            asked, self._patient, wanted, are_counted=are_counted, kinds=[asked.kind]
+        )
         for candidate in candidates:
             resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
@@ -239,7 +241,9 @@ class ChartScan:
             if resource and (rank := self._rank(candidate, resource)):
                 result.add(candidate, rank[0], resource)
 
-    def _report_refusal(self, candidate: Candidate, problem: ProblemError, result: SearchResult, *, is_offered: bool) -> None:
+    def _report_refusal(
+        self, candidate: Candidate, problem: ProblemError, result: SearchResult, *, is_offered: bool
+    ) -> None:
         """Add a gap for a record that cannot be read, unless that would reveal an exclusion."""
         if not may_omit_silently(problem):
             result.gaps.add_refused(candidate.custodian, candidate.record, problem)
@@ -293,7 +297,9 @@ def _read_page(text: str) -> Rank | None:
     return (int(found[1]), found[2]) if found else None
 
 
-def build_document_reference(asked: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient, letter: Resource | None = None) -> Resource:
+def build_document_reference(
+    asked: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient, letter: Resource | None = None
+) -> Resource:
     """Return a record's DocumentReference: what the ledger knows, and the stored ``letter`` if it is one."""
     system = f"urn:caretrace:{asked.about.chain_id}"
     codings = [

@@ -6,7 +6,6 @@ They are made of searches, so the same consents, exclusions, gaps and audit entr
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
-from uuid import uuid4
 
 import msgspec
 from starlette.responses import Response
@@ -45,7 +44,9 @@ class WholeChartHandlers:
         """Return a page of a patient's current records, the last added first. The first page has the Patient."""
         kinds = {kind.strip() for each in asked.search.all("_type") for kind in each.split(",")} or {*RECORD_TYPES}
         if unknown := sorted(kinds - {*RECORD_TYPES, "Patient"}):
-            raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not a type of record", field="_type")
+            raise ProblemError(
+                400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not a type of record", field="_type"
+            )
         _require_scopes(asked, kinds - {"Patient"})
         patient = await resolve_operation_patient(asked)
         given = [("patient", patient.patient), *((ADDED, f"ge{each}") for each in asked.search.all("_since"))]
@@ -64,10 +65,14 @@ class WholeChartHandlers:
         _require_scopes(asked, [DOCUMENT])
         return fhir_response(await self._list_records(asked, f"{DOCUMENT}/$docref", asked.search, {DOCUMENT}))
 
-    async def _list_records(self, asked: FhirRequest, path: str, search: FhirSearch, kinds: Collection[str]) -> Resource:
+    async def _list_records(
+        self, asked: FhirRequest, path: str, search: FhirSearch, kinds: Collection[str]
+    ) -> Resource:
         page = await find_page(replace(asked, kind=DOCUMENT, search=search), partial(_MixedScan, kinds, self._reading))
         page.require_answer()
-        bundle = build_searchset(asked.base, FhirSearch(path, asked.search.given), page.matches, page.following, page.total)
+        bundle = build_searchset(
+            asked.base, FhirSearch(path, asked.search.given), page.matches, page.following, page.total
+        )
         page.gaps.write_into(bundle)
         return bundle
 
@@ -96,14 +101,21 @@ class _MixedScan(ChartScan):
     """Returns the current records of several types. One that is no R4 resource appears as its DocumentReference."""
 
     def __init__(
-        self, kinds: Collection[str], reading: FhirRecordReader, asked: FhirRequest, patient: LocalPatient, named: dict[str, str],
+        self,
+        kinds: Collection[str],
+        reading: FhirRecordReader,
+        asked: FhirRequest,
+        patient: LocalPatient,
+        named: dict[str, str],
     ) -> None:
         super().__init__(reading, asked, patient, named)
         self._kinds = kinds
 
     @override
     async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
-        entries = {each.record: msgspec.convert(each.entry, LedgerRecordEntry, from_attributes=True) for each in candidates}
+        entries = {
+            each.record: msgspec.convert(each.entry, LedgerRecordEntry, from_attributes=True) for each in candidates
+        }
         current = [
             each
             for each in candidates
@@ -112,7 +124,9 @@ class _MixedScan(ChartScan):
         ]
         wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
         are_counted = any(each.is_counted for each in current)
-        opened = await self._reading.resources(self._asked, self._patient, wanted, are_counted=are_counted, kinds=RECORD_TYPES)
+        opened = await self._reading.resources(
+            self._asked, self._patient, wanted, are_counted=are_counted, kinds=RECORD_TYPES
+        )
         for candidate in current:
             resource = opened.resources.get(candidate.record, {})
             kind = resource.get("resourceType")
@@ -152,7 +166,7 @@ async def _build_patient_entry(asked: FhirRequest, patient: LocalPatient) -> Jso
     if patient.id:
         return {"fullUrl": f"{asked.base}/Patient/{patient.id}", "resource": resource}
     del resource["id"]
-    return {"fullUrl": uuid4().urn, "resource": resource}
+    return {"fullUrl": f"urn:uuid:{asked.derive_uuid('patient')}", "resource": resource}
 
 
 def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]]) -> Resource:
@@ -169,14 +183,22 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
     entries = [{"fullUrl": f"{asked.base}/{name}", "resource": found[name].resource} for name in listed]
     if issues := [issue for _, page in pages for issue in page.gaps.issues()]:
-        entries.append({"fullUrl": uuid4().urn, "resource": {"resourceType": "OperationOutcome", "issue": issues}})
+        entries.append(
+            {
+                "fullUrl": f"urn:uuid:{asked.derive_uuid('gaps')}",
+                "resource": {"resourceType": "OperationOutcome", "issue": issues},
+            }
+        )
         text = build_narrative(list(dict.fromkeys(each["diagnostics"] for each in issues)))
         title, reference = "Missing information", {"reference": entries[-1]["fullUrl"]}
         sections.insert(0, {"title": title, "code": {"text": title}, "text": text, "entry": [reference]})
-    author = {"fullUrl": uuid4().urn, "resource": {"resourceType": "Organization", "name": asked.about.member}}
+    author = {
+        "fullUrl": f"urn:uuid:{asked.derive_uuid('author')}",
+        "resource": {"resourceType": "Organization", "name": asked.about.member},
+    }
     composition = {
         "resourceType": "Composition",
-        "id": str(uuid4()),
+        "id": asked.derive_uuid("composition"),
         "status": "final",
         "type": make_codeable_concept(LOINC, "60591-5"),
         "subject": subject,
@@ -188,7 +210,7 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
     first = {"fullUrl": f"{asked.base}/Composition/{composition['id']}", "resource": composition}
     return {
         "resourceType": "Bundle",
-        "identifier": {"system": URI_SYSTEM, "value": uuid4().urn},
+        "identifier": {"system": URI_SYSTEM, "value": f"urn:uuid:{asked.derive_uuid('document')}"},
         "type": "document",
         "timestamp": now,
         "entry": [first, patient, author, *entries],
@@ -197,7 +219,11 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
 
 def _format_notices(pages: list[tuple[str, SearchPage]]) -> Mapping[str, str]:
     """Return, by resource type, the sentences that say what its sections lack."""
-    notices = {kind: f"Only the newest entries were read. Search {kind} for older ones." for kind, page in pages if page.following}
+    notices = {
+        kind: f"Only the newest entries were read. Search {kind} for older ones."
+        for kind, page in pages
+        if page.following
+    }
     for kind in {kind for kind, page in pages if page.gaps.issues()}:
         notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()
     return notices

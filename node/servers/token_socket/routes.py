@@ -24,6 +24,7 @@ from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.services import NodeServices
 from node.hospital.sso.access import BatchReader, PermitService, find_search_candidates
 from node.hospital.sso.consent import ConsentRequester
+from node.hospital.sso.demographics import find_demographics
 from node.hospital.sso.emergency import BreakGlassService
 from node.hospital.sso.presets import staff_pages_settings, user_token_rules
 from node.hospital.sso.provider import AGAIN_S, CachedProvider, ProviderError, fetch_provider_metadata, read_provider_ca
@@ -31,6 +32,7 @@ from node.hospital.sso.schemas import (
     CANDIDATES,
     CONFIGURATION,
     CONSENT_REQUESTS,
+    DEMOGRAPHICS,
     EMERGENCIES,
     ENROLMENT,
     GATEWAY_REPORT,
@@ -50,6 +52,7 @@ from node.hospital.sso.schemas import (
     Confirmation,
     ConsentRequest,
     ConsentRequestId,
+    DemographicsRequest,
     Emergency,
     EmergencyRequest,
     Enrolment,
@@ -58,6 +61,7 @@ from node.hospital.sso.schemas import (
     GatewayReport,
     IssuedToken,
     Keys,
+    PatientDemographics,
     PermitRequest,
     Permits,
     ReadingRequest,
@@ -201,6 +205,7 @@ class SsoComponents:
     reads: PermitService
     joint_reads: BatchReader
     emergencies: BreakGlassService
+    demographics: Callable[[LoggedInPerson, str], Awaitable[PatientDemographics]]
     candidates: Callable[[LoggedInPerson, CandidateRequest], Awaitable[Candidates]]
     consent_requests: ConsentRequester
     offices: StaffRoleAuthoriser
@@ -315,6 +320,17 @@ class TokenSocketRoutes:
         found = await self._logins.joint_reads.read(await self._reader(request), asked, confirms=confirm)
         refused = tuple(map(_refused, found.refused))
         return Readings(read=found.read, refused=refused, patients=found.patients, versions=found.versions)
+
+    @route(
+        f"POST {DEMOGRAPHICS}",
+        reveals=Reveals.IDENTITY,
+        staff=SmartScopes("rs", "Patient"),
+        body=JSON.of(DemographicsRequest),
+    )
+    async def demographics(self, request: Request) -> PatientDemographics:
+        """Return a patient's name, birth date, sex and death, if the caller may read their chart."""
+        asked = decode_json(await request.body(), DemographicsRequest)
+        return await self._logins.demographics(await self._logins.people.identify(_person(request)), asked.patient)
 
     @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=SmartScopes(), body=JSON.of(CandidateRequest))
     async def candidates(self, request: Request) -> Candidates:
@@ -489,6 +505,7 @@ def create_token_socket(
         reads=reads,
         joint_reads=BatchReader(services, reads, emergencies),
         emergencies=emergencies,
+        demographics=partial(find_demographics, services),
         candidates=partial(find_search_candidates, services),
         consent_requests=ConsentRequester(services, calls, journal),
         offices=offices,

@@ -146,6 +146,7 @@ class Clinic:
             "POST /permits": records,
             "POST /readings": records,
             "POST /keys": {"accesses": [self.ids.get("access")]},
+            "POST /demographics": {"patient": DID},
             "POST /candidates": {"patient": DID, "kind": "Observation"},
             "POST /emergencies": {"patient": DID, "reason": "OVRER", "words": "found unconscious"},
             "POST /v1/patient-names": {"number": NUMBER},
@@ -469,6 +470,7 @@ async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and
 
     assert result.faults == []
     assert result.traced >= {"GET /fhir/{type}", "GET /fhir/{type}/{id}", "GET /fhir/Binary/{id}"}
+    assert result.traced >= {"GET /fhir/Patient/{id}/$everything", "GET /fhir/Patient/{id}/$summary"}
 
 
 @pytest.mark.parametrize(

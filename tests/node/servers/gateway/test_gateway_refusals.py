@@ -28,14 +28,14 @@ ID = typed_id("r", bytes(32))
 NUMBER = {"system": "urn:oid:2.999.1", "value": "N-1"}
 
 REQUESTS = [
-    ("ito", "GET", "/Medication", 404, "fhir.type_not_supported", "Medication"),
-    ("ito", "GET", "/CarePlan?patient=Patient/1", 405, "fhir.not_supported", "DocumentReference"),
+    ("ito", "GET", "/Location", 404, "fhir.type_not_supported", "Location"),
+    ("ito", "GET", "/CarePlan?patient=a&_revinclude=Goal:subject", 400, "fhir.not_enforced", "Provenance:target"),
     ("ito", "PUT", "/Observation/r-1", 403, "token.scope", "user/Observation.u"),
     ("ito", "PATCH", "/Observation/r-1", 405, "fhir.not_supported", "PATCH"),
     ("ito", "DELETE", "/Patient/1", 405, "fhir.not_supported", "DELETE"),
     ("ito", "GET", "/Patient/1/_history", 405, "fhir.not_supported", "_history"),
-    ("ito", "GET", "/Patient/1/$everything", 405, "fhir.not_supported", "$everything"),
-    ("ito", "POST", "/Patient/1/$everything", 405, "fhir.not_supported", "$everything"),
+    ("ito", "GET", "/Patient/1/$everything?start=2020", 400, "fhir.not_enforced", "start"),
+    ("ito", "POST", "/Patient/1/$merge", 405, "fhir.not_supported", "$merge"),
     ("ito", "GET", "", 405, "fhir.not_supported", "server's address"),
     ("ito", "GET", "/Patient?family=x", 400, "fhir.not_enforced", "family"),
     ("ito", "GET", "/Patient", 400, "fhir.not_enforced", "not listed"),
