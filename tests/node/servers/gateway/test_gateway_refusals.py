@@ -118,7 +118,7 @@ BODIES = [
     (LABORATORY, "/Observation", RESULT | {"status": "entered-in-error"}, 400, "record.withdrawn", "in error"),
     (LABORATORY, "/Patient", b"{}", 400, "fhir.invalid", "Patient"),
     (LABORATORY, "/Patient", person(NUMBER), 422, "patient.unknown", "DID"),
-    (LABORATORY, "/Patient", person(DID), 422, "patient.unknown", "number"),
+    (LABORATORY, "/Patient", person(DID), 422, "patient.unknown", "MRN"),
     (LABORATORY, "/Patient", person(NUMBER, NOBODY), 422, "identity.unknown", "register"),
     (LABORATORY, "/Patient", person({"value": "N-1"}, DID), 400, "fhir.not_enforced", "SYSTEM|VALUE"),
     ("ito", "/Consent", CONSENT | {"status": "active"}, 422, "fhir.not_enforced", "proposed"),
