@@ -375,7 +375,7 @@ def opened_copy(path: Path) -> Iterator[Database]:
             copy = Path(folder, file.name)
             if file.suffix == ".ldb":
                 copy.symlink_to(file.absolute())
-            elif file.name != "LOCK":
+            elif file.name != "LOCK" and file.stem != "state":  # Not the tree (``storage.tree_files``).
                 shutil.copyfile(file, copy)
         database = Database.open(Path(folder))
         try:

@@ -76,7 +76,8 @@ from storage.database import (
     HistoryIncompleteError,
 )
 from storage.files import created_marker, make_folder, mark_created
-from storage.state import BucketHashFile, PreparedState, State
+from storage.state import PreparedState, State
+from storage.tree_files import BucketHashFile
 
 # --- The ledger -------------------------------------------------------------------------------------------------------
 

@@ -22,7 +22,8 @@ from node.runtime.ledger import open_ledger
 from storage.blocks import trail_key
 from storage.database import STATE, Database
 from storage.ledger import Ledger
-from storage.state import BucketHashFile, State
+from storage.state import State
+from storage.tree_files import BucketHashFile
 from testnet.cluster import Cluster, ClusterError
 
 _EXPIRED_PERMIT = AccessEntry(

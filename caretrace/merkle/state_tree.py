@@ -29,7 +29,7 @@ DEPTH_MAX = 5
 PART_DIGITS_MAX = 3
 SPLITS_SINCE = 3
 BUCKET_ENTRIES_MAX = 16
-_NODE = b"\x02"
+NODE_PREFIX = b"\x02"
 _FAMILY_BYTES = FANOUT * HASH_BYTES
 _BUCKET_BYTES_MAX = BUCKET_ENTRIES_MAX * 2 * HASH_BYTES
 # The content of a node is what is hashed: the prefix and its children. No bucket has this length.
@@ -83,7 +83,7 @@ def split(path: int, bucket: Bucket, below: dict[int, Subtree]) -> Subtree:
         return bucket_root(bucket), bucket
     half, digits = len(bucket) // 2, digit_count(path)
     next_digits = bucket[digits // 2 : half : HASH_BYTES].translate(_LOW_DIGIT if digits % 2 else _HIGH_DIGIT)
-    node, start = _NODE, 0
+    node, start = NODE_PREFIX, 0
     for digit in range(FANOUT):
         stop = start + next_digits.count(digit) * HASH_BYTES
         if stop == start:
@@ -118,7 +118,7 @@ def child_towards(path: int, node: bytes, key_hash: bytes) -> tuple[int, bytes]:
 
 def node_hash(children: bytes | bytearray) -> bytes:
     """Return the hash of a node from its 16 children, 512 bytes."""
-    return digest(_NODE + children)
+    return digest(NODE_PREFIX + children)
 
 
 def part_digits(depth: int) -> int:

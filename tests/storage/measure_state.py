@@ -32,7 +32,8 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import decode_transaction, derived_id
 from storage.database import STATE, Database
 from storage.ledger import Ledger
-from storage.state import BucketHashFile, State
+from storage.state import State
+from storage.tree_files import BucketHashFile
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story

@@ -11,7 +11,8 @@ import pytest
 from storage.database import STATE, Database, DatabaseCorruptError
 from storage.ledger import Ledger
 from storage.snapshot import OutgoingSnapshot
-from storage.state import FILE_NAME, BucketHashFile, State
+from storage.state import State
+from storage.tree_files import HASHES_FILE, BucketHashFile
 from tests.support.chain import GENESIS_STATE, extend, make_genesis
 
 GENESIS = make_genesis()
@@ -63,7 +64,7 @@ def test_a_process_may_be_killed_before_or_after_it_writes_a_block(folder: Path,
     with closing(Ledger.open(folder, GENESIS, GENESIS_STATE)) as ledger:
         extend(GENESIS, ledger, block_count=1, tx_count=2)
         # The next block is noted in the file and not written yet: so the older copy finds it.
-        shutil.copy(folder / FILE_NAME, before / FILE_NAME)
+        shutil.copy(folder / HASHES_FILE, before / HASHES_FILE)
 
     assert unchecked(before) == 1
     assert unchecked(folder) == 1
@@ -72,9 +73,9 @@ def test_a_process_may_be_killed_before_or_after_it_writes_a_block(folder: Path,
 @pytest.mark.parametrize("kept", [None, b"", bytes(100), bytes(3 << 20), b"\0\0\0\1" + b"\xff" * 36])
 def test_hashes_that_are_missing_or_wrong_cost_time_and_nothing_else(folder: Path, kept: bytes | None) -> None:
     if kept is None:
-        (folder / FILE_NAME).unlink()
+        (folder / HASHES_FILE).unlink()
     else:
-        (folder / FILE_NAME).write_bytes(kept)
+        (folder / HASHES_FILE).write_bytes(kept)
 
     assert unchecked(folder) == 0
     assert unchecked(folder) == 1
@@ -82,27 +83,27 @@ def test_hashes_that_are_missing_or_wrong_cost_time_and_nothing_else(folder: Pat
 
 def test_hashes_cut_off_by_a_power_failure_cost_time_and_nothing_else(folder: Path) -> None:
     with closing(Ledger.open(folder, GENESIS, GENESIS_STATE)) as ledger:
-        at_first = (folder / FILE_NAME).read_bytes()
+        at_first = (folder / HASHES_FILE).read_bytes()
         extend(GENESIS, ledger, block_count=3, tx_count=2)
-    (folder / FILE_NAME).write_bytes(at_first + bytes(10))
+    (folder / HASHES_FILE).write_bytes(at_first + bytes(10))
 
     assert unchecked(folder) == 0
 
 
 def test_blocks_are_committed_while_the_file_cannot_be_written(folder: Path) -> None:
     with closing(Ledger.open(folder, GENESIS, GENESIS_STATE)) as ledger:
-        (folder / FILE_NAME).unlink()
-        (folder / FILE_NAME).mkdir()
+        (folder / HASHES_FILE).unlink()
+        (folder / HASHES_FILE).mkdir()
         extend(GENESIS, ledger, block_count=2, tx_count=2)
-        (folder / FILE_NAME).rmdir()
+        (folder / HASHES_FILE).rmdir()
         extend(GENESIS, ledger, block_count=1, tx_count=2)
 
     assert unchecked(folder) == 1
 
 
 def test_a_ledger_opens_while_the_file_cannot_be_read(folder: Path) -> None:
-    (folder / FILE_NAME).unlink()
-    (folder / FILE_NAME).mkdir()
+    (folder / HASHES_FILE).unlink()
+    (folder / HASHES_FILE).mkdir()
 
     assert unchecked(folder) == 0
 
@@ -133,7 +134,7 @@ def test_a_changed_entry_is_never_used(folder: Path, use: Callable[[Ledger], obj
 def test_the_file_stays_short_however_many_blocks_change_the_state(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("storage.state._APPENDED_BYTES_MIN", 1 << 16)
+    monkeypatch.setattr("storage.tree_files._APPENDED_BYTES_MIN", 1 << 16)
     kept = BucketHashFile(database.path)
     state = State(database, DEPTH)
     state.keep_hashes(kept)
@@ -144,7 +145,7 @@ def test_the_file_stays_short_however_many_blocks_change_the_state(
         state.stage(prepared, batch)
         database.write(batch)
         state.apply(prepared)
-        sizes.append((database.path / FILE_NAME).stat().st_size)
+        sizes.append((database.path / HASHES_FILE).stat().st_size)
 
     assert max(sizes) < 100_000
     assert State.resume(database, DEPTH, BucketHashFile(database.path), state.root) is not None

@@ -4,7 +4,6 @@ import importlib.util
 import subprocess
 import sys
 import sysconfig
-from array import array
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -17,7 +16,6 @@ from caretrace.merkle import list_tree
 from caretrace.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree, entry_leaves
 from caretrace.protocol.declaring import _getter, _make_key
 from storage.database import stage_all
-from storage.state import SubtreeCache
 from tests.support.required_programs import MISSING, require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
@@ -220,38 +218,6 @@ def test_an_error_of_the_database_reaches_the_caller() -> None:
     ):
         with pytest.raises(OSError, match="the disk"):
             tree.prepare({bytes(32): bytes(32)})
-
-
-@pytest.mark.seeds(4)
-def test_the_cache_of_subtrees_stores_and_finds_the_same(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
-) -> None:
-    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 8000)
-    random, ours, reference, known = Random(seed), SubtreeCache(tmp_path), SubtreeCache(tmp_path), []
-    find = ours.finder(lambda *_: None)
-    paths = [random.getrandbits(bits) for bits in (20, 24, 64, 65, 256) * 4]
-    for _ in range(10):
-        sizes = {path: random.choice([0, 64, 256, 320, NODE_BYTES, 1024]) for path in random.sample(paths, 8)}
-        subtrees = {path: (random.randbytes(32), random.randbytes(size)) for path, size in sizes.items()}
-        known += [(path, value) for path, (value, _) in subtrees.items()]
-
-        ours.put_all(subtrees)
-        in_python(reference.put_all, subtrees)
-
-        found = [find(*each) for each in known]
-        assert found == [ours.get(*each) for each in known] == [reference.get(*each) for each in known]
-
-
-@pytest.mark.parametrize(
-    ("start", "size", "length"), [(0, 1, 27), (0, 2, 65535), (1, 2, 0), (2**32 - 1, 255, 0), (0, 0, 0)]
-)
-def test_a_record_that_exceeds_its_space_is_neither_read_nor_written(start: int, size: int, length: int) -> None:
-    memory = bytearray(36) + length.to_bytes(2, "little") + bytes(90)
-    cache, subtrees = (memory, array("I", [start]), bytearray([size])), {0: (bytes(32), bytes(91))}
-
-    assert compiled.finder(cache, lambda *_: None)(0, bytes(32)) is None
-    assert compiled.store_records(cache, subtrees, 1) == (subtrees, 1)
-    assert compiled.store_records(cache, subtrees, 2**64 - 1)[0] == subtrees
 
 
 def test_a_batch_gets_the_same_entries_as_in_python_and_roughly_sorted(seed: int) -> None:

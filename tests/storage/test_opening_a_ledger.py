@@ -24,7 +24,7 @@ from storage.database import (
     DatabaseLostError,
 )
 from storage.ledger import CHAIN_CHECKED_BLOCKS, Ledger, LedgerFormatError, OtherNetworkError
-from storage.state import FILE_NAME
+from storage.tree_files import HASHES_FILE
 from tests.support.chain import GENESIS_STATE, certify, extend, make_genesis
 
 GENESIS = make_genesis()
@@ -230,7 +230,7 @@ def test_a_changed_state_entry_is_damage(folder: Path, damage: Callable[[bytes],
     change(folder, keys[len(keys) // 2], damage)
 
     assert damage_found_by_checking(folder) == ("state", None)
-    (folder / FILE_NAME).unlink()
+    (folder / HASHES_FILE).unlink()
     assert damage_found(folder) == ("state", None)
 
 
@@ -242,7 +242,7 @@ def test_an_added_state_entry_is_damage(folder: Path) -> None:
     database.close()
 
     assert damage_found_by_checking(folder) == ("state", None)
-    (folder / FILE_NAME).unlink()
+    (folder / HASHES_FILE).unlink()
     assert damage_found(folder) == ("state", None)
 
 

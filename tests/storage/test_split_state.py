@@ -1,6 +1,5 @@
 """From protocol version 3 on, full buckets split. Roots and proofs are compared with a plain definition."""
 
-import mmap
 import os
 import shutil
 from collections.abc import Iterator
@@ -24,7 +23,10 @@ from storage.database import STATE, Database, DatabaseCorruptError
 from storage.files import replace_ledger
 from storage.integrity import verify_folder
 from storage.ledger import genesis_root
-from storage.state import FILE_NAME, BucketHashFile, State, SubtreeCache, memory_bytes_max
+from storage.state import State
+from storage.subtrees import memory_bytes_max
+from storage.tree_files import HASHES_FILE, BucketHashFile
+from tests.support.counting_database import CountingDatabase, write
 from tests.support.governance_ledger import Council
 from tests.support.small_ledger import Actor, make_genesis, service
 from tests.support.snapshot_imports import arrive, held, kept, on, opened
@@ -37,27 +39,10 @@ KEYS += [key for key in ALL_KEYS[900:] if sha256(key).hexdigest().startswith("ff
 FULL = dict.fromkeys(KEYS, b"value")
 
 
-class Counting(Database):
-    """Counts the entries that scans have read."""
-
-    read_count = 0
-
-    def scan(self, *bounds, **options):
-        for entry in super().scan(*bounds, **options):
-            self.read_count += 1
-            yield entry
-
-
 @pytest.fixture
-def database(tmp_path: Path) -> Iterator[Counting]:
-    with closing(Counting.open(tmp_path / "state", create=True)) as database:
+def database(tmp_path: Path) -> Iterator[CountingDatabase]:
+    with closing(CountingDatabase.open(tmp_path / "state", create=True)) as database:
         yield database
-
-
-@pytest.fixture
-def no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All subtrees go to the file."""
-    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 0)
 
 
 def defined_hash(leaves: dict[str, bytes], prefix: str = "") -> bytes:
@@ -73,13 +58,6 @@ def defined_root(entries: dict[bytes, bytes]) -> bytes:
     return defined_hash({key.hex(): list_tree.leaf_hash(key + value) for key, value in hashed})
 
 
-def write(database: Database, state: State, changes: dict, version: int = 3) -> None:
-    prepared, batch = state.prepare(changes, version), database.batch(sync=False)
-    state.stage(prepared, batch)
-    database.write(batch)
-    state.apply(prepared)
-
-
 def random_writes(random: Random) -> dict[bytes, bytes | None]:
     deleted_share = random.choice([0, 0.1, 0.5, 0.95])
     keys = random.sample(KEYS, random.choice([1, 5, 30, len(KEYS)]))
@@ -91,8 +69,8 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
     database: Database, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr("storage.state.VALUES_BYTES_MAX", 0)
-    monkeypatch.setattr("storage.state.BUCKETS_BYTES_MAX", 1000 << seed)
-    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: [0, 5000, 1 << 20][seed % 3])
+    monkeypatch.setattr("storage.tree_files._ENTRIES_PER_PLACE_MIN", [12, 0.01][seed % 2])
+    monkeypatch.setattr("storage.subtrees.memory_bytes_max", lambda: [0, 5000, 1 << 20][seed % 3])
     random, state, model = Random(seed), State(database, 1), {}
     state.keep_hashes(BucketHashFile(database.path))
     first_split = random.randrange(8)
@@ -114,7 +92,7 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
             assert state.get(key) == model.get(key)
             verify_state_proof(state.prove(key), key, model.get(key), state.root)
     assert State.load(database, 1, 3).root == state.root
-    assert sorted(state.values()) == sorted(model.values())
+    assert sorted(value for _, values in state.values() for value in values) == sorted(model.values())
 
 
 def test_roots_and_proofs_are_those_of_the_vectors(database: Database) -> None:
@@ -146,7 +124,7 @@ def test_the_17th_entry_splits_a_bucket_as_deep_as_needed_and_its_removal_merges
     assert tree.prepare({last[0]: None}).root == with_16 != grown.root
 
 
-def test_a_write_reads_no_entries_and_a_proof_only_those_of_its_bucket(database: Counting) -> None:
+def test_a_write_reads_no_entries_and_a_proof_only_those_of_its_bucket(database: CountingDatabase) -> None:
     state = State(database, 1, 3)
     write(database, state, dict.fromkeys(ALL_KEYS[:5000], b"value"))
     state = State.load(database, 1, 3)
@@ -177,7 +155,7 @@ def test_the_number_of_entries_is_estimated(database: Database) -> None:
     assert State(database, 1).estimate_entry_count() == 1 << 14
 
 
-def test_the_first_block_of_version_3_reads_only_what_changed_after_the_preparation(database: Counting) -> None:
+def test_the_first_block_of_version_3_reads_only_what_changed_after_the_preparation(database: CountingDatabase) -> None:
     state = State(database, 1)
     write(database, state, FULL, 2)
     list(state.split_ahead())
@@ -232,94 +210,6 @@ def test_a_changed_entry_is_never_used_before_or_after_the_change(database: Data
 
     with pytest.raises(DatabaseCorruptError):
         use(again)
-
-
-@pytest.mark.usefixtures("no_memory")
-@pytest.mark.parametrize("failing", ["dup", "pread", "pwrite"])
-def test_the_state_works_while_the_file_of_subtrees_fails(
-    database: Database, monkeypatch: pytest.MonkeyPatch, failing: str
-) -> None:
-    def fail(*_: object) -> None:
-        raise OSError("No space left on device")
-
-    state = State(database, 1, 3)
-    with monkeypatch.context() as patch:
-        patch.setattr(os, failing, fail)
-        write(database, state, FULL)
-        write(database, state, dict.fromkeys(KEYS[::2]))
-    write(database, state, dict.fromkeys(KEYS[::4], b"again"))
-
-    assert state.root == defined_root(dict.fromkeys(KEYS[1::2], b"value") | dict.fromkeys(KEYS[::4], b"again"))
-
-
-def test_the_state_works_if_the_system_refuses_to_reserve_memory(
-    database: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def only_little(file: int, size: int, flags: int, reserve=mmap.mmap) -> mmap.mmap:
-        if size > 4096:
-            raise OSError("Cannot allocate memory")
-        return reserve(file, size, flags)
-
-    monkeypatch.setattr(mmap, "mmap", only_little)
-    state = State(database, 1, 3)
-
-    write(database, state, FULL)
-    write(database, state, dict.fromkeys(KEYS[::2]))
-
-    assert state.root == defined_root(dict.fromkeys(KEYS[1::2], b"value"))
-
-
-def test_verifying_a_running_ledger_fills_no_second_cache(database: Database) -> None:
-    state = State(database, 1, 3)
-    write(database, state, FULL)
-
-    verified = State.load(database.snapshot(), 1, 3)
-
-    hashes = state._tree.hashes().items()
-    assert verified.root == state.root
-    assert all(state._subtrees.cached(16 + index, value) for index, value in hashes)
-    assert not any(verified._subtrees.cached(16 + index, value) for index, value in hashes)
-
-
-@pytest.mark.usefixtures("no_memory")
-def test_the_file_gives_no_subtree_that_is_outdated_or_damaged(tmp_path: Path) -> None:
-    file, (old, new) = SubtreeCache(tmp_path), (bytes([number]) * 32 for number in (1, 2))
-    file.put_all({0x1AB: (old, bytes(128))})
-    file.put_all({0x1AB: (new, bytes(64))})
-    found = [file.get(0x1AB, old), file.get(0x1AB, new), file.get(0x1AC, new)]
-
-    os.pwrite(file._file, b"\x01", 50)
-
-    assert found == [None, bytes(64), None]
-    assert file.get(0x1AB, new) is None
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.usefixtures("no_memory")
-def test_the_file_gives_no_content_that_was_written_with_another_hash(tmp_path: Path) -> None:
-    file, (old, new) = SubtreeCache(tmp_path), (bytes([number]) * 32 for number in (1, 2))
-    file.put_all({0x1AB: (old, bytes(64))})
-
-    os.pwrite(file._file, new, 0)  # Another thread has begun to replace the record.
-
-    assert file.get(0x1AB, new) is None
-
-
-def test_subtrees_fill_the_memory_and_then_the_file_and_may_grow_from_one_into_the_other(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 3000)
-    file, random, has_file, old = SubtreeCache(tmp_path), Random(0), [], bytes([1]) * 32
-    for size in (64, 256, 513, 128, 1024):
-        subtrees = {path: (random.randbytes(32), random.randbytes(size)) for path in range(0x100, 0x108)}
-
-        file.put_all(subtrees)
-
-        assert {path: (value, file.get(path, value)) for path, (value, _) in subtrees.items()} == subtrees
-        assert file.get(0x100, old) is None
-        old = subtrees[0x100][0]
-        has_file.append(file._file >= 0)
-    assert has_file == [False, False, True, True, True]
 
 
 @pytest.mark.parametrize(
@@ -389,7 +279,7 @@ def test_a_network_changes_by_vote_and_is_fetched_reopened_and_verified_across_t
     verify_state_proof(new_proof, key, None, new_head.result.state_root)
     assert is_verified(council, target)
     assert is_verified(council, tmp_path / "kept" / "ledger")
-    copy = shutil.copytree(tmp_path / "kept" / "ledger", tmp_path / "copy", ignore=shutil.ignore_patterns(FILE_NAME))
+    copy = shutil.copytree(tmp_path / "kept" / "ledger", tmp_path / "copy", ignore=shutil.ignore_patterns(HASHES_FILE))
     for folder, unchecked_share in ((tmp_path / "kept" / "ledger", 1), (copy, 0)):
         with closing(opened(council, folder)) as ledger:
             assert (ledger.state.root, ledger.state.unchecked_share) == (block.result.state_root, unchecked_share)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from caretrace.protocol.receipt import verify_state_proof
 from storage import state as module
 from storage.database import STATE, Database, DatabaseCorruptError
-from storage.state import GenerationalCache, State
+from storage.state import State
 
 DEPTH = 2
 keys = st.binary(min_size=1, max_size=2)
@@ -91,7 +91,7 @@ def test_what_was_prepared_and_dropped_changes_nothing(database: Database) -> No
 def test_buckets_and_values_that_fell_out_of_memory_are_read_again(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "BUCKETS_BYTES_MAX", 1000)
+    monkeypatch.setattr("storage.subtrees.CACHE_BYTES_MAX", 1000)
     monkeypatch.setattr(module, "VALUES_BYTES_MAX", 1000)
     state, roomy = State(database, DEPTH), dict[bytes, bytes]()
     for block in range(30):
@@ -153,9 +153,7 @@ def test_an_absence_read_while_a_block_ended_it_is_not_remembered(folder: Path) 
     database = Interrupted.open(folder, create=True)
     state = State(database, DEPTH)
     write(database, state, {number.to_bytes(2, "big"): b"" for number in range(4096)})
-    state._buckets = GenerationalCache(
-        0
-    )  # Else the bucket tells that the key is absent, and the database is not asked.
+    state.close()  # Else the bucket tells that the key is absent, and the database is not asked.
     database.meanwhile = lambda: write(database, state, {b"exclusion": b"set"})
 
     assert state.get(b"exclusion") is None
@@ -230,7 +228,7 @@ def test_a_bucket_that_is_not_what_the_root_covers_is_never_built_upon(database:
     written = State(database, DEPTH)
     write(database, written, {b"key": b"value"})
     state = State.load(database, DEPTH)
-    state._buckets = GenerationalCache(0)
+    state.close()
     ((key, _),) = database.scan(STATE)
     batch = database.batch()
     batch.put(key, b"other")

@@ -1,0 +1,22 @@
+"""A database that counts what a state reads from it."""
+
+from storage.database import Database
+from storage.state import State
+
+
+class CountingDatabase(Database):
+    """Counts the entries that scans have read."""
+
+    read_count = 0
+
+    def scan(self, *bounds, **options):
+        for entry in super().scan(*bounds, **options):
+            self.read_count += 1
+            yield entry
+
+
+def write(database: Database, state: State, changes: dict, version: int = 3) -> None:
+    prepared, batch = state.prepare(changes, version), database.batch(sync=False)
+    state.stage(prepared, batch)
+    database.write(batch)
+    state.apply(prepared)
