@@ -4,6 +4,8 @@ Where to find what:
 
 * ``ledger``: opens a ledger, commits a block in one batch, and reads blocks, receipts and trails. Read this first.
 * ``database``: the areas of LevelDB. ``blocks`` and ``state`` read and write them.
+* ``subtrees``, ``tree_files``: find and store the tree over the state.
+* ``index_store``: the indexes that a node derives from its ledger.
 * ``snapshot``: sends and receives the state in chunks, and then the older blocks.
 * ``integrity``: verifies all of a ledger.
 * ``vote_log``, ``accepted_log``: write-ahead logs of votes and of pending transactions.

@@ -76,6 +76,7 @@ from storage.database import (
     HistoryIncompleteError,
 )
 from storage.files import created_marker, make_folder, mark_created
+from storage.index_store import IndexStore
 from storage.state import PreparedState, State
 from storage.tree_files import BucketHashFile
 
@@ -140,6 +141,7 @@ class Ledger:
         self.head = head
         self.epochs = epochs
         self.state = state
+        self.index_store = IndexStore(database.path)
         self.history_from = load_lowest_height(database)
         self.synced_batch_count = 0
         # Whether a reader needed older blocks that are missing. They are fetched faster then.
@@ -166,6 +168,7 @@ class Ledger:
 
     def close(self) -> None:
         """Close the database."""
+        self.index_store.close()
         self.state.close()
         self.database.close()
 

@@ -209,7 +209,7 @@ class State:
         """Return the hashes of the state's snapshot chunks, in order."""
         return self._tree.part_hashes()
 
-    def values(self, start: int = 0) -> Iterator[tuple[int, list[bytes]]]:
+    def bucket_values(self, start: int = 0) -> Iterator[tuple[int, list[bytes]]]:
         """Yield the index and the values of each bucket from ``start`` on. Of the keys only the hashes are stored.
 
         Raises:

@@ -30,7 +30,7 @@ class Subtrees:
         self._database = database
         self._depth = depth
         folder = database.path if isinstance(database, Database) else None
-        self._nodes = folder and InnerNodeFile(folder, depth, self.estimate_entry_count)
+        self._nodes = InnerNodeFile(folder, depth, self.estimate_entry_count) if folder else None
         cache_bytes = min(memory_bytes_max(), CACHE_BYTES_MAX) if folder else 0
         # Hash and content of a subtree by its slot, which follows from its path. Keys are hashes, so no bucket is
         # needed more often than another, and a new one simply replaces what its slot has.

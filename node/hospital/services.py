@@ -53,7 +53,7 @@ from node.hospital.research.wiring import ResearchComponents
 from node.hospital.supply_chain.epcis.capture import CaptureService
 from node.hospital.supply_chain.wiring import SupplyChain
 from node.ledger.execution.includable import Submit, TransactionRejection
-from node.ledger.views.people import GranteeIndex
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 from storage.database import DatabaseCorruptError
 from storage.integrity import LedgerIntegrityReport
@@ -202,7 +202,7 @@ class NodeServices:
     key_boxes: KeyBackupService
     mailer: Mailer
     messages: MessagingComponents
-    named: GranteeIndex
+    named: LedgerIndex
     linked: LinkedChartFinder
     matching: StudyMatcher
     study_data: ResearchComponents

@@ -98,7 +98,7 @@ from node.ledger.replication.peer_info import (
     ReleaseInfo,
 )
 from node.ledger.views.access import has_care_relationship
-from node.ledger.views.people import GranteeIndex
+from node.ledger.views.index import LedgerIndex
 from node.proxy import configured_proxy
 from node.runtime.adoptions import PredecessorBackupImporter
 from node.runtime.at_rest import EncryptionMigration
@@ -318,7 +318,7 @@ class NodeComponents(ReplicaComponents):
         self.deposits.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, vault, data_keys, self.wholes)
         self._make_upkeep(home, data_keys)
-        self.named = GranteeIndex(ledger)
+        self.named = LedgerIndex(ledger)
         self.listings = ListingLogger(self.context)
         self.linked = LinkedChartFinder(self.context)
         self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
@@ -527,7 +527,6 @@ class NodeComponents(ReplicaComponents):
         block = CommittedBlock(committed.header, committed.transactions, committed.outcomes)
         for follower in self.followers:
             follower.on_block(block)
-        self.named.on_block(committed.transactions)
         if committed.members_changed:
             self._save_members()
             self.address_book.on_members_changed()

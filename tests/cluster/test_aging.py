@@ -21,7 +21,7 @@ def test_all_nodes_of_an_aged_network_have_the_added_entries_and_vote(own_networ
     age_network(network.cluster, 1000)
 
     with closing(open_ledger(network.place("west").home / "data", network.genesis)) as ledger:
-        assert sum(len(values) for _, values in ledger.state.values()) > 1000
+        assert sum(len(values) for _, values in ledger.state.bucket_values()) > 1000
     network.start(*network.names)
     network.ask("key", "new", "otto", "--no-passphrase")
     network.ask("patient", "register", "--as", "otto", "--node", "north")

@@ -114,7 +114,7 @@ def test_a_ledger_opens_while_the_file_cannot_be_read(folder: Path) -> None:
         lambda ledger: ledger.state.get(KEY),
         lambda ledger: ledger.state.prepare({KEY: b"next"}),
         lambda ledger: ledger.prove(KEY),
-        lambda ledger: list(ledger.state.values()),
+        lambda ledger: list(ledger.state.bucket_values()),
         lambda ledger: OutgoingSnapshot(ledger, GENESIS.body.tree_depth).part(PART),
     ],
     ids=["get", "prepare", "prove", "values", "snapshot"],

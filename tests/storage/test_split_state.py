@@ -92,7 +92,7 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
             assert state.get(key) == model.get(key)
             verify_state_proof(state.prove(key), key, model.get(key), state.root)
     assert State.load(database, 1, 3).root == state.root
-    assert sorted(value for _, values in state.values() for value in values) == sorted(model.values())
+    assert sorted(value for _, values in state.bucket_values() for value in values) == sorted(model.values())
 
 
 def test_roots_and_proofs_are_those_of_the_vectors(database: Database) -> None:

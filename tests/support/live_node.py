@@ -80,7 +80,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.execution.includable import AdmissionError, admit_transaction, check_denial_limit, check_payer
 from node.ledger.replication.chain import Blockchain
 from node.ledger.views.access import has_care_relationship
-from node.ledger.views.people import GranteeIndex
+from node.ledger.views.index import LedgerIndex
 from node.metrics import Metrics
 from storage.ledger import Ledger
 from tests.support.chain import seed_of
@@ -126,7 +126,7 @@ class LiveChain(World):
         self.held: list[Transaction] = []
         self.closing = ExitStack()
         """Closes the members' files with the chain."""
-        self.named = GranteeIndex(self.kept)
+        self.named = LedgerIndex(self.kept)
 
     def wall_ms(self) -> int:
         return self.time_ms
@@ -177,7 +177,6 @@ class LiveChain(World):
         outcomes = super().order(*transactions)
         ids = [transaction.id for transaction in transactions]
         self.commits.on_block(self.kept.head.header.height, ids)
-        self.named.on_block(transactions)
         block = CommittedBlock(self.kept.head.header, transactions, [encode(outcome) for outcome in outcomes])
         for follower in self.followers:
             follower.on_block(block)

@@ -5,15 +5,12 @@ That metadata is all categories and dates of a record, and its links to wholes a
 """
 
 import logging
-from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from functools import cache, lru_cache, partial
-from heapq import merge
-from itertools import groupby, product
 from typing import NamedTuple
 
 import trio
@@ -25,7 +22,6 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, en
 from caretrace.protocol.codes import CATEGORIES, marks_in
 from caretrace.protocol.consent import Exclude, Grant, Provision
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import (
     AmendRecord,
     AmendRecordOfKinds,
@@ -57,7 +53,6 @@ from node.ledger.contracts.entries import (
     Patient,
     RecordEntry,
     acts_for,
-    member_and_predecessors,
 )
 from node.ledger.contracts.policy import DAY_MAX, UNDATED, RecordFacts, day_range
 from node.ledger.contracts.record import must_destroy_copy
@@ -75,7 +70,7 @@ from node.ledger.contracts.record_state import (
     serving_members,
 )
 from node.ledger.contracts.signers import active_member_names
-from node.ledger.views.people import all_patients
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
@@ -88,17 +83,6 @@ log = logging.getLogger("caretrace.custody")
 ALL_READ = b"all records have their facts"
 """Marks that the facts of all records were read. Remove it when a lost record returns: it may lack facts."""
 JUST_FILED_MAX = 16_384
-_DIGITS = "abcdefghijklmnopqrstuvwxyz234567"
-
-
-def _subjects_after(ledger: Ledger, last: bytes | None) -> Iterator[bytes]:
-    """Yield the ids of the people, records and other things in the stored blocks, in order, after ``last``."""
-    # Read the subjects in groups by their first two digits, because all of them may need too much memory.
-    beginnings = ["".join(digits) for digits in product(_DIGITS, repeat=2)]
-    if last is not None:
-        beginnings = beginnings[beginnings.index(IdKind.RECORD.id(last)[2:4]) :]
-    for digits in beginnings:
-        yield from (each for each in ledger.subjects_matching(digits, CHAIN_LENGTH_MAX) if last is None or each > last)
 
 
 def transactions_at(ledger: Ledger, height: int) -> list[Transaction]:
@@ -120,33 +104,13 @@ class HeldRecords:
         self._vault = vault
         self.data_keys = data_keys
         self.just_filed = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
-        self._from_state: tuple[int, tuple[str, ...], list[bytes]] | None = None
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
         """Yield all records that this member holds according to the ledger, beginning after ``record``.
 
         This does not list the folder, because records that were lost would then be missing.
         """
-        subjects = _subjects_after(self._ledger, record)
-        if self._ledger.history_from > 1:
-            # After a snapshot or a pruning, the stored blocks do not name all records.
-            older = self._held_by_state()
-            subjects = merge(subjects, older[bisect_right(older, record or b"") :])
-        yield from filter(self._holds, (subject for subject, _ in groupby(subjects)))
-
-    def _held_by_state(self) -> list[bytes]:
-        """Return this member's records, in order, at a height from which on all blocks are stored."""
-        ledger, found = self._ledger, self._from_state
-        height, names = ledger.head.height, member_and_predecessors(self._custodian.member, ledger.state)
-        # A successor holds more records, although no block names them.
-        if found is None or found[0] + 1 < ledger.history_from or found[1] != names:
-            load = partial(RECORDS.get, ledger.state)
-            lists = (
-                walk_linked_list(patient.newest_record, load, CHAIN_LENGTH_MAX) for _, patient in all_patients(ledger)
-            )
-            held = sorted(record for each in lists for record, _ in each if self._holds(record))
-            found = self._from_state = height, names, held
-        return found[2]
+        yield from filter(self._holds, LedgerIndex(self._ledger).list_records(self._custodian.member, record))
 
     def content(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> Iterator[bytes]:
         """Yield the content of a record in authenticated chunks. It is complete only if no error occurs.

@@ -1,18 +1,13 @@
 """Shows patients and practitioners: their enrolment, delegates and key recoveries, and changes of their hospital.
 
-It also lists the patients of a practitioner or a delegate. ``GranteeIndex`` is the index in memory that finds them.
+It also lists the patients of a practitioner or a delegate. ``LedgerIndex`` finds them.
 """
 
 import sys
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import TypeVar
-
-import trio
-from msgspec import ValidationError
-from msgspec.msgpack import Decoder
 
 from caretrace.answers.people import (
     Delegation,
@@ -26,14 +21,10 @@ from caretrace.answers.people import (
     Succession,
 )
 from caretrace.protocol.access import AccessDenied, AccessPermitted, ReadsDecided, RecordsDisclosed, RecordsListed
-from caretrace.protocol.codec import encode
-from caretrace.protocol.consent import AnswerRequest, ChangeCareTeam, ConsentRequested, Grant
+from caretrace.protocol.consent import ConsentRequested
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened
 from caretrace.protocol.members import Succeed
-from caretrace.protocol.people import AppointGuardian, Delegate
-from caretrace.protocol.transaction import Transaction
-from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
 from node.ledger.contracts.entries import (
     ARRIVAL_COUNTS,
     ARRIVALS,
@@ -47,7 +38,6 @@ from node.ledger.contracts.entries import (
     PROPOSAL_LIST,
     PROPOSALS,
     SUCCESSORS,
-    ConsentEntry,
     Patient,
     Practitioner,
     current_member_name,
@@ -74,6 +64,7 @@ from node.ledger.contracts.signers import (
 from node.ledger.views.access import PractitionerAccess
 from node.ledger.views.consent import list_consent_requests, paused_grantees
 from node.ledger.views.emergency import list_emergencies
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import (
     LIST_LENGTH_MAX,
     PAGE_LENGTH_MAX,
@@ -426,112 +417,9 @@ def show_represented_patient(
     )
 
 
-# --- The index for these lists: the patients who have named a person --------------------------------------------------
-# The state can only be read by exact keys, which begin with the patient. So this index in memory says which patients to
-# look up. The state then decides what is still valid.
-
-VALUES_PER_TURN = 500
-_TAG_END = 9
-_PATIENT = encode(Patient(member="", signing_key=b"", sealing_key=b"", newest_consent=None, newest_record=None))[
-    :_TAG_END
-]
-_decode_patient = Decoder(Patient).decode
-_CONSENT = bytes([0x90 + len(ConsentEntry.__struct_fields__), 0xC4, 32])  # An array that begins with 32 bytes.
-_decode_consent = Decoder(ConsentEntry).decode
-
-
 def all_patients(ledger: Ledger) -> Iterator[tuple[bytes, Patient]]:
-    """Yield the DID and the entry of every patient. This needs no blocks, but reads the whole state."""
-    state = ledger.state
-    for value in state.values():
-        if value.startswith(_PATIENT):
-            speaker = load_key_owner(state, _decode_patient(value).signing_key)
-            assert speaker is not None, "a registered patient has a signing key"
-            did, patient = speaker
-            assert isinstance(patient, Patient), "a key belongs to one person"
-            yield did, patient
-
-
-class GranteeIndex:
-    """Knows for each person the patients who have named them: in a consent, in a care team, or as their delegate.
-
-    It reads the state once, and then each block.
-    """
-
-    def __init__(self, ledger: Ledger) -> None:
-        """Start empty. The state is read at the first request, because many nodes never get one."""
-        self._ledger = ledger
-        self._patients: dict[bytes, set[bytes]] = {}
-        self._preparing = trio.Lock()
-        self._is_prepared = False
-
-    def on_block(self, transactions: Iterable[Transaction]) -> None:
-        """Add the people whom a committed block names. Transactions that were refused do no harm here."""
-        if not self._is_prepared and not self._preparing.locked():
-            return  # The first request will find them in the state.
-        for transaction in transactions:
-            patient, people = _named_by(transaction.arguments)
-            if people:
-                speaker = load_key_owner(self._ledger.state, patient or transaction.body.signers[0])
-                if speaker is not None and isinstance(speaker[1], Patient):
-                    self._add(speaker[0], people)
-
-    async def _prepare(self) -> None:
-        """Read from the state who was named. A million entries take some seconds, during which other tasks run."""
-        async with self._preparing:
-            if not self._is_prepared:
-                turns = self._read_state()
-                while await trio.to_thread.run_sync(next, turns, None):
-                    pass
-                self._is_prepared = True
-
-    async def patients_of(self, did: bytes) -> list[bytes]:
-        """Return the patients who have named a person, in order. Some may have revoked this since."""
-        await self._prepare()
-        return sorted(self._patients.get(did, ()))
-
-    def _read_state(self) -> Iterator[bool]:
-        state, keys = self._ledger.state, list[bytes]()
-        for number, value in enumerate(state.values(), start=1):
-            if value.startswith(_PATIENT):
-                keys.append(_decode_patient(value).signing_key)
-            elif value.startswith(_CONSENT):
-                with suppress(ValidationError):  # Permits begin in the same way.
-                    consent = _decode_consent(value)
-                    if consent.ended_ms is None and not consent.is_exclusion:
-                        self._add(consent.patient, consent.provision.practitioners)
-            if number % VALUES_PER_TURN == 0:
-                yield True
-        for number, key in enumerate(keys, start=1):
-            speaker = load_key_owner(state, key)
-            assert speaker is not None, "a registered patient has a signing key"
-            self._add(speaker[0], self._named_in_state(speaker[0]))
-            if number % VALUES_PER_TURN == 0:
-                yield True
-
-    def _named_in_state(self, did: bytes) -> Iterator[bytes]:
-        state = self._ledger.state
-        for team in CARE_TEAM_LISTS.get(state, did):
-            entry = CARE_TEAMS.get(state, team)
-            yield from () if entry is None else entry.practitioners
-        yield from DELEGATES.get(state, did)
-
-    def _add(self, patient: bytes, people: Iterable[bytes]) -> None:
-        for did in people:
-            self._patients.setdefault(did, set()).add(patient)
-
-
-def _named_by(arguments: object) -> tuple[bytes | None, tuple[bytes, ...]]:
-    """Return the people whom a transaction names, and the patient if that is not the signer."""
-    match arguments:
-        case Grant() | AnswerRequest(grant=Grant()):
-            grant = arguments if isinstance(arguments, Grant) else arguments.grant
-            assert grant is not None, "it matched"
-            return grant.patient, grant.provision.practitioners
-        case ChangeCareTeam():
-            return arguments.patient, arguments.joining
-        case Delegate():
-            return None, (arguments.delegate,)
-        case AppointGuardian():
-            return arguments.patient, (arguments.delegate,)
-    return None, ()
+    """Yield the DID and the entry of every patient of the network. This blocks on the disk."""
+    for did in LedgerIndex(ledger).list_patients():
+        patient = PEOPLE.get(ledger.state, did)
+        assert isinstance(patient, Patient), "a patient stays registered"
+        yield did, patient

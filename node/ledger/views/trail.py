@@ -1,7 +1,7 @@
 """Shows transactions and audit trails: of a person, a record or the network, as far as they concern the viewer."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import merge
 from itertools import takewhile
@@ -606,7 +606,6 @@ def audit_trail_for_viewer(
 
 
 # --- The trail of the network -----------------------------------------------------------------------------------------
-# The ledger has no index for this: it would cost every transaction a write, and officers look at a few days only.
 
 
 def network_audit_trail(
@@ -617,6 +616,7 @@ def network_audit_trail(
     until_ms: int | None = None,
     after: int = 0,
     member: str | None = None,
+    filter_blocks: Callable[[range], Iterable[int]] | None = None,
     is_newest_first: bool = False,
     viewer: LedgerViewer | None = None,
 ) -> Iterator[tuple[int, TrailLine | None]]:
@@ -625,11 +625,14 @@ def network_audit_trail(
     An entry is None if the outcome has none of its own (a read is one entry), or is not about ``member``: its people,
     its patients, or records that it holds. Each entry also names the patient's ``sponsor``.
 
-    An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists.
+    An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists. With
+    ``filter_blocks`` (``LedgerIndex``), ``HIDDEN`` replaces each None, so that no page reveals the chosen blocks.
     """
     names = set() if member is None else set(member_and_predecessors(member, ledger.state))
     heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
-    for height in reversed(heights) if is_newest_first else heights:
+    assert not (filter_blocks and is_newest_first), "the index lists the oldest blocks first"
+    for height in reversed(heights) if is_newest_first else (filter_blocks or iter)(heights):
+        nothing = HIDDEN if filter_blocks else (height, None)
         time_ms = ledger.header(height).time_ms
         outcomes = list(enumerate(ledger.outcomes(height)))
         for index, encoded in reversed(outcomes) if is_newest_first else outcomes:
@@ -637,11 +640,11 @@ def network_audit_trail(
             seen = visible_outcomes(viewer, ledger, height, index, outcome)
             lines = [line for part in seen for line in show_outcome(ledger, height, index, time_ms, part)]
             if not lines:
-                yield height, None
+                yield nothing
                 continue
             patient = getattr(outcome.events[0], "patient", None)
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member
                 is_meant = member is None or not names.isdisjoint((line.member, line.custodian, line.sponsor))
-                yield height, line if is_meant else None
+                yield (height, line) if is_meant else nothing

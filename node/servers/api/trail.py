@@ -30,6 +30,7 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.signers import KEPT_KEYS
 from node.ledger.views.delegates import DelegateViewer
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import HIDDEN, audit_trail_for_viewer, network_audit_trail
 from node.servers.api import authorization
@@ -242,9 +243,9 @@ class AuditTrailRoutes:
     ) -> TrailPage:
         """Everything that happened. With ``member``, only what concerns its people, its patients, and its records."""
         name = self._known(member).name if member else None
-        return await self._page(
-            partial(network_audit_trail, self._ledger, member=name, viewer=viewer_of(request)), part
-        )
+        blocks = await LedgerIndex(self._ledger).make_block_filter(name) if name else None
+        find = partial(network_audit_trail, self._ledger, member=name, filter_blocks=blocks, viewer=viewer_of(request))
+        return await self._page(find, part)
 
     def _known(self, name: str) -> MemberEntry:
         member = MEMBERS.get(self._ledger.state, name)

@@ -8,8 +8,11 @@ import trio
 
 from caretrace.protocol.members import Upgrade
 from node.runtime.ledger import open_ledger
-from node.runtime.process import check_state, precompute_split_state_tree
+from node.runtime.ledger_upkeep import check_state, precompute_split_state_tree
 from storage.database import STATE, Database, DatabaseCorruptError
+from storage.state import State
+from storage.tree_files import BucketHashFile
+from testnet.aging import add_expired_permits
 from tests.support.governance_ledger import Council
 from tests.support.small_ledger import make_genesis
 
@@ -27,6 +30,19 @@ async def test_the_check_ends_when_every_entry_was_compared(tmp_path: Path) -> N
     assert (at_first, in_the_end) == (1, 0)
 
 
+async def test_a_larger_state_takes_more_minutes_and_not_more_of_each(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.abc.Clock
+) -> None:
+    monkeypatch.setattr("node.runtime.ledger_upkeep.CHECKED_ENTRIES_PER_MINUTE", 1000)
+    with closing(open_ledger(tmp_path, GENESIS)) as ledger:
+        add_expired_permits(ledger, 4, 3500)
+        state = State.resume(ledger.database, 4, BucketHashFile(ledger.database.path), ledger.state.root)
+
+        await check_state(state)
+
+    assert (autojump_clock.current_time() // 60, state.unchecked_share) == (3, 0)
+
+
 async def test_the_check_finds_an_entry_that_nobody_has_used(tmp_path: Path) -> None:
     open_ledger(tmp_path, GENESIS).close()
     with closing(Database.open(tmp_path / "ledger")) as database:
@@ -41,7 +57,7 @@ async def test_the_check_finds_an_entry_that_nobody_has_used(tmp_path: Path) -> 
 async def test_a_node_prepares_version_3_once_it_is_accepted_and_stops_when_it_has_begun(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("node.runtime.process._POLL_EVERY_S", 0)
+    monkeypatch.setattr("node.runtime.ledger_upkeep._POLL_EVERY_S", 0)
     caplog.set_level("INFO", "caretrace.state")
     council = Council(path=tmp_path / "ledger", version=2)
     state, upgrade = council.ledger.state, Upgrade(3, (council.time_ms // 60_000 + 2) * 60_000)

@@ -17,7 +17,7 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import Delegate, EndDelegation, RotateKey
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.ledger.views.people import GranteeIndex
+from node.ledger.views.index import LedgerIndex
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
@@ -166,7 +166,7 @@ async def test_a_node_that_begins_again_knows_everybody_who_was_named_before(war
     ward.chain.do("identity.rotate_key", RotateKey(anew.sealing_key), [PIA, anew])
     ward.chain.do("consent.change_care_team", ChangeCareTeam(None, (BEN.key,), ()), [PAT])
     ward.chain.do("identity.delegate", Delegate(BEN.key, ("read",), ward.chain.time_s + DAY_S), [OTTO])
-    again = GranteeIndex(ward.chain.kept)
+    again = LedgerIndex(ward.chain.kept)
 
     found = [await again.patients_of(who.key) for who in (BEN, DORA, PIA)]
 

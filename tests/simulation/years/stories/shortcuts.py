@@ -21,11 +21,9 @@ from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
 from caretrace.protocol import genesis
 from node.hospital.people import demographics_store
-from node.hospital.records import held_records
 from node.hospital.vault import store
 from node.ledger.replication import driver
 from node.servers.api import signatures
-from storage.ledger import Ledger
 from tests.simulation.decoded_once import decoded_once
 from tests.simulation.years.stories.model import BIRTH_DATES
 
@@ -46,7 +44,6 @@ def shortcuts() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch, decoded_once():
         patch.setattr(encryption, "_HPKE", _SeededSeals())
         patch.setattr(routing, "_extract_endpoint_context", lambda _: {})  # It reads source files for error messages.
-        patch.setattr(held_records, "_subjects_after", _subjects_after)
         patch.setattr(driver, "TURNS_TO_SEND", 1)  # Simulated wires take a message at once.
         patch.setattr(bindings, "crypto_sign", _sign)
         patch.setattr(bindings, "crypto_sign_open", _open_signed)
@@ -87,12 +84,6 @@ class _SeededSeals:
 
     def _cipher(self, salt: bytes, key: X25519PublicKey) -> ChaCha20Poly1305:
         return ChaCha20Poly1305(sha256(salt + key.public_bytes_raw()).digest())
-
-
-def _subjects_after(ledger: Ledger, last: bytes | None) -> Iterator[bytes]:
-    """Read a small ledger's ids in 32 groups instead of 1,024."""
-    for digit in held_records._DIGITS:
-        yield from (each for each in ledger.subjects_matching(digit, 1 << 20) if each > (last or b""))
 
 
 def _believe_requests(patch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,292 @@
+"""Lists what the state cannot, because it is read by exact keys. No list costs more when other history grows.
+
+| prefix | key after the prefix |
+|---|---|
+| ``p`` | a patient |
+| ``g`` | a person, and a patient who has named them: in a consent, in a care team, or as a delegate |
+| ``r`` | a member, and a record that it has held |
+| ``b`` | a member, and the height of a block that may concern it |
+
+Keys are only added. So the index says where to look, and the state decides what is still valid.
+It follows the stored blocks, outside of consensus. Where the oldest blocks are missing, it begins with the state.
+"""
+
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from heapq import merge
+from itertools import groupby
+from typing import NamedTuple
+
+import trio
+from msgspec.msgpack import Decoder
+
+from caretrace.protocol.access import AccessDenied
+from caretrace.protocol.block import Event, Outcome
+from caretrace.protocol.codec import encode
+from caretrace.protocol.consent import CareTeamChanged, ConsentGranted
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.people import DelegationMade, GuardianAppointed, PatientMoved, PatientRegistered
+from caretrace.protocol.record import RecordAddedAgain, RecordAmended, RecordHeld, RecordRegistered
+from caretrace.protocol.transaction import Body, Envelope
+from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    CUSTODIANS,
+    PEOPLE,
+    RECORDS,
+    ConsentEntry,
+    Patient,
+    member_and_predecessors,
+)
+from node.ledger.contracts.record_state import load_holders
+from node.ledger.contracts.signers import DELEGATES, load_key_owner
+from node.ledger.views.rendering import walk_linked_list
+from storage.blocks import height_key
+from storage.database import HistoryIncompleteError
+from storage.index_store import IndexDamagedError
+from storage.ledger import Ledger
+
+WORK_PER_TURN = 500
+"""A turn ends after so many blocks, outcomes and entries of the state."""
+KEYS_AT_ONCE = 256
+CATCH_UP_S = 2.0
+_PATIENTS, _GRANTEES, _RECORDS, _BLOCKS = b"p", b"g", b"r", b"b"
+
+
+class _Position(NamedTuple):
+    """The range of indexed blocks, the digest of the last, and the next bucket while the state is still being read."""
+
+    first: int
+    last: int
+    digest: bytes
+    bucket: int | None
+
+
+_decode_position = Decoder(_Position).decode
+# Stored blocks are known to be canonical, so these decoders skip that check.
+_decode_outcome, _decode_envelope, _decode_body = (
+    Decoder(Outcome).decode,
+    Decoder(Envelope).decode,
+    Decoder(Body).decode,
+)
+
+
+class LedgerIndex:
+    """The index of one ledger. It keeps nothing in memory, and any thread may use it.
+
+    A list first adds the blocks that are not indexed yet. Methods that are not ``async`` block on the disk.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        """Read nothing yet."""
+        self._ledger = ledger
+        self._store = ledger.index_store
+
+    # --- Lists --------------------------------------------------------------------------------------------------------
+
+    def list_patients(self) -> Iterator[bytes]:
+        """Yield the DIDs of all patients, in order."""
+        return self._list_keys(_PATIENTS)
+
+    def list_records(self, member: str, after: bytes | None = None) -> Iterator[bytes]:
+        """Yield the records that a member or one of its predecessors has ever held, in order."""
+        names = member_and_predecessors(member, self._ledger.state)
+        lists = (self._list_keys(_member_prefix(_RECORDS, name), after) for name in names)
+        return (record for record, _ in groupby(merge(*lists)))
+
+    async def patients_of(self, did: bytes) -> list[bytes]:
+        """Return the patients who have named a person, in order. Some may have revoked this since."""
+        await self._catch_up()
+        return await trio.to_thread.run_sync(lambda: list(self._list_keys(_GRANTEES + did)))
+
+    async def make_block_filter(self, member: str) -> Callable[[range], Iterator[int]]:
+        """Return a function that leaves out the heights of blocks with no entry for a member's audit trail.
+
+        It leaves out nothing while the index is far behind, so that no audit waits until the index is built.
+        """
+        height, names = self._ledger.head.height, member_and_predecessors(member, self._ledger.state)
+        with trio.move_on_after(CATCH_UP_S):
+            await self._catch_up()
+        return partial(self._filter_blocks, names, height)
+
+    def _filter_blocks(self, names: Sequence[str], as_of: int, heights: range) -> Iterator[int]:
+        start = heights.start
+        while start < heights.stop:
+            found, stop = self._find_blocks(names, as_of, start, heights.stop)
+            yield from found
+            start = stop
+
+    def _find_blocks(self, names: Sequence[str], as_of: int, start: int, stop: int) -> tuple[Iterable[int], int]:
+        """Return the heights that may concern these members in the first part of a range, and the end of that part."""
+        with self._store.lock, suppress(IndexDamagedError):
+            position = self._load_position()
+            if start < position.first:
+                stop = min(stop, position.first)
+            # A later block may have moved a patient to these members, with all earlier events.
+            elif position.last >= max(as_of, start):
+                stop, found = min(stop, position.last + 1), set[int]()
+                for name in names:
+                    keys = self._store.read_keys(_member_prefix(_BLOCKS, name), height_key(start), KEYS_AT_ONCE)
+                    found.update(heights := [int.from_bytes(key, "big") for key in keys])
+                    if len(keys) == KEYS_AT_ONCE:
+                        stop = min(stop, heights[-1] + 1)
+                return sorted(height for height in found if height < stop), stop
+        return range(start, stop), stop
+
+    def _list_keys(self, prefix: bytes, after: bytes | None = None) -> Iterator[bytes]:
+        while True:
+            keys = None
+            with self._store.lock, suppress(IndexDamagedError):
+                if not self._advance():
+                    keys = self._store.read_keys(prefix, after + b"\0" if after else b"", KEYS_AT_ONCE)
+            if keys is not None:
+                yield from keys
+                if len(keys) < KEYS_AT_ONCE:
+                    return
+                after = keys[-1]
+
+    # --- Following the ledger -----------------------------------------------------------------------------------------
+
+    def update(self) -> Iterator[None]:
+        """Index the new blocks, and the old ones that have arrived since a snapshot, in short turns."""
+        while self._advance(with_history=True):
+            yield
+
+    async def _catch_up(self) -> None:
+        while await trio.to_thread.run_sync(self._advance):
+            pass
+
+    def _advance(self, *, with_history: bool = False) -> bool:
+        """Take one turn. Return whether another one is needed."""
+        ledger, keys = self._ledger, set[bytes]()
+        with self._store.lock, suppress(IndexDamagedError, HistoryIncompleteError):  # The next turn starts over.
+            position, head_height = self._load_position(), ledger.head.height
+            if position.bucket is not None:
+                position = position._replace(bucket=self._read_state(position.bucket, keys))
+            elif position.last < head_height:
+                last = self._read_blocks(range(position.last + 1, head_height + 1), keys)
+                position = position._replace(last=last, digest=ledger.header(last).digest())
+            elif with_history and (older := range(position.first - 1, ledger.history_from - 1, -1)):
+                position = position._replace(first=self._read_blocks(older, keys))
+            else:
+                return False
+            self._store.add_keys(keys, encode(position))
+            lacks_history = with_history and position.first > ledger.history_from
+            return position.bucket is not None or position.last < head_height or lacks_history
+        return True
+
+    def _load_position(self) -> _Position:
+        """Return the stored position if the ledger continues it. Otherwise begin a new index."""
+        ledger, head = self._ledger, self._ledger.head
+        if stored := self._store.read_position():
+            position = _decode_position(stored)
+            if position.digest == head.digest or (
+                ledger.history_from <= position.last + 1 <= head.height
+                and position.digest == ledger.header(position.last + 1).parent
+            ):
+                return position
+            self._store.clear()
+        if ledger.history_from == 1:
+            return _Position(1, 0, b"", None)
+        return _Position(head.height + 1, head.height, head.digest, 0)
+
+    def _read_state(self, first_bucket: int, keys: set[bytes]) -> int | None:
+        """Add the keys of some buckets. Return the next bucket, if there is one."""
+        state, work = self._ledger.state, 0
+        for bucket, values in state.bucket_values(first_bucket):
+            for value in values:
+                if value.startswith(_PATIENT_TAG):
+                    keys.update(_keys_of_patient(state, _decode_patient(value)))
+            if (work := work + len(values)) + len(keys) >= WORK_PER_TURN:
+                return bucket + 1
+        return None
+
+    def _read_blocks(self, heights: range, keys: set[bytes]) -> int:
+        """Add the keys of the first blocks in a range. Return the last height that was read."""
+        ledger, work = self._ledger, 0
+        for height in heights:
+            members, people = set[str | None](), set[bytes]()
+            block = ledger.block(height)
+            for outcome, envelope in zip(block.outcomes, block.envelopes, strict=True):
+                for event in _decode_outcome(outcome).events:
+                    keys.update(_keys_of_event(ledger, event))
+                    _add_parties(ledger.state, event, members, people)
+                members.add(_decode_body(_decode_envelope(envelope).body).payer)
+            members.update(person.member for did in people if (person := PEOPLE.get(ledger.state, did)))
+            keys.update(_member_prefix(_BLOCKS, name) + height_key(height) for name in members if name)
+            if (work := work + 1 + len(block.outcomes)) >= WORK_PER_TURN:
+                return height
+        return heights[-1]
+
+
+# --- The keys ---------------------------------------------------------------------------------------------------------
+
+
+_NOBODY = Patient(member="", signing_key=b"", sealing_key=b"", newest_consent=None, newest_record=None)
+_PATIENT_TAG = encode(_NOBODY)[:9]  # The length of the array, and the word "patient".
+_decode_patient = Decoder(Patient).decode
+
+
+def _member_prefix(kind: bytes, member: str) -> bytes:
+    return kind + member.encode() + b"\0"
+
+
+def _keys_of_event(ledger: Ledger, event: Event) -> Iterable[bytes]:
+    match event:
+        case RecordRegistered() | RecordAddedAgain() | RecordAmended():
+            return [_member_prefix(_RECORDS, event.custodian) + event.record]
+        case RecordHeld():
+            return [_member_prefix(_RECORDS, event.member) + event.record]
+        case ConsentGranted():
+            return _grantee_keys(event.patient, _named_in(CONSENTS.get(ledger.state, event.consent)))
+        case CareTeamChanged():
+            return _grantee_keys(event.patient, event.joining)
+        case DelegationMade() | GuardianAppointed():
+            return _grantee_keys(event.patient, [event.delegate])
+        case PatientRegistered():
+            return [_PATIENTS + event.patient]
+        case PatientMoved():
+            prefix = _member_prefix(_BLOCKS, event.member)
+            return [prefix + height_key(height) for height, _ in ledger.trail(event.patient)]
+    return ()
+
+
+def _keys_of_patient(state: StateReader, patient: Patient) -> Iterator[bytes]:
+    owner = load_key_owner(state, patient.signing_key)
+    assert owner is not None, "a registered patient has a signing key"
+    did = owner[0]
+    yield _PATIENTS + did
+    yield from _grantee_keys(did, DELEGATES.get(state, did))
+    for team in filter(None, (CARE_TEAMS.get(state, each) for each in CARE_TEAM_LISTS.get(state, did))):
+        yield from _grantee_keys(did, team.practitioners)
+    for _, consent in walk_linked_list(patient.newest_consent, partial(CONSENTS.get, state), sys.maxsize):
+        yield from _grantee_keys(did, _named_in(consent))
+    for record, entry in walk_linked_list(patient.newest_record, partial(RECORDS.get, state), sys.maxsize):
+        yield from (
+            _member_prefix(_RECORDS, each.member) + record for each in load_holders(state, record, entry).holders
+        )
+
+
+def _grantee_keys(patient: bytes, people: Iterable[bytes]) -> list[bytes]:
+    return [_GRANTEES + did + patient for did in people]
+
+
+def _named_in(consent: ConsentEntry | None) -> tuple[bytes, ...]:
+    if consent is None or consent.ended_ms is not None or consent.is_exclusion:
+        return ()
+    return consent.provision.practitioners
+
+
+def _add_parties(state: StateReader, event: Event, members: set[str | None], people: set[bytes]) -> None:
+    """Add the members that an event's entries in the audit trail may name, and the people whose hospitals they may."""
+    for field in ("member", "custodian", "patient", *event.actors):
+        party = getattr(event, field, None)
+        people.add(party) if isinstance(party, bytes) else members.add(party)
+    # One lookup for all records of a patient. Only a refused record may be somebody else's.
+    if patient := getattr(event, "patient", None):
+        members.update(CUSTODIANS.get(state, patient))
+    for refused in (event,) if isinstance(event, AccessDenied) else getattr(event, "refused", ()):
+        if entry := RECORDS.get(state, refused.record):
+            members.add(entry.custodian)
