@@ -111,6 +111,14 @@ def _bundle(name: str, *resources: Resource) -> Resource:
         "name": [{"use": "official", "family": "Dummett", "given": ["Ives"]}],
         "gender": "female",
         "birthDate": "1961-06-03",
+        "telecom": [{"system": "phone", "value": "020 7946 0123"}],
+        "contact": [
+            {
+                "relationship": [{"text": "son"}],
+                "name": {"text": "Tom Dummett"},
+                "telecom": [{"system": "phone", "value": "020 7946 0456"}],
+            }
+        ],
     }
     entries = [
         {"fullUrl": f"urn:uuid:{uuid5(NAMESPACE_URL, f'{name}/{number}')}", "resource": resource}

@@ -43,6 +43,7 @@ _POLICY = (
     "form-action 'none'; require-trusted-types-for 'script'; trusted-types lit-html caretrace"
 )
 _SIGNED_HEADERS = ("Signature", "Signature-Input", "Content-Digest", PROTOCOL_HEADER)
+_DOOR_SCRIPTS = ("spotlight", "sample_packs")
 _TIMEOUT_S = 30.0
 _LOOK_S = 1.0
 
@@ -181,10 +182,11 @@ class _DoorRequest(_FileRequest):
         except CareTraceError as error:
             self._refuse(502, error.code, f"{self.server.place.name} does not answer. Start it in the tour.")
             return
+        scripts = "".join(f'<script type="module" src="{_WEB}/{name}.js"></script>' for name in _DOOR_SCRIPTS)
         changes = {
             "<html ": f'<html data-node="http://{self.server.place.http}" ',  # Requests are signed for this URL.
             'rel="manifest"': 'rel="manifest" crossorigin="use-credentials"',
-            "</head>": f'<script type="module" src="{_WEB}/spotlight.js"></script></head>',
+            "</head>": f"{scripts}</head>",
         }
         for before, after in changes.items():
             page = page.replace(before.encode(), after.encode(), 1)

@@ -1,60 +1,45 @@
-// Reads the narrative of a CDA document as a FHIR Composition. Its coded entries are not read.
-import { plainText } from './note_text.js';
+// Reads the narrative of a CDA document as a FHIR Composition, and a scanned one as a DocumentReference.
+// The node converts the coded entries into records of their own.
+import { base64, utf8 } from './bytes.js';
 
 const DEPTH_MAX = 4;
-const ROOT = /<(?:[\w.-]+:)?ClinicalDocument[\s>/]/;
-const COMMENT = /<!--[^]*?(?:-->|$)/g;
 
-/**
- * The content of the first element of this name.
- * @param {string} xml
- * @param {string} name
- */
-function contentOf(xml, name) {
-  const [start, end] = [`<${name}(\\s[^<>]*)?(?<!/)>`, `</${name}\\s*>`].map((pattern) => new RegExp(pattern).exec(xml));
-  return start && end ? xml.slice(start.index + start[0].length, end.index) : '';
+/** @type {(parent: Element, path: string) => Element[]} */
+const elementsAt = (parent, path) => path.split('/')
+  .reduce((found, name) => found.flatMap((each) => [...each.children].filter(({ localName }) => localName === name)), [parent]);
+
+/** @type {(parent: Element) => string} */
+const titleOf = (parent) => elementsAt(parent, 'title')[0]?.textContent?.replace(/\s+/g, ' ').trim() ?? '';
+
+/** @type {(section: Element, depth: number) => object} Sections below `DEPTH_MAX` stand beside their parents. */
+function readSection(section, depth) {
+  const inner = depth < DEPTH_MAX ? elementsAt(section, 'component/section') : depth === DEPTH_MAX ? [...section.getElementsByTagNameNS('*', 'section')] : [];
+  return {
+    title: titleOf(section),
+    code: { coding: ['code', 'code/translation'].flatMap((path) => elementsAt(section, path)).map((each) => ({ code: each.getAttribute('code') })) },
+    text: { div: elementsAt(section, 'text').map(({ outerHTML }) => outerHTML).join('') },
+    section: inner.map((each) => readSection(each, depth + 1)),
+  };
+}
+
+/** @param {Element} body The `text` of a `nonXMLBody`. */
+function readAttachment(body) {
+  const content = [...body.childNodes].filter((node) => node.nodeType === node.TEXT_NODE || node.nodeType === node.CDATA_SECTION_NODE).map((node) => node.textContent).join('');
+  return {
+    contentType: body.hasAttribute('compression') ? 'application/octet-stream' : body.getAttribute('mediaType') ?? 'text/plain',
+    data: body.getAttribute('representation') === 'B64' ? content.replace(/\s/g, '') : base64(utf8(content.trim())),
+  };
 }
 
 /**
- * An attribute of the first element of this name.
- * @param {string} xml
- * @param {string} name
- * @param {string} attribute
+ * Return the title, the day and the body of a CDA document; null if the XML is none.
+ * @param {Element} root
  */
-const attributeOf = (xml, name, attribute) =>
-  new RegExp(`<${name}\\s[^<>]*>`).exec(xml)?.[0].match(new RegExp(`\\s${attribute}\\s*=\\s*["']([^"']*)`))?.[1] ?? '';
-
-/** @param {string} xml */
-function sectionOf(xml) {
-  const [head] = xml.split(/<entry[\s>]/, 1);
-  const div = contentOf(head, 'text').replace(/\s+/g, ' ').replace(/<\/(paragraph|item|caption)>/g, '<br>').replace(/<\/t[dh]> ?(?=<t[dh])/g, ' | ');
-  return { title: plainText(contentOf(head, 'title')), code: { coding: [{ code: attributeOf(head, 'code', 'code') }] }, text: { div } };
-}
-
-/**
- * Put each section into the one that has not ended before it. Those below `DEPTH_MAX` stand beside their parents.
- * @param {string[]} pieces Each from the start of a section to the start of the next.
- */
-function nested(pieces) {
-  /** @type {{ section?: object[] }[]} */
-  const open = [{ section: [] }];
-  for (const xml of pieces) {
-    const section = { ...sectionOf(xml), section: [] };
-    open[Math.min(open.length, DEPTH_MAX) - 1].section?.push(section);
-    open.push(section);
-    open.length = Math.max(1, open.length - (xml.match(/<\/section\s*>/g)?.length ?? 0));
-  }
-  return open[0].section;
-}
-
-/**
- * Return the title, the day and the sections of a CDA document; null if the text is none.
- * @param {string} text
- */
-export function compositionInCda(text) {
-  const xml = text.replace(COMMENT, '');
-  if (!ROOT.test(xml.match(/<[^?!][^<>]*>/)?.[0] ?? '')) return null;
-  const [header, ...sections] = xml.replace(/<(\/?)[\w.-]+:/g, '<$1').split(/<section(?=[\s>])/);
-  const date = attributeOf(header, 'effectiveTime', 'value').match(/^(\d{4})(\d\d)?(\d\d)?/)?.slice(1).filter(Boolean).join('-');
-  return { resourceType: 'Composition', title: plainText(contentOf(header, 'title')), date, section: nested(sections) };
+export function readCda(root) {
+  if (root.localName !== 'ClinicalDocument') return null;
+  const date = elementsAt(root, 'effectiveTime')[0]?.getAttribute('value')?.match(/^(\d{4})(\d\d)?(\d\d)?/)?.slice(1).filter(Boolean).join('-');
+  const [file] = elementsAt(root, 'component/nonXMLBody/text');
+  if (file) return { resourceType: 'DocumentReference', description: titleOf(root), date, content: [{ attachment: readAttachment(file) }] };
+  const section = elementsAt(root, 'component/structuredBody/component/section').map((each) => readSection(each, 1));
+  return { resourceType: 'Composition', title: titleOf(root), date, section };
 }

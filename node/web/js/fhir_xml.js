@@ -1,46 +1,41 @@
 // Reads a FHIR resource in XML as if it were JSON. A list with one item is that item, and most numbers stay text.
-import { compositionInCda } from './cda.js';
+import { readCda } from './cda.js';
 import { resourceIn } from './fhir.js';
-import { decoded, unescaped } from './note_text.js';
+import { parseXml } from './markup.js';
+import { decoded } from './note_text.js';
 
 const BYTES_MAX = 16 << 20;
 const DEPTH_MAX = 200;
-const FHIR = /^\s(?:[^]*\s)?xmlns(?::[\w.-]+)?\s*=\s*["']http:\/\/hl7\.org\/fhir["']/;
-// A comment or CDATA that never ends takes the rest of the text, so that no part is searched twice.
-const TAG = /<!--[^]*?(?:-->|$)|<!\[CDATA\[[^]*?(?:\]\]>|$)|<(\/?)(?:[\w.-]+:)?([\w.-]+)((?:[\s/](?:[^<>"']|"[^<"]*"|'[^<']*')*)?)>/g;
-const ATTRIBUTE = /\s([\w:.-]+)\s*=\s*(?:"([^"]*)"|'([^']*)')/g;
+const FHIR = 'http://hl7.org/fhir';
+const PARSED = new WeakMap();
 
 /** The FHIR resource in a record, in JSON or in XML, or the narrative of CDA as a Composition; null if it is another kind of file. */
 export function resourceShown(content) {
+  if (!PARSED.has(content)) PARSED.set(content, parseRecord(content));
+  return PARSED.get(content);
+}
+
+function parseRecord(content) {
   const mayBeXml = content.length <= BYTES_MAX && content.subarray(0, 64).includes('<'.charCodeAt(0));
   const resource = resourceIn(content);
   if (resource || !mayBeXml) return resource;
-  const text = decoded(content);
-  return resourceInXml(text) ?? compositionInCda(text);
+  const root = parseXml(decoded(content));
+  if (root?.namespaceURI !== FHIR) return root && readCda(root);
+  const found = isShallow(root) && valueOf(root);
+  return found?.resourceType ? found : null;
 }
 
-function resourceInXml(text) {
-  const open = [];
-  for (const { 0: tag, 1: isEnd, 2: name, 3: attributes, index } of text.matchAll(TAG)) {
-    if (!name) continue;
-    if ((!open.length && !FHIR.test(attributes)) || open.length > DEPTH_MAX) return null;
-    if (!isEnd) open.push({ name, attributes, start: index, fields: new Map() });
-    if (!isEnd && !attributes.endsWith('/')) continue;
-    const element = open.pop();
-    if (element?.name !== name) return null;
-    const value = name === 'div' ? text.slice(element.start, index + tag.length) : valueOf(element);
-    if (!open.length) return value?.resourceType ? value : null;
-    const { fields } = open.at(-1);
-    if (!fields.has(name)) fields.set(name, []);
-    fields.get(name).push(value);
+const isShallow = (element, depth = 0) => depth <= DEPTH_MAX && [...element.children].every((child) => isShallow(child, depth + 1));
+
+function valueOf(element) {
+  const [name, text, url, fields] = [element.localName, element.getAttribute('value'), element.getAttribute('url'), new Map()];
+  if (name === 'div') return element.outerHTML;
+  for (const child of element.children) {
+    if (!fields.has(child.localName)) fields.set(child.localName, []);
+    fields.get(child.localName).push(valueOf(child));
   }
-  return null;
-}
-
-function valueOf({ name, attributes, fields }) {
-  const { value: text, url } = Object.fromEntries([...attributes.matchAll(ATTRIBUTE)].map(([, key, double, single]) => [key, unescaped(double ?? single)]));
   if (url) fields.set('url', [url]);
-  if (text !== undefined) {
+  if (text !== null) {
     return /Boolean$|^doNotPerform$/.test(name) && /^(true|false)$/.test(text) ? text === 'true' : name.endsWith('Integer') ? Number(text) : text;
   }
   if (name === 'contained' || name === 'resource') return [...fields.values()][0]?.[0];

@@ -1,15 +1,38 @@
 // The certificate of an erasure, in words: what each hospital has confirmed on the ledger.
-import { get, getAll } from '../js/node.js';
+import { get, getAll, nowS } from '../js/node.js';
 import { day, hasWords, number, words } from '../words/words.js';
+import { mayErase } from './close_file.js';
+import { eraseVersions, REVIEW_DAYS } from './request_forms.js';
 import { html, omitted } from './template.js';
+import { doing, say, sure } from './view.js';
+
+const DAY_MS = 86_400_000;
+
+/**
+ * A record that waits for its review. Only the patient's signature can erase it, so they confirm after the hospital's agreement or some days.
+ * @param {any} here
+ * @param {import('../js/messages.js').Message} request
+ */
+async function awaitingReview(here, { id, record, outcome, time, patient }) {
+  if (outcome === 'withdrawn' || patient !== here.patient || !await mayErase(here)) return words('erasure.notErased');
+  const fromMs = Date.parse(time) + REVIEW_DAYS * DAY_MS;
+  if (outcome !== 'agreed' && nowS() * 1000 < fromMs) return words('erasure.inReview', { day: day(fromMs) });
+  const erase = doing(async () => {
+    await eraseVersions(here, String(record));
+    await here.show();
+    say(words('requesting.erased'));
+  });
+  return html`<div class="stack"><p>${words('erasure.confirm')} ${words('requesting.eraseDanger')}</p>${sure(`erase-${id}`, words('records.erase'), words('requesting.erase'), erase)}</div>`;
+}
 
 /**
  * @param {any} here
- * @param {string} record
+ * @param {import('../js/messages.js').Message} request
  */
-async function ofRecord({ me, names, offers }, record) {
+async function ofRecord(here, request) {
+  const [{ me, names, offers }, { record }] = [here, request];
   const { status, holders, never_answered: gone } = await get(me, `/v1/records/${record}/erasure`);
-  if (status === 'not-requested') return [html`<li data-erasure="open">${words('erasure.notErased')}</li>`];
+  if (status === 'not-requested') return [html`<li data-erasure="open">${await awaitingReview(here, request)}</li>`];
   return holders.map((/** @type {any} */ { member, answer, destroyed, basis, until, transaction }) => {
     const law = hasWords(`erasure.basis.${basis}`) ? words(`erasure.basis.${basis}`) : basis;
     const state = answer ?? (gone.includes(member) ? 'gone' : 'waiting');
@@ -36,6 +59,6 @@ async function ofFile({ me }, { patient, hospital }) {
  * @param {import('../js/messages.js').Message} request
  */
 export async function erasureInWords(here, request) {
-  const lines = await (request.record ? ofRecord(here, request.record) : ofFile(here, request));
+  const lines = await (request.record ? ofRecord(here, request) : ofFile(here, request));
   return lines.length ? html`<div><h3>${words('erasure.title')}</h3><ul class="certificate">${lines}</ul></div>` : omitted;
 }

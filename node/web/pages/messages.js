@@ -2,6 +2,7 @@
 import { detailsOf, fetchMessages, sendRequest } from '../js/messages.js';
 import { get, nowS } from '../js/node.js';
 import { day, hasWords, number, time, words } from '../words/words.js';
+import { withPhoneLinks } from './contacts.js';
 import { erasureInWords } from './erasure_words.js';
 import { askAnything } from './request_forms.js';
 import { html, omitted } from './template.js';
@@ -70,7 +71,7 @@ async function card(here, message, details) {
  * @param {string} member
  */
 const contactOf = ({ names }, member) => (names.contact(member)
-  ? html`<p class="soft">${words('messages.contact', { hospital: names.hospital(member), contact: names.contact(member) })}</p>` : omitted);
+  ? html`<p class="soft">${withPhoneLinks(words('messages.contact', { hospital: names.hospital(member), contact: names.contact(member) }))}</p>` : omitted);
 
 /**
  * @param {any} here
@@ -83,7 +84,7 @@ function noticeParts(here, { kind, hospital }, { about = '', reference, time: mo
   if (kind === 'recall') {
     return html`<p class="subject"><strong>${about}</strong><br>${words('recall.lot', { lot: reference })}</p>
       <p>${words(isUncertain ? 'recall.possibly' : 'recall.got', { hospital: name })}</p>
-      <ol class="steps"><li>${words('recall.call', { hospital: name })}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
+      <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}${contactOf(here, hospital)}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
   }
   if (kind === 'other-file') return html`<p>${words('notice.otherFile', { hospital: names.hospital(about) })}</p>${contactOf(here, about)}`;
   return html`${kind === 'unjustified' ? html`<p>${words('notice.unjustified', { hospital: name, time: time(moment) })}</p>` : omitted}
@@ -117,7 +118,7 @@ async function requestParts(here, message, { about, time: moment, words: said, a
 function stateOf({ names }, { kind, hospital, outcome, ended, due }) {
   const places = { hospital: names.hospital(hospital), day: day(ended ?? due) };
   if (!outcome) return words(Date.parse(due ?? '') < nowS() * 1000 ? 'state.late' : kind === 'erasure' ? 'state.openErasure' : 'state.open', places);
-  return words(hasWords(`state.${outcome}`) ? `state.${outcome}` : 'state.answered', places);
+  return words([`state.${kind}.${outcome}`, `state.${outcome}`].find(hasWords) ?? 'state.answered', places);
 }
 
 /**

@@ -3,7 +3,7 @@ import { words } from '../words/words.js';
 import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
 import { RecordFile } from './record_list.js';
-import { doing, h, lead, nothing } from './view.js';
+import { doing, h, nothing } from './view.js';
 
 /** Why a patient's own records are opened: by the patient, or by who acts for them. */
 export const ownPurpose = ({ me, patient }) => async (batch) => [[batch, patient === me.did ? 'PATRQT' : 'FAMRQT', null]];
@@ -12,8 +12,10 @@ export async function show(here) {
   const { names, patient } = here;
   const [overview] = await Promise.all([overviewOf(here, patient), names.lookPatients([patient])]);
   return [
-    h('h1', {}, words('page.records')), names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
-    lead(words('records.lead')), ...arrivingRecords(here, patient, overview, (current) => records(here, current)),
+    h('div', { class: 'row spread' }, h('h1', {}, words('page.records')),
+      h('a', { class: 'button no-print', id: 'download', href: '#take' }, words('records.download'))),
+    names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
+    ...arrivingRecords(here, patient, overview, (current) => records(here, current)),
   ];
 }
 
@@ -26,13 +28,14 @@ function records(here, overview) {
   // The tab and the link on Home ask for the summary.
   if (chart && here.argument === 'summary') chart.open();
   else if (chart) chart.resume();
+  if (chart) chart.loadRecalls();
   const wrong = doing(async () => {
     const { askAnything, prepare } = await import('./request_forms.js');
     await prepare();
     askAnything(here, 'correction');
   });
   return [chart && chart.place,
-    h('div', { class: 'row' }, h('a', { class: 'button', href: '#take' }, words('page.take')),
+    h('div', { class: 'row' },
       hasCopies && h('a', { class: 'button', href: '#copies' }, words('page.copies')),
       h('button', { class: 'plain', id: 'wrong-or-missing', onclick: wrong }, words('records.wrong')))];
 }

@@ -9,10 +9,13 @@ import { details } from './chart/banner.js';
 import { Chart } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
 import { arrivingRecords } from './gaps.js';
+import { USUAL } from './let_in.js';
+import { live } from './live.js';
+import { namedKinds } from './names.js';
 import { naming } from './naming.js';
 import { RecordFile } from './record_list.js';
 import { searchForm } from './search.js';
-import { doing, h, icon, lead, nothing, present, printOnEachSheet } from './view.js';
+import { doing, h, icon, lead, nothing, present, printOnEachSheet, troubleWords } from './view.js';
 
 const SHOWN = 50;
 const NAME_AGAIN_MS = 3000;
@@ -94,7 +97,7 @@ async function recordsOf(here, patient) {
     // Not let in, or a code with a mistake in it.
     const { kind } = await get(me, `/v1/people/${patient}`, { keys: true });
     if (kind !== 'patient') throw new Trouble('identity.not_patient', 'a practitioner');
-    const question = await asking(me, patient);
+    const question = await asking(here, patient);
     return [heading(), h('div', { class: 'stack' }, h('section', { class: 'card stack', id: 'not-let-in' },
       h('h2', {}, words('patient.notLetIn')), question), offer)];
   }
@@ -104,6 +107,7 @@ async function recordsOf(here, patient) {
   return [
     heading(),
     others && otherFiles(here, others, cases),
+    !emergency && file.overview.scope && await scopeLine(here, patient, file.overview.scope),
     ...records,
   ];
 }
@@ -143,6 +147,7 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, i
     if (!isEmergency) chart.resume();
     else if (overview.incomplete?.some(({ cause }) => cause === 'copying')) chart.openAllergies();
     else chart.open();
+    chart.loadRecalls();
     return [chart.place];
   });
 }
@@ -163,13 +168,28 @@ function otherFiles({ names }, others, cases) {
   return place;
 }
 
-/** How to be let in: by a request, or before protocol version 2 by asking in person. */
-async function asking(me, patient) {
-  if (!(await canAsk(me))) return h('p', {}, words('patient.notLetInHint'));
-  const [last] = (await requestsOf(me, { practitioner: me.did })).filter((each) => each.patient === patient);
-  if (last?.status === 'open') return h('p', {}, words('ask.waits', { time: time(last.time), day: day(last.ends) }));
+/** What the consent covers, and the way to more. */
+async function scopeLine(here, patient, scope) {
+  const isSummary = USUAL.every((category) => scope.includes(category));
+  const what = namedKinds(isSummary ? ['imaging', 'genetics'].filter((category) => !scope.includes(category)) : scope);
+  return what && h('div', { id: 'scope' }, h('p', {}, words(isSummary ? 'patient.scopeSummary' : 'patient.scope', { what })), await asking(here, patient, true));
+}
+
+/** How to be let in: by a request, or before protocol version 2 by asking in person. The page updates itself after the answer. */
+async function asking(here, patient, isForMore = false) {
+  const { me } = here;
+  if (!(await canAsk(me))) return !isForMore && h('p', {}, words('patient.notLetInHint'));
+  const newest = async () => (await requestsOf(me, { practitioner: me.did })).find((each) => each.patient === patient);
+  const last = await newest();
+  if (last?.status === 'open') {
+    const waiting = await live(async (before) => {
+      if (before && (await newest())?.status !== 'open' && waiting.isConnected) await here.show();
+      return last;
+    }, ({ error }) => (error ? troubleWords(error) : words('ask.waits', { time: time(last.time), day: day(last.ends) })));
+    return waiting;
+  }
   return [
     last?.status === 'declined' && h('p', {}, words('ask.wasDeclined', { time: time(last.answered) })),
-    h('p', {}, h('a', { class: 'button main', id: 'ask-patient', href: `#ask/${encodeURIComponent(patient)}` }, words('page.ask'))),
+    h('p', {}, h('a', { class: isForMore ? 'no-print' : 'button main', id: 'ask-patient', href: `#ask/${encodeURIComponent(patient)}` }, words(isForMore ? 'patient.askMore' : 'page.ask'))),
   ];
 }

@@ -75,7 +75,7 @@ export async function plot(series, { label, height = 200, band, isFromZero = fal
     legend: { show: false },
     cursor: { show: false },
     scales: { y: { range: (_, min, max) => UPlot.rangeNum(Math.min(min ?? 0, ...limits), Math.max(max ?? 1, ...limits, isCount ? 1 : -Infinity), 0.1, true) } },
-    axes: [{ ...axis, size: 28, space: 70, values: timeLabels }, { ...axis, ...(isCount && { incrs: WHOLE_STEPS }), values: (_, ticks) => ticks.map(number) }],
+    axes: [{ ...axis, size: 28, space: 110, values: timeLabels }, { ...axis, ...(isCount && { incrs: WHOLE_STEPS }), values: (_, ticks) => ticks.map(number) }],
     series: [{}, isBars ? { fill: () => colour('--accent'), width: 0, points: { show: false }, paths: UPlot.paths.bars?.({ size: [0.7, 16, 2] }) }
       : { stroke: () => colour('--accent'), width: 2, points: { fill: () => colour('--accent') } }],
     hooks: { drawClear: band ? [(drawn) => shade(drawn, band)] : [] },

@@ -1,17 +1,19 @@
 // A FHIR resource as labelled facts in words. What has no words here is counted, so that the page can point to the source.
-import { plainText, textOf } from '../js/note_text.js';
+import { readBlocks } from '../js/markup.js';
+import { blocksOfFile, plainText, textOf } from '../js/note_text.js';
 import { hasWords, words } from '../words/words.js';
 import { dosageOf } from './summary/dosage.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords } from './summary/elements.js';
 import { list, named, qualifiersOf, string, unique } from './summary/entries.js';
 import { ingredientsOf, medicineName } from './summary/medicines.js';
+import { specimenNotes } from './summary/specimens.js';
 import { momentWords, periodWords } from './summary/timing.js';
 import { judge, measured } from './summary/values.js';
 
 /** @typedef {import('./summary/elements.js').Fhir} Fhir */
 /** @typedef {import('./summary/contents.js').Entry} Entry */
 /** @typedef {(entry: Entry, reference: any) => Fhir | undefined} Find */
-/** @typedef {{label: string, texts: string[], parts: Fact[]}} Fact */
+/** @typedef {{label: string, texts: import('../js/markup.js').Block[], parts: Fact[]}} Fact */
 
 /** For each label, in the order of the page: its elements, without the type that FHIR adds to the name of a choice. */
 const ELEMENTS = {
@@ -104,6 +106,13 @@ function valueWords(value, follow) {
   return amount || codeWords(named(value) || string(value.display) || string(value.name) || string(value.code));
 }
 
+/** @type {(value: any, text: string) => Fact['texts']} The blocks of a narrative or a letter; of any other value, its text. */
+function withTables(value, text) {
+  const { data, contentType } = value.attachment ?? value;
+  const blocks = value.div ? readBlocks(string(value.div)) : blocksOfFile(string(data), string(contentType));
+  return blocks.length ? blocks : [text];
+}
+
 /** @param {Fhir | undefined} resource */
 function titleOf(resource) {
   if (!resource) return '';
@@ -122,6 +131,7 @@ function titleOf(resource) {
  */
 function chartWords(element, entry, find) {
   const value = measured(element);
+  const specimen = find(entry, element.specimen);
   const { range, flag } = judge(element, value ?? { unit: '' });
   return {
     result: value ? `${value.text} ${value.unit}`.trim() : '',
@@ -129,6 +139,7 @@ function chartWords(element, entry, find) {
     ingredients: ingredientsOf(element, entry, find).join(' / '),
     range,
     flag,
+    sample: [titleOf(specimen), ...specimenNotes(specimen)].filter(Boolean).join(' · '),
     dose: dosageOf(element, entry.now).text,
     medicine: (element.medicationReference || element.medicationCodeableConcept) && (medicineName({ ...entry, resource: element }, find).name || words('chart.unnamedMedicine')),
   };
@@ -148,7 +159,7 @@ export function factsOf(entry, find) {
   /** @type {(element: Fhir, depth: number) => Fact[]} */
   function factsIn(element, depth) {
     const ofChart = chartWords(element, entry, find);
-    /** @type {Map<string, string[]>} */
+    /** @type {Map<string, Fact['texts']>} */
     const found = new Map(Object.keys(ELEMENTS).map((label) => [label, list(ofChart[label] || null)]));
     /** @type {Fact[]} */
     const parts = [];
@@ -159,13 +170,13 @@ export function factsOf(entry, find) {
         const inner = PARTS.includes(name) && depth < DEPTH_MAX && value && typeof value === 'object' && !value.reference && !value.display ? factsIn(value, depth + 1) : [];
         const text = label && say(value);
         if (inner.length) parts.push({ label: words(name === 'reaction' ? 'fact.reaction' : 'fact.part'), texts: [], parts: inner });
-        else if (text) found.get(label)?.push(text);
+        else if (text) found.get(label)?.push(...withTables(value, text));
         // A reference without a name says only whose record this is.
         else if (label !== 'about') unsaid += 1;
       }
     }
     const own = [...found].filter(([, texts]) => texts.length);
-    return [...own.map(([label, texts]) => ({ label: words(`fact.${label}`), texts: unique(texts), parts: [] })), ...parts];
+    return [...own.map(([label, texts]) => ({ label: words(`fact.${label}`), texts: ['text', 'file'].includes(label) ? texts : unique(texts), parts: [] })), ...parts];
   }
 
   return { facts: factsIn(entry.resource, 0), unsaid };

@@ -5,10 +5,11 @@ import { readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
 import { findMember } from '../js/ledger.js';
 import { get, nowS } from '../js/node.js';
-import { textOf } from '../js/note_text.js';
+import { blocksOfFile, textOf } from '../js/note_text.js';
 import { readRecords } from '../js/records.js';
 import { number, stated, words } from '../words/words.js';
 import { counted } from './names.js';
+import { drawBlocks } from './narrative.js';
 import { rowsOf } from './record_rows.js';
 import { entriesOf } from './summary/contents.js';
 import { finder, grouped } from './summary/entries.js';
@@ -57,12 +58,12 @@ export class RecordFile {
   contents(records) {
     const open = grouped(this.opened, ({ category }) => category);
     const partial = this.kinds.filter(({ category, count }) => count > (open.get(category)?.length ?? 0)).map(({ category }) => category);
-    return records.map(({ record, custodian, category, earlier = [] }) => {
+    return records.map(({ record, custodian, category, earlier = [], unconverted, outdated }) => {
       const { content } = this.here.opened.get(record);
       const resource = resourceShown(content);
       return {
         record, category, versions: [...earlier, record], hospital: this.here.names.hospital(custodian), resource,
-        text: resource ? '' : textOf(content), isPartial: partial.includes(category),
+        text: resource ? '' : textOf(content), isPartial: partial.includes(category), unconverted, isOutdated: outdated,
       };
     });
   }
@@ -74,7 +75,7 @@ export class RecordFile {
       this.overview = overview;
       if (which === 'summary') this.paperwork = new Map(overview.kinds.map(({ category, paperwork = 0 }) => [category, paperwork]));
       this.#lists.set(which, records.filter((each) => !(each.waits_until && this.mayWait)));
-      for (const each of this.#lists.get(which)) this.listed.set(each.record, each);
+      for (const each of this.#lists.get(which)) this.listed.set(each.record, { ...this.listed.get(each.record), ...each });
     }
     return this.#lists.get(which);
   }
@@ -272,5 +273,5 @@ function fileLine(here, custodian, { bytes, base64, title, type }) {
   const press = () => save(bytes ?? fromBase64(base64), name, type);
   const text = textOf(bytes ?? base64, type);
   return h('li', {}, h('span', {}, name), h('button', { onclick: press }, words('records.save', { name: '' })),
-    text && h('div', { class: 'wide' }, summary(words('records.read'), h('p', { class: 'written' }, text))));
+    text && h('div', { class: 'wide' }, summary(words('records.read'), drawBlocks(blocksOfFile(bytes ?? base64, type)))));
 }

@@ -7,6 +7,7 @@ import { codes, isWithdrawn, list, named, notesOf, statusWords, string, unique, 
 import { medicineFacts, MEDICINES, medicineName } from './summary/medicines.js';
 import { endOf } from './summary/problems.js';
 import { containedResults } from './summary/results.js';
+import { specimenNotes } from './summary/specimens.js';
 import { judge, measured } from './summary/values.js';
 
 /** @typedef {import('./summary/contents.js').Entry} Entry */
@@ -59,7 +60,7 @@ function rowOf(entry, find, now) {
   const { title, detail, moment, attachments } = readable(resource);
   const ownName = MEDICINES.includes(type) ? medicineName(entry, find).name || words('chart.unnamedMedicine')
     : type === 'AllergyIntolerance' ? allergyFacts([resource]).title : type === 'Condition' && !named(resource.code) && words('chart.unnamedProblem');
-  const notes = unique([...texts, ...notesOf(resource), unknownWords([entry])]);
+  const notes = unique([...texts, ...notesOf(resource), ...list(resource.specimen).flatMap((each) => specimenNotes(find(entry, each))), unknownWords([entry])]);
   // A report only names results that stand elsewhere by themselves, unless it says something of its own.
   const isIndex = type === 'DiagnosticReport' && list(resource.result).length + attachments.length > 0 && !notes.length && resource.status === 'final';
   return {

@@ -1,8 +1,9 @@
 // The forms in which a patient, or somebody who acts for them, asks a hospital: about a look, a correction, an erasure.
 import { LETTERS, parseDid, rawId, unhex } from '../js/bytes.js';
-import { commit } from '../js/ledger.js';
+import { list } from '../js/fhir.js';
+import { commit, provision } from '../js/ledger.js';
 import { newRequestId, sendRequest, WORDS_MAX } from '../js/messages.js';
-import { get, getAll } from '../js/node.js';
+import { get, getAll, nowS } from '../js/node.js';
 import { sealWords } from '../js/seals.js';
 import { loadMoreWords, loadWordsOf, time, words } from '../words/words.js';
 import { askToErase, eraseRecords, mayErase } from './close_file.js';
@@ -12,6 +13,8 @@ import { ask, choice, doing, say, troubleWords } from './view.js';
 
 const CORRECTIONS_SINCE = 1;
 const ABOUT_MAX = 200;
+/** How long the erasure of an allergy, alert or implant waits if the hospital does not agree. */
+export const REVIEW_DAYS = 7;
 // Words on the ledger cannot be erased, so the call only points to the request.
 const ON_LEDGER = 'See the request in the privacy officer\'s inbox.';
 
@@ -25,6 +28,8 @@ const wordsField = (label, isRequired = true) => html`<label class="field">${lab
 /** @type {(form: HTMLFormElement, name: string) => string} */
 const typed = (form, name) => String(new FormData(form).get(name) ?? '').trim();
 
+const closeDialog = () => /** @type {HTMLDialogElement | null} */ (document.querySelector('dialog[open]'))?.close();
+
 /** @param {string} text */
 const shortened = (text) => [...text].slice(0, ABOUT_MAX).join('');
 
@@ -37,17 +42,16 @@ const shortened = (text) => [...text].slice(0, ABOUT_MAX).join('');
  * @param {unknown} [below]
  */
 function showForm(here, title, fields, send, below = omitted) {
-  const close = () => /** @type {HTMLDialogElement | null} */ (document.querySelector('dialog[open]'))?.close();
   // A second press after a lost answer sends the same request.
   const id = newRequestId();
   const submit = doing(async (/** @type {HTMLFormElement} */ form) => {
     say(words('requesting.sending'));
     const { told, isWrong } = await send(form, id);
-    close();
+    closeDialog();
     await here.go('messages');
     say(told, isWrong);
   });
-  close();
+  closeDialog();
   ask(title, html`<form id="request" class="stack" @submit=${submit}>${fields}</form>${below}`);
   // If the words are the only question, typing needs no tap.
   /** @type {HTMLElement | null} */ (document.querySelector('dialog[open] #request:not(:has(fieldset)) textarea[required]'))?.focus();
@@ -123,37 +127,77 @@ export async function askForCorrection(here, record, title) {
  * @param {any} here
  * @param {string} record
  * @param {string} title
+ * @param {import('./summary/contents.js').OpenRecord} content
  */
-export async function askForErasure(here, record, title) {
+export async function askForErasure(here, record, title, content) {
   const { me, names } = here;
-  const [{ present_custodian: hospital, versions }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
-  if (!isPermitted) return askHospitalToErase(here, hospital, record, title);
+  const [{ present_custodian: hospital }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
+  if (!isPermitted) return askHospitalToErase(here, hospital, record, title, words('requesting.mayNotErase'));
+  const { isSafetyCritical } = await import('./summary/summary.js');
+  if (isSafetyCritical(content, new Date(nowS() * 1000).toISOString())) return offerAlternatives(here, hospital, record, title);
+  const isDerived = list(content.resource?.meta?.tag).some((tag) => tag?.system === 'urn:caretrace:derived');
   return showForm(here, words('requesting.erasure'), html`
     <p class="subject">${title}</p>
     <p><strong>${words('requesting.eraseDanger')}</strong></p>
     <p>${words('requesting.eraseWhat', { hospital: names.hospital(hospital) })}</p>
+    ${isDerived ? html`<p>${words('requesting.eraseDerived')}</p>` : omitted}
     ${wordsField(words('requesting.eraseWhy'), false)}
     <button class="grave wide">${words('requesting.erase')}</button>`,
   async (form) => {
     // The ledger comes first: the record must close also while its hospital is offline.
-    const all = await Promise.all(versions.map((/** @type {string} */ each) => get(me, `/v1/records/${each}`)));
-    await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record));
+    await eraseVersions(here, record);
     const missed = await askToErase(here, [hospital], record, { words: typed(form, 'words'), about: shortened(title) });
     return { told: `${words('requesting.erased')} ${missed}`.trim(), isWrong: Boolean(missed) };
   });
 }
 
 /**
- * For somebody who acts for a patient, and whom the ledger does not let erase.
+ * @param {any} here
+ * @param {string} record
+ */
+export async function eraseVersions(here, record) {
+  const { versions } = await get(here.me, `/v1/records/${record}`);
+  const all = await Promise.all(versions.map((/** @type {string} */ each) => get(here.me, `/v1/records/${each}`)));
+  await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record));
+}
+
+/**
+ * Most people who want to erase an allergy, alert or implant want it corrected or unseen. Neither can harm them in an emergency.
  * @param {any} here
  * @param {string} hospital
  * @param {string} record
  * @param {string} title
  */
-function askHospitalToErase(here, hospital, record, title) {
+function offerAlternatives(here, hospital, record, title) {
+  const { me, network, patient, names } = here;
+  const hide = doing(async () => {
+    say(words('app.signing'));
+    const denied = provision({ effect: 'deny', records: [rawId(LETTERS.record, record)] });
+    await commit(me, network, 'consent.exclude', { provision: denied, emergency: false, patient: patient === me.did ? null : parseDid(patient), dated: null });
+    closeDialog();
+    await here.go('allowed');
+    say(words('requesting.hidden'));
+  });
+  const review = () => askHospitalToErase(here, hospital, record, title, words('requesting.review', { hospital: names.hospital(hospital), days: REVIEW_DAYS }));
+  closeDialog();
+  ask(words('requesting.safety'), html`<p class="subject">${title}</p><p>${words('requesting.safetyWhy')}</p>
+    <p><button class="main wide" id="correct-instead" @click=${doing(() => askForCorrection(here, record, title))}>${words('requesting.correction')}</button></p>
+    <p><button class="wide" id="hide-instead" @click=${hide}>${words('requesting.hide')}</button></p>
+    <p><button class="plain" id="erase-anyway" @click=${review}>${words('requesting.askErasure')}</button></p>`);
+}
+
+/**
+ * A request that erases nothing yet.
+ * @param {any} here
+ * @param {string} hospital
+ * @param {string} record
+ * @param {string} title
+ * @param {string} why
+ */
+function askHospitalToErase(here, hospital, record, title, why) {
   const { me, patient } = here;
   showForm(here, words('requesting.askErasure'), html`
-    <p class="subject">${title}</p><p>${words('requesting.mayNotErase')}</p>${wordsField(words('requesting.eraseWhy'), false)}${sending(here, hospital)}`,
+    <p class="subject">${title}</p><p>${why}</p>${wordsField(words('requesting.eraseWhy'), false)}${sending(here, hospital)}`,
   async (form, id) => {
     await sendRequest(me, { hospital, patient, kind: 'erasure', id, record, details: { words: typed(form, 'words'), about: shortened(title) } });
     return sent(here, hospital);

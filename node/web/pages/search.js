@@ -10,10 +10,10 @@ export const plainField = (name, label, { hint = null, required = false } = {}) 
 
 export function searchForm(here) {
   const found = h('div', { class: 'stack', id: 'found', tabindex: '-1' });
-  const search = (everywhere) => doing(async () => {
+  const search = (everywhere, isForConsent = false) => doing(async () => {
     found.replaceChildren();
     const typed = Object.fromEntries(new FormData(form));
-    const { patients, unanswered } = await post(here.me, '/v1/patient-names/find', { ...typed, everywhere });
+    const { patients, unanswered } = await post(here.me, '/v1/patient-names/find', { ...typed, everywhere, for_consent: isForConsent });
     const [only] = patients;
     if (patients.length === 1 && only.patient && only.exact && typed.number.trim() && !everywhere) {
       await here.go('patient', only.patient);
@@ -21,11 +21,12 @@ export function searchForm(here) {
     }
     say('');
     found.replaceChildren(...present([
-      h('h2', {}, words(patients.length ? 'search.found' : everywhere ? 'search.nobodyAnywhere' : 'search.nobody', { count: patients.length })),
+      h('h2', {}, words(patients.length ? 'search.found' : everywhere || isForConsent ? 'search.nobodyAnywhere' : 'search.nobody', { count: patients.length })),
       patients.length > 1 && h('p', {}, words('search.several')),
+      isForConsent && !patients.length && h('p', {}, words('search.onlyExact')),
       everywhere && !/\p{L}[\s,.]+\p{L}/u.test(typed.name) && h('p', { role: 'alert', id: 'needs-given' }, words('search.needsGiven')),
       unanswered.length > 0 && h('p', { role: 'alert' }, words('search.silent', { hospitals: here.names.hospitals(unanswered) })),
-      patients.length > 0 && h('ul', { class: 'lines' }, patients.map((each) => foundLine(here, each, everywhere))),
+      patients.length > 0 && h('ul', { class: 'lines' }, patients.map((each) => foundLine(here, each, everywhere, isForConsent))),
     ]));
     found.focus();
   });
@@ -33,12 +34,13 @@ export function searchForm(here) {
     h('div', { class: 'fields' }, plainField('name', words('search.name')), plainField('birth_date', words('search.born')),
       plainField('number', words('search.number'))),
     h('div', { class: 'row' }, h('button', { class: 'main' }, words('search.find')),
+      h('button', { type: 'button', id: 'elsewhere', onclick: search(false, true) }, words('search.elsewhere')),
       !here.me.mayNotOpenEmergency && h('button', { type: 'button', id: 'everywhere', onclick: search(true) }, words('search.everywhere'))),
     h('p', { class: 'soft' }, words('search.noted')));
   return h('div', { class: 'card stack' }, form, found);
 }
 
-function foundLine({ names }, found, isEmergency) {
+function foundLine({ names }, found, isEmergency, isForConsent) {
   const { patient, member, name, number, address, exact } = found;
   const title = name ? nameAndBirth(found) : shortName(patient);
   const about = [names.hospital(member), number?.indexOf('|') > 0 && words('search.numbered', { number: number.split('|').at(-1) }), address];
@@ -47,5 +49,6 @@ function foundLine({ names }, found, isEmergency) {
     h('div', { class: 'tight' }, h('p', {}, patient ? h('a', { href: to('patient') }, title) : title),
       h('p', { class: 'soft' }, about.filter(Boolean).join(' · ')),
       !exact && h('p', {}, h('span', { class: 'mark' }, words('search.similar'))), !patient && h('p', {}, words('search.noKey'))),
+    patient && isForConsent && h('div', { class: 'row' }, h('a', { class: 'button ask', href: to('ask') }, words('page.ask'))),
     patient && isEmergency && h('div', { class: 'row' }, h('a', { class: 'button glass', href: to('glass') }, words('patient.breakGlass'))));
 }

@@ -7,7 +7,7 @@ import { words } from '../words/words.js';
 import { gapLines, gapWarning, overviewOf } from './gaps.js';
 import { ownPurpose } from './my_records.js';
 import { failures, openRecords } from './record_list.js';
-import { doing, h, lead, menuItem, nothing, present, save, say, summary, troubleWords } from './view.js';
+import { doing, h, lead, nothing, present, save, say, summary, troubleWords } from './view.js';
 
 const AT_ONCE = 64;
 const CAUSES = new Map([['custodian.unreachable', 'unreachable'], ['record.damaged', 'lost'], ['record.not_held', 'lost']]);
@@ -27,16 +27,17 @@ export async function show(here) {
   }
   await draw(first);
   const warning = gapWarning(here, here.patient, first, (overview) => draw(overview).catch((error) => say(troubleWords(error), true)));
-  return [h('h1', {}, words('page.take')), lead(words('take.lead')), ...warning, place,
-    h('ul', { class: 'card menu part' }, menuItem('document', words('take.document')))];
+  return [h('h1', {}, words('page.take')), lead(words('take.lead')), ...warning, h('div', { class: 'stack' },
+    h('section', { class: 'card stack' }, h('h2', {}, words('take.readable')), h('p', {}, words('take.document')),
+      h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document' }, words('take.pdf')))), place)];
 }
 
 function offer(here, records, told) {
   const ready = records.filter((record) => !record.waits_until).length;
-  return ready > 0 && h('section', { class: 'card stack' }, h('p', {}, words('take.what', { count: ready })),
+  return ready > 0 && h('section', { class: 'card stack' }, h('h2', {}, words('take.data')), h('p', {}, words('take.what', { count: ready })),
     records.length > ready && h('p', {}, words('records.waits', { count: records.length - ready })),
     h('p', { class: 'soft' }, words('take.careful')),
-    h('div', { class: 'row' }, h('button', { class: 'main', id: 'take', onclick: doing(() => take(here, told)) }, words('take.save'))), told,
+    h('div', { class: 'row' }, h('button', { id: 'take', onclick: doing(() => take(here, told)) }, words('take.save'))), told,
     summary(words('take.format'), h('p', {}, words('take.fhir'))));
 }
 

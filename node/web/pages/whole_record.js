@@ -1,8 +1,9 @@
 // The records behind a line: their facts in words, and their source under a fold. The records are open already: nothing is fetched.
 import { list, readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
-import { plainText, textOf } from '../js/note_text.js';
+import { blocksOfFile, plainText, textOf } from '../js/note_text.js';
 import { stated, words } from '../words/words.js';
+import { attachmentButtons, drawBlocks } from './narrative.js';
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
 import { finder } from './summary/entries.js';
@@ -35,7 +36,7 @@ function elementsOf(holder, depth) {
  * @returns {HTMLElement}
  */
 const factList = (facts) => h('dl', { class: 'record-facts' }, facts.map(({ label, texts, parts }) =>
-  h('div', {}, h('dt', {}, label), texts.map((text) => h('dd', {}, text)), parts.length > 0 && h('dd', {}, factList(parts)))));
+  h('div', {}, h('dt', {}, label), texts.map((text) => h('dd', {}, typeof text === 'string' ? text : drawBlocks([text]))), parts.length > 0 && h('dd', {}, factList(parts)))));
 
 /**
  * The entries of all open records. They are read again only after more records were opened.
@@ -60,7 +61,7 @@ function inWords(file, record) {
   const { all, find } = openEntries(file);
   return all.filter((entry) => entry.record === record).map((entry) => {
     const { facts, unsaid } = factsOf(entry, find);
-    return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words('whole.notUnderstood'))), factList(facts),
+    return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words('whole.notUnderstood'))), factList(facts), attachmentButtons(entry.resource),
       unsaid > 0 && h('p', { class: 'soft' }, words('whole.unsaid', { count: unsaid })));
   });
 }
@@ -85,9 +86,9 @@ function headingOf(file, record, resource) {
 export function printedRecord(file, record) {
   const { content } = file.here.opened.get(record);
   const resource = resourceShown(content);
-  const texts = resource ? readable(resource).attachments.map((/** @type {any} */ { base64, type }) => textOf(base64, type)) : [textOf(content)];
+  const texts = resource ? readable(resource).attachments.map((/** @type {any} */ { base64, type }) => blocksOfFile(base64, type)) : [blocksOfFile(content)];
   return h('div', { class: 'printed-record' }, h('h4', {}, headingOf(file, record, resource)), resource ? inWords(file, record) : null,
-    texts.map((/** @type {string} */ text) => (text ? h('p', { class: 'written' }, text) : h('p', { class: 'soft' }, words('document.notPrinted')))));
+    texts.map((blocks) => (blocks.length ? drawBlocks(blocks) : h('p', { class: 'soft' }, words('document.notPrinted')))));
 }
 
 /**
@@ -96,12 +97,13 @@ export function printedRecord(file, record) {
  * @param {string} record
  * @param {string} title
  */
-function requestButtons({ here, patient }, record, title) {
+function requestButtons(file, record, title) {
+  const { here, patient } = file;
   if (!here.offers?.('records') || patient !== here.patient) return [];
   const opening = (/** @type {'askForCorrection' | 'askForErasure'} */ form) => doing(async () => {
     const forms = await import('./request_forms.js');
     await forms.prepare();
-    await forms[form](here, record, title);
+    await forms[form](here, record, title, file.contents([file.listed.get(record)])[0]);
   });
   return [h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
     h('button', { class: 'erase wide', onclick: opening('askForErasure') }, words('records.erase'))];

@@ -57,4 +57,10 @@ export default {
   'home.lostPhoneWhy': 'Sie haben sich mit Ihrem Wiederherstellungscode angemeldet. Ein verlorenes Telefon bleibt angemeldet, bis Sie es aussperren.',
   'home.lostPhoneYes': 'Ja, aussperren',
   'home.lostPhoneNo': 'Nein, ich habe es noch',
+  'readFor.TREAT': 'Für Ihre Behandlung',
+  'readFor.HRESCH': 'Für die Forschung',
+  'readFor.HPAYMT': 'Für die Abrechnung',
+  'readFor.HOPERAT': 'Für die Verwaltung des Krankenhauses',
+  'readFor.PUBHLTH': 'Für die öffentliche Gesundheit',
+  'readFor.FAMRQT': 'In Ihrem Namen',
 };

@@ -57,4 +57,10 @@ export default {
   'home.lostPhoneWhy': 'You signed in with your recovery code. A lost phone stays signed in until you lock it out.',
   'home.lostPhoneYes': 'Yes, lock it out',
   'home.lostPhoneNo': 'No, I still have it',
+  'readFor.TREAT': 'For your treatment',
+  'readFor.HRESCH': 'For research',
+  'readFor.HPAYMT': 'For billing',
+  'readFor.HOPERAT': 'For the hospital\'s administration',
+  'readFor.PUBHLTH': 'For public health',
+  'readFor.FAMRQT': 'On your behalf',
 };

@@ -234,6 +234,7 @@ export default {
   'trouble.review.own': 'Niemand bewertet oder markiert eigene Einsichten, und eine davon ist Ihre. Bitten Sie eine Vertretung.',
 
   'table.filter': 'Filtern',
+  'table.export': 'CSV herunterladen',
 
   'tile.emergencies': 'Notfälle',
   'tile.cases': 'Offene Fälle',
@@ -300,8 +301,10 @@ export default {
   'asked.hint.erasure': 'Ihre Antwort löscht nichts. Schreiben Sie, was Ihre eigenen Systeme löschen, was sie aufbewahren müssen und wie lange.',
   'asked.words': 'Text für die Person',
   'asked.send': 'Antwort senden',
-  'asked.final': 'Eine Antwort ist endgültig. Die Person sieht Ihren Namen nicht.',
+  'asked.final': 'Eine Antwort ist endgültig. Die Person kann Ihren Namen in ihrem Zugriffsverlauf sehen.',
   'asked.answered': 'Ihre Antwort steht in den Mitteilungen der Person.',
+  'asked.awaitsVersion': 'Zugesagt: im Quellsystem berichtigen',
+  'asked.hint.review': 'Dieser Eintrag ist noch nicht gelöscht. Fragen Sie bei einer Allergie, einem Warnhinweis oder Implantat zuerst ärztlich nach. Nach Ihrer Zustimmung kann die Person ihn löschen.',
   'next.title': 'Nächste Schritte',
   'next.lead': 'Ein Hinweis nennt die Zeit jedes unberechtigten Zugriffs und Ihren Text. Er nennt weder die beschäftigte Person noch Ihre Begründung.',
   'next.words': 'Text für die Person (freiwillig)',

@@ -234,6 +234,7 @@ export default {
   'trouble.review.own': 'Nobody judges or marks their own looks, and one of these is yours. Ask a deputy.',
 
   'table.filter': 'Filter',
+  'table.export': 'Download CSV',
 
   'tile.emergencies': 'Emergencies',
   'tile.cases': 'Open cases',
@@ -300,8 +301,10 @@ export default {
   'asked.hint.erasure': 'Your answer erases nothing. Say what your own systems erase, what they must keep, and for how long.',
   'asked.words': 'Words for the patient',
   'asked.send': 'Send the answer',
-  'asked.final': 'An answer is final. The patient does not see your name.',
+  'asked.final': 'A reply is final. The patient can see your name in their access history.',
   'asked.answered': 'Your answer is in the patient\'s messages.',
+  'asked.awaitsVersion': 'Accepted: correct it in the source system',
+  'asked.hint.review': 'This record is not erased yet. If it is an allergy, alert or implant, ask a clinician first. Once you agree, the patient can erase it.',
   'next.title': 'Next steps',
   'next.lead': 'A notice gives the time of each look that was not justified, and your words. It does not name the employee or give your reason.',
   'next.words': 'Words for the patient (optional)',

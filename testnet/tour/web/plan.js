@@ -1,4 +1,5 @@
 // What the tour offers, and what it shows beside each step.
+import { words } from '../../../node/web/words/words.js';
 
 /**
  * @typedef {{ code: string, message: string }} Failure
@@ -21,6 +22,9 @@ export const ON_SCREENS = ['refusal', 'consent', 'read'];
 /** @param {Tour} tour */
 const chartPage = ({ patient }) => `patient/${encodeURIComponent(patient)}`;
 
+/** @param {Tour} tour */
+const packQuery = ({ packs }) => new URLSearchParams(Object.entries(packs).map(([kind, code]) => ['pack', `${words(`tour.pack.${kind}`)}|${code}`]));
+
 /**
  * The address of each role's pages. A door is another origin, which knows the tour's language only from its address.
  * @param {Tour} tour
@@ -31,7 +35,7 @@ export const doorsOf = (tour, language) => ({
   physician: `${tour.doors.physician}/door?language=${language}#${chartPage(tour)}`,
   officer: '/staff.html#inbox',
   desk: '/staff.html#desk',
-  pharmacist: `${tour.doors.pharmacist}/door?language=${language}#counter`,
+  pharmacist: `${tour.doors.pharmacist}/door?language=${language}&${packQuery(tour)}#counter`,
   operator: '/staff.html#network',
 });
 

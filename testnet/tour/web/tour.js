@@ -113,12 +113,6 @@ function doors(now) {
         <span>${words(`tour.door.${role}.hint`, places)}</span></a></li>`)}</ul></section>`;
 }
 
-/** @param {Tour} now */
-const packs = (now) => html`<details id="packs-to-try" ?hidden=${!now.packs.genuine}><summary>${words('tour.packs')}</summary>
-  <p class="soft">${words('tour.packsHint')}</p>
-  <dl>${Object.entries(now.packs).map(([kind, code]) => html`<dt>${words(`tour.pack.${kind}`)}</dt><dd><code id="pack-${kind}">${code}</code></dd>`)}</dl>
-  </details>`;
-
 /** @param {import('./plan.js').TourEvent} event */
 function eventLine({ kind, height, facts }) {
   const sentence = words(`tour.event.${kind}`, { ...facts, hospital: facts.hospital && hospital(String(facts.hospital)) });
@@ -177,7 +171,7 @@ function draw() {
     ${languages.map(([code, name]) => html`<button class="plain" lang=${code} @click=${() => speak(code)}>${name}</button>`)}</header>
     <main><div role="status">${trouble ? html`<p class="notice wrong" id="away">${trouble}</p>` : now && notices(now)}</div>
     ${now && html`${doors(now)}<div class="columns"><section aria-labelledby="steps-title"><h2 id="steps-title">${words('tour.steps')}</h2>
-      <ol class="tour-steps">${STEPS.map((name) => step(now, name))}</ol>${packs(now)}</section>${stagePart(now)}</div>`}</main>`, document.body);
+      <ol class="tour-steps">${STEPS.map((name) => step(now, name))}</ol></section>${stagePart(now)}</div>`}</main>`, document.body);
 }
 
 // A browser that has the session comes here at once, with the code still in the address.

@@ -6,7 +6,7 @@ export default {
   'tour.stopped': { one: '{hospitals} läuft nicht.', other: '{hospitals} laufen nicht.' },
   'tour.restart': 'Wieder starten',
 
-  'tour.week': 'Die Testpersonen füllen das Netz mit ihrer Woche.',
+  'tour.week': 'Beispieldaten werden geladen.',
   'tour.weekFailed': 'Ein Teil der Woche der Testpersonen fehlt.',
   'tour.retry': 'Erneut versuchen',
   'tour.chapter.people': 'Ärztinnen und ein Apotheker',
@@ -30,10 +30,8 @@ export default {
   'tour.door.pharmacist.hint': 'Eine Charge im Regal wurde zurückgerufen.',
   'tour.door.operator': 'Betrieb',
   'tour.door.operator.hint': 'Die Häuser beobachten und jeden Block prüfen.',
-  'tour.packs': 'Barcodes für die Apotheke',
-  'tour.packsHint': 'Kopieren Sie einen, und fügen Sie ihn in der Apotheke ein.',
-  'tour.pack.genuine': 'Eine echte Packung',
-  'tour.pack.recalled': 'Eine zurückgerufene Packung',
+  'tour.pack.genuine': 'Musterpackung scannen',
+  'tour.pack.recalled': 'Zurückgerufene Packung scannen',
 
   'tour.steps': 'Schritt für Schritt ausprobieren',
   'tour.go': 'Los',

@@ -6,7 +6,7 @@ export default {
   'tour.stopped': { one: '{hospitals} is not running.', other: '{hospitals} are not running.' },
   'tour.restart': 'Start again',
 
-  'tour.week': 'The test people are filling the network with their week.',
+  'tour.week': 'Loading sample data.',
   'tour.weekFailed': 'A part of the test people’s week is missing.',
   'tour.retry': 'Try again',
   'tour.chapter.people': 'Physicians and a pharmacist',
@@ -30,10 +30,8 @@ export default {
   'tour.door.pharmacist.hint': 'A lot on the shelf has been recalled.',
   'tour.door.operator': 'Operator',
   'tour.door.operator.hint': 'Watch the hospitals, and check each block.',
-  'tour.packs': 'Barcodes for the counter',
-  'tour.packsHint': 'Copy one, and paste it at the pharmacy counter.',
-  'tour.pack.genuine': 'A genuine pack',
-  'tour.pack.recalled': 'A recalled pack',
+  'tour.pack.genuine': 'Scan a sample pack',
+  'tour.pack.recalled': 'Scan a recalled pack',
 
   'tour.steps': 'Try it, step by step',
   'tour.go': 'Run',

@@ -127,16 +127,16 @@ const CDA = `<?xml version="1.0"?><!-- <x> --><ClinicalDocument xmlns="urn:hl7-o
 const attached = (contentType, text) => ({ resourceType: 'DocumentReference', content: [{ attachment: { contentType, data: btoa(text) } }] });
 
 test('the text of a CDA section stands in the section of its subject, marked as not summarised', async () => {
-  for (const content of [CDA, CDA.replace(/<(\/?)(?=\w)/g, '<$1v3:'), attached('application/xml', CDA)]) {
+  for (const content of [CDA, CDA.replace(/<(\/?)(?=\w)/g, '<$1v3:').replace('xmlns=', 'xmlns:v3='), attached('application/xml', CDA)]) {
     const { line, summary } = await pageOf([content]);
-    assert.equal(line('Allergien'), 'Check Allergien, Letter · the text of a document, not summarised · 1 Dec 2026Penicillin | anaphylaxis');
-    assert.match(summary.textContent, /1 letter, scan or other document is not summarised.*MedicinesCheck Letter · the text/);
+    assert.equal(line('Allergien'), 'Check Allergien, Letter · the text of a document, not summarised · 1 Dec 2026Penicillin anaphylaxis');
+    assert.match(summary.textContent, /MedicinesCheck Letter · the text.*may say more than this summary/);
   }
 });
 
-test('the summary counts the documents that it has not summarised, opened or not', async () => {
-  assert.match((await pageOf(['%PDF-1.7', attached('application/pdf', '%PDF')], 3)).summary.textContent, /5 letters, scans or other documents are not summarised/);
-  assert.doesNotMatch((await pageOf([order()])).summary.textContent, /not summarised/);
+test('the summary says that documents may say more, and counts those that are not loaded', async () => {
+  assert.match((await pageOf(['%PDF-1.7', attached('application/pdf', '%PDF')], 3)).summary.textContent, /may say more than this summary.*Show 3 older/);
+  assert.doesNotMatch((await pageOf([order()])).summary.textContent, /may say more/);
 });
 
 test('the resources in a Bundle of FHIR XML are shown, also as an attachment', async () => {
@@ -297,7 +297,7 @@ test('the list says that "no known allergy" is contradicted', () => {
 });
 
 test('the banner does not say "none" about a kind of records that the reader may not read', async () => {
-  const { summary } = await pageOf([result({})]);
-  assert.match(summary.textContent, /Alertsnot known from the records that you may read/);
-  assert.match(summary.textContent, /Blood groupnone in the opened records/);
+  const { summary } = await pageOf([result({})], 0, { scope: ['laboratory'] });
+  assert.match(summary.textContent, /AlertsNot covered by the consent.*Implants and devicesNot covered by the consent/);
+  assert.match(summary.textContent, /Blood groupNone in shared records/);
 });

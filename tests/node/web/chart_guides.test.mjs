@@ -104,7 +104,7 @@ test('the banner has an order not to resuscitate, a forbidden treatment, an adva
 });
 
 test('an implant in a statement of use, and a reaction to a vaccine, are in sight', async () => {
-  assert.match((await linesOf('procedures', { resourceType: 'DeviceUseStatement', status: 'active', device: { display: 'Pacemaker' } }))[0], /^Pacemaker/);
+  assert.match((await linesOf('devices', { resourceType: 'DeviceUseStatement', status: 'active', device: { display: 'Pacemaker' } }))[0], /^Pacemaker/);
   const dose = (reaction) => ({ resourceType: 'Immunization', status: 'completed', vaccineCode: { text: 'Influenza' }, reaction });
   assert.match((await linesOf('immunisations', dose(), dose([{ detail: { display: 'Anaphylaxis' } }]))).join(), /Check Influenza · reaction: Anaphylaxis/);
 });

@@ -16,19 +16,20 @@ const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([
  * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
  * `Drawing` is another version of the chart's class.
  */
-export async function openChart(records, { silent, unopened = 0, incomplete, isPlain, Drawing = Chart } = {}) {
-  const rows = records.map(({ hospital, content, record, category }, place) =>
-    ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [] }));
+export async function openChart(records, { silent, unopened = 0, incomplete, scope, recalls = [], isPlain, Drawing = Chart } = {}) {
+  const rows = records.map(({ hospital, content, record, category, ...listed }, place) =>
+    ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [], ...listed }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
     .map((category) => ({ category, count: rows.filter((each) => each.category === category).length + unopened }));
   const opened = new Map(records.flatMap(({ hospital, content }, place) =>
     (hospital === silent ? [] : [[rows[place].record, { content: new TextEncoder().encode(typeof content === 'string' ? content : JSON.stringify(content)) }]])));
   globalThis.fetch = async (address) => new Response(JSON.stringify({
-    kinds, incomplete, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
+    kinds, incomplete, scope, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
   }));
   const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String }, hospitals: { member: 'South' }, opened };
   const unreachable = () => Promise.reject(Object.assign(new Error(), { code: 'custodian.unreachable' }));
   const file = new RecordFile(here, 'did:key:otto', unreachable, { kinds, incomplete });
+  file.recalls = { recalls, unanswered: [] };
   const chart = new Drawing(file, { isPlain });
   // Drawing takes most of the time, so the steps between the first record and the last are left out.
   const draw = file.onChange;

@@ -5,6 +5,7 @@ import { createRequire } from 'node:module';
 const { JSDOM } = createRequire(new URL('../../../scripts/javascript/', import.meta.url))('jsdom');
 const { window } = new JSDOM(readFileSync(new URL('../../../node/web/index.html', import.meta.url), 'utf8'));
 globalThis.document = window.document;
+globalThis.DOMParser = window.DOMParser;
 Object.defineProperty(globalThis, 'navigator', { value: { languages: ['en-GB'] }, configurable: true });
 const { element } = await import('../../../node/web/pages/template.js');
 

@@ -380,7 +380,7 @@ test('no file is saved if no record could be opened', async () => {
   const record = { record: 'r-1', newest: 'r-1', category: 'laboratory', custodian: 'north', servable: true };
   const answers = { '/v1/records': { records: [record] }, [`/v1/people/${PIA}`]: { present_member: 'north' } };
   const drawing = await page('take', answers, { opened: new Map(), hospitals: { member: 'south' } });
-  await drawing.all('.main')[0].happens('click');
+  await drawing.all('#take')[0].happens('click');
   assert.doesNotMatch(drawing.textContent, /Saved/);
   assert.match(document.getElementById('heard').textContent, /only on the pages of North Hospital/);
 });

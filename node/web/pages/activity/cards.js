@@ -1,5 +1,5 @@
 // The cards of the page Activity: one for a person and day, and one for the team of a stay.
-import { locale, number, time, words, wordsWith } from '../../words/words.js';
+import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
 import { deedOf, staffMember } from '../looks.js';
 import { counted, endOf, initials, isStanding, together } from '../names.js';
 import { html, omitted } from '../template.js';
@@ -58,6 +58,7 @@ function standingOf(here, { came, first, lines }) {
   const stopAt = came === 'treats' ? '#allowed' : isLetIn || mayObject ? `#allowed/${encodeURIComponent(actor)}` : '#helpers';
   const notes = [
     ...grounds.map((ground) => words(`ground.${ground}`)),
+    ...new Set(lines.filter((line) => came === 'read' && !line.ground && !line.emergency).map(({ purpose }) => `readFor.${purpose}`).filter(hasWords).map((key) => words(key))),
     came === 'read' && lines.every((line) => (line.same ?? line).emergency) && words('seen.byEmergency'),
     ...came === 'mistaken' ? new Set(lines.map((line) => deedOf(/** @type {any} */ (line)))) : [],
     isExcluded && words('seen.excluded'), ended && words('seen.ended', { time: time(ended) }), wasRefused && isLetIn && words('seen.letIn'),

@@ -1,9 +1,10 @@
 // The banner that stays above a patient's chart: who it is, and what must be known before anything is done.
 import { nowS, post } from '../../js/node.js';
 import { stated, words } from '../../words/words.js';
+import { contactLinks } from '../contacts.js';
 import { html, omitted, render } from '../template.js';
 import { dateOf, markOf, notesOf, opener, openLine, sourceOf } from './lines.js';
-import { absenceOf, gapsOf, restOf } from './sections.js';
+import { absenceOf, gapsOf, olderOf, restOf } from './sections.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Line} Line */
@@ -26,21 +27,21 @@ export function ageWords(born, today) {
 }
 
 /**
- * Age, sex, hospital number, and whether the patient has died. They appear when they are known: a silent hospital must not delay the allergies.
+ * Age, sex, MRN, whom to telephone, and whether the patient has died. They appear when they are known: a silent hospital must not delay the allergies.
  * @param {Record<string, any>} here
  * @param {string} patient
  */
 export function details({ me, names }, patient) {
   const place = Object.assign(document.createElement('p'), { id: 'details' });
-  /** @param {{ patients: Record<string, string | null>[], deaths?: { member: string, day: string | null }[] }} answer */
-  function show({ patients: [known = {}], deaths = [] }) {
+  /** @param {{ patients: Record<string, string | null>[], deaths?: { member: string, day: string | null }[], contacts?: import('../contacts.js').Contact[] }} answer */
+  function show({ patients: [known = {}], deaths = [], contacts = [] }) {
     const { birth_date: born, sex, number, member } = known;
     const died = deaths.map(({ member: teller, day }) => html`<strong class="died">${
       words(day ? 'banner.died' : 'banner.hasDied', { day: day && stated(day), hospital: names.hospital(teller) })}</strong> `);
     render([died, [
       !deaths.length && ageWords(born ?? '', new Date(nowS() * 1000)), sex && words(`banner.sex.${sex}`),
       number && words('banner.number', { hospital: names.hospital(member), number: number.split('|').at(-1) }),
-    ].filter(Boolean).join(' · ')], place);
+    ].filter(Boolean).join(' · '), contacts.length ? html` <span id="contacts">· ${contactLinks(contacts)}</span>` : omitted], place);
   }
   post(me, '/v1/patient-names/show', { patients: [patient], details: true }).then(show, () => render(words('banner.noDetails'), place));
   return place;
@@ -72,11 +73,12 @@ export function drawWarnings(contents, place) {
   const others = ['medicines', 'problems', 'results'].flatMap((id) => contents.section(id).lines).filter(({ isWarning }) => isWarning);
   const alerts = [...flags.lines.map((line) => tagOf(contents, line)), ...others.map((line) => tagOf(contents, line, [...line.stressed, line.moment && dateOf(line), ...sourceOf(contents, line)].filter(Boolean)))];
   const groups = contents.section('results').lines.filter(({ isBloodGroup }) => isBloodGroup);
+  const ofAlerts = contents.lacks('alerts');
   const { stays } = contents.summary;
   render([
     stays.length ? html`<section id="stays"><ul>${stays.map((line) => tagOf(contents, line, line.notes))}</ul></section>` : omitted,
-    groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), restOf(contents, allergies)),
-    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || contents.lacks('alerts').reasons.length ? omitted : absenceOf(contents, 'document'), restOf(contents, flags)]),
+    groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), [restOf(contents, allergies), olderOf(contents, contents.lacks('allergies'))]),
+    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || ofAlerts.reasons.length || !ofAlerts.isShared ? olderOf(contents, ofAlerts) : absenceOf(contents, 'document'), restOf(contents, flags)]),
     groupOf('bloodGroup', omitted, groups.map((line) => tagOf(contents, line, [line.flag, ...line.stressed, dateOf(line), ...line.hospitals].filter(Boolean))),
       groups.length ? omitted : absenceOf(contents, 'laboratory')),
   ], place);

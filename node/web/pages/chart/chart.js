@@ -5,21 +5,22 @@ import { listed, time, words } from '../../words/words.js';
 import { failures, recordSections } from '../record_list.js';
 import { html, omitted, render } from '../template.js';
 import { doing, troubleWords } from '../view.js';
+import { fetchRecalls } from './annotations.js';
 import { drawWarnings } from './banner.js';
 import { Contents } from './contents.js';
-import { linesOf, markOf } from './lines.js';
+import { linesOf } from './lines.js';
 import { matches } from './matches.js';
 import { absenceOf, restOf, sectionOf } from './sections.js';
 import { timeline } from './timeline.js';
 
 /** @typedef {import('./contents.js').RecordFile} RecordFile */
-/** @typedef {{ record: string, category: string }} ListedRecord */
+/** @typedef {{ record: string, category: string, paperwork?: boolean }} ListedRecord */
 
 const VIEWS = ['summary', 'timeline', 'records'];
 // These are opened before all others. Alerts are filed as documents, and inherited diseases as genetics.
 const URGENT = ['allergy', 'medication', 'condition', 'genetics', 'device', 'document'];
-const COLUMNS = [['medicines', 'problems', 'procedures'], ['results'], ['immunisations', 'notes']];
-const PLAIN_ORDER = ['alerts', 'allergies', 'results', 'medicines', 'problems', 'procedures', 'immunisations', 'notes'];
+const COLUMNS = [['medicines', 'problems', 'devices', 'procedures'], ['results'], ['immunisations', 'notes']];
+const PLAIN_ORDER = ['alerts', 'allergies', 'medicines', 'results', 'problems', 'immunisations', 'devices', 'procedures', 'notes', 'questionnaires'];
 /** @type {WeakMap<object, Set<string>>} For the records that somebody has opened: the patients whose chart they have opened. */
 const openCharts = new WeakMap();
 
@@ -36,9 +37,11 @@ export class Chart {
   /** For the banner: allergies, alerts and the blood group. */
   warnings = placeOf('warnings');
   #progress = placeOf('progress no-print');
-  #state = { isStarted: false, isOpening: false, isComplete: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
+  #state = { isStarted: false, isOpening: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
   #file;
   #lists;
+  /** @type {ListedRecord[] | undefined} The records of the summary, once all were tried. */
+  #summary;
   #contents;
   /** @type {unknown} A screen reader repeats an alert that is made again, so typing must not do that. */
   #troubles = omitted;
@@ -56,7 +59,7 @@ export class Chart {
     this.#contents = current();
     file.onChange = () => {
       this.#contents = current();
-      this.#troubles = troublesOf(this.#contents);
+      this.#troubles = troublesOf(this.#contents, () => this.#opening(() => this.#read([...file.failed.keys()].map((record) => file.listed.get(record)))));
       this.#update({});
     };
     this.#update({});
@@ -69,6 +72,13 @@ export class Chart {
   addGaps(gaps) {
     this.#file.otherGaps = gaps;
     if (gaps.length) this.#file.onChange();
+  }
+
+  /** Mark the recalled products when the hospitals have answered. Nothing waits for that. */
+  async loadRecalls() {
+    const { here, patient, overview } = this.#file;
+    this.#file.recalls = await fetchRecalls(here.me, patient, this.#contents.isPlain).catch(() => ({ recalls: [], unanswered: overview.custodians }));
+    if (this.#file.recalls.recalls.length || this.#file.recalls.unanswered.length) this.#file.onChange();
   }
 
   /** Read the allergies, and nothing else. */
@@ -88,14 +98,14 @@ export class Chart {
       // Allergies that have failed a moment ago must not hold up the medicines.
       const others = records.filter(({ record, category }) => category !== 'allergy' || !this.#file.failed.has(record));
       for (const isUrgent of [true, false]) await this.#read(others.filter(({ category }) => URGENT.includes(category) === isUrgent));
-      this.#checkComplete(records);
+      this.#summary = records;
     });
   }
 
   /** Show the chart again if the reader has opened it before. This reads nothing. */
   async resume() {
     const { here, patient } = this.#file;
-    if (openCharts.get(here.opened)?.has(patient)) await this.#opening(async () => this.#checkComplete(await this.#file.list('summary')));
+    if (openCharts.get(here.opened)?.has(patient)) await this.#opening(async () => { this.#summary = await this.#file.list('summary'); });
   }
 
   /** The summary's list waits for the hospitals to sort their records. This one does not. */
@@ -103,14 +113,15 @@ export class Chart {
     if (this.#contents.unopened('allergy')) await this.#read(await this.#file.list('allergy'));
   }
 
-  /** @param {ListedRecord[]} records */
-  async #read(records) {
-    if (records.length) await this.#file.open(records, this.#progress);
+  /** @param {string[]} categories */
+  async #readOlder(categories) {
+    const lists = await Promise.all(categories.filter((each) => this.#contents.unopened(each)).map((each) => this.#file.list(each)));
+    await this.#read(lists.flat().filter((/** @type {ListedRecord} */ { paperwork }) => !paperwork));
   }
 
   /** @param {ListedRecord[]} records */
-  #checkComplete(records) {
-    this.#state.isComplete = records.every(({ record }) => this.#file.here.opened.has(record));
+  async #read(records) {
+    if (records.length) await this.#file.open(records, this.#progress);
   }
 
   /** @param {() => Promise<void>} work */
@@ -129,6 +140,8 @@ export class Chart {
   #update(changes) {
     const { isStarted, isOpening, view, query, years, problem } = Object.assign(this.#state, changes);
     const contents = this.#contents;
+    contents.phase = isOpening ? 'loading' : this.#summary ? 'loaded' : 'closed';
+    contents.openOlder = (categories) => this.#opening(() => this.#readOlder(categories));
     const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
     if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));
@@ -156,7 +169,9 @@ export class Chart {
 
   /** @param {string} shown */
   #toolbar(shown) {
-    const { isOpening, isComplete, query } = this.#state;
+    const { isOpening, query } = this.#state;
+    // Failed records have their own button.
+    const isComplete = this.#summary?.every(({ record }) => this.#file.here.opened.has(record) || this.#file.failed.has(record));
     const search = (/** @type {{ target: HTMLInputElement }} */ { target }) => this.#update({ query: target.value });
     return html`<div class="toolbar no-print"><div class="views">${VIEWS.map((view) =>
       html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
@@ -169,26 +184,36 @@ export class Chart {
 /**
  * The hospitals that did not answer or refused, and signs that the records are of two people.
  * @param {Contents} contents
+ * @param {() => Promise<void>} retry
  */
-function troublesOf({ file, summary: { warning } }) {
+function troublesOf({ file, summary: { warning } }, retry) {
   const failed = failures(file.here, [...file.failed].map(([record, error]) => ({ record: file.listed.get(record), error })));
   if (!warning && !failed.length) return omitted;
   return html`<div class="card alarm tight" id="incomplete">${warning ? html`<p>${warning}</p>` : omitted}${
-    failed.length ? html`<p class="kind">${words('chart.incomplete')}</p>` : omitted}${failed}</div>`;
+    failed.length ? html`<p class="kind">${words('chart.incomplete')}</p>` : omitted}${failed}${
+    failed.length ? html`<p><button id="retry" @click=${doing(retry)}>${words('app.again')}</button></p>` : omitted}</div>`;
+}
+
+/**
+ * A section for a patient, to whom the answers of a questionnaire are no test results.
+ * @param {Contents} contents
+ * @param {string} id
+ */
+function plainSection(contents, id) {
+  if (id === 'questionnaires') return { id, leftOut: [], lines: contents.section('results').lines.filter(({ group }) => group === 'history').map((line) => ({ ...line, group: '' })) };
+  const section = contents.section(id);
+  return { ...section, lines: section.lines.filter(({ group }) => id !== 'results' || group !== 'history') };
 }
 
 /** @param {Contents} contents */
 function summaryOf(contents) {
-  const { letters, isPlain } = contents;
+  if (contents.isPlain) return html`<div class="column">${PLAIN_ORDER.map((id) => sectionOf(contents, plainSection(contents, id)))}${sourcesOf(contents)}</div>`;
   // The banner has the blood group.
-  const sections = (/** @type {string[]} */ ids) => ids.map((id) => contents.section(id))
-    .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => isPlain || !isBloodGroup) }));
-  const [medicines, results, others] = COLUMNS.map(sections);
-  const unsummarised = letters ? html`<p id="not-summarised">${markOf('check')}${words('chart.notSummarised', { count: letters })}</p>` : omitted;
-  if (isPlain) return html`${unsummarised}<div class="column">${sections(PLAIN_ORDER)}${sourcesOf(contents)}</div>`;
+  const [medicines, results, others] = COLUMNS.map((ids) => ids.map((id) => contents.section(id))
+    .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => !isBloodGroup) })));
   const passages = contents.section('allergies').lines.filter(({ passage }) => passage);
   const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
-  return html`${unsummarised}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
+  return html`${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
   }<div class="columns">${[medicines, [results.includes(omitted) ? noResults : results, others, sourcesOf(contents)]].map((each) => html`<div class="column">${each}</div>`)}</div>`;
 }
 

@@ -9,6 +9,7 @@ import { MEDICINES } from '../summary/medicines.js';
 import { summarise } from '../summary/summary.js';
 import { searchIn } from '../summary/text_search.js';
 import { rowsOf } from '../record_rows.js';
+import { annotate, mayConcern } from './annotations.js';
 
 /** @typedef {import('../record_list.js').RecordFile & Record<string, any>} RecordFile */
 /** @typedef {Record<string, any>} Line As `line` in summary/entries.js makes it. */
@@ -21,6 +22,7 @@ import { rowsOf } from '../record_rows.js';
  */
 
 const LETTERS = ['note', 'document'];
+const WITH_PRODUCTS = ['medicines', 'devices'];
 /** @type {Record<string, { categories: string[], types: string[] }>} The records that decide whether a section is complete. Any record that names a gene is filed as genetics. */
 const SOURCES = {
   allergies: { categories: ['allergy', 'genetics'], types: ['AllergyIntolerance'] },
@@ -28,11 +30,19 @@ const SOURCES = {
   problems: { categories: ['condition', 'genetics'], types: ['Condition'] },
   results: { categories: ['laboratory', 'vital-signs', 'imaging', 'genetics'], types: ['Observation', 'DiagnosticReport'] },
   alerts: { categories: ['document'], types: ['Flag'] },
+  devices: { categories: ['device'], types: ['Device'] },
+  procedures: { categories: ['procedure'], types: ['Procedure'] },
+  immunisations: { categories: ['immunization'], types: ['Immunization'] },
+  notes: { categories: LETTERS, types: ['DocumentReference'] },
 };
 /** @type {Record<string, string>} */
 const CAUSES = { unreachable: 'chart.why.silent', 'custodian.unreachable': 'chart.why.silent', copying: 'chart.why.copying', outdated: 'chart.why.outdated' };
 
 export class Contents {
+  /** @type {'closed' | 'loading' | 'loaded'} */
+  phase = 'closed';
+  /** @type {(categories: string[]) => Promise<void>} Opens all records of some categories. */
+  openOlder = async () => {};
   /** @type {import('../summary/contents.js').Entry[] | undefined} */
   #entries;
   /** @type {ReturnType<typeof searchIn<ReturnType<typeof rowsOf>[number]>> | undefined} */
@@ -52,8 +62,10 @@ export class Contents {
     this.hospitals = unique(this.records.map(({ hospital }) => hospital)).sort();
     /** @type {import('../gaps.js').Gap[]} */
     this.gaps = [...file.overview.incomplete ?? [], ...file.otherGaps ?? []];
+    /** @type {import('./annotations.js').Recalls} */
+    this.recalls = file.recalls ?? { recalls: [], unanswered: [] };
     this.hasSeveralSources = this.hospitals.length > 1 || file.failed.size > 0 || this.gaps.length > 0;
-    /** @type {{ warning: string, stays: Line[], documents: { category: string }[], sections: Section[] }} */
+    /** @type {{ warning: string, stays: Line[], documents: { category: string, unconverted?: string[] }[], sections: Section[] }} */
     this.summary = summarise(this.records, now);
   }
 
@@ -63,9 +75,10 @@ export class Contents {
    * @returns {Section}
    */
   section(id) {
-    const section = this.summary.sections.find((each) => each.id === id) ?? { id, lines: [], leftOut: [] };
-    const { reasons, unread } = this.lacks(id);
-    const hasGap = reasons.length > 0 || unread > 0;
+    const stated = this.summary.sections.find((each) => each.id === id) ?? { id, lines: [], leftOut: [] };
+    const section = { ...stated, lines: stated.lines.map((line) => annotate(line, this.file.listed, WITH_PRODUCTS.includes(id) ? this.recalls.recalls : [])) };
+    const { reasons, unread, older } = this.lacks(id);
+    const hasGap = reasons.length > 0 || unread > 0 || older > 0;
     const isElsewhere = id === 'allergies' && this.summary.sections.some(({ lines }) => lines.some(({ isAllergy }) => isAllergy));
     if (!hasGap && !isElsewhere && section.lines.every(({ isDenial, isQuiet, passage }) => isDenial || isQuiet || saysNone({ text: passage }))) return section;
     const title = words(hasGap ? 'chart.denialWithGap' : 'chart.denialContradicted');
@@ -75,6 +88,7 @@ export class Contents {
 
   /**
    * Say why a section may lack facts, and count its open records that the summary cannot read, such as a scanned allergy pass.
+   * `older` counts the records that only wait to be loaded.
    * @param {string} id
    */
   lacks(id) {
@@ -84,19 +98,29 @@ export class Contents {
     const causes = [...refused.map(({ custodian, cause }) => ({ member: custodian, cause })), ...this.gaps.filter((gap) => types.some((type) => concerns(gap, type)))];
     /** @type {[string, { member: string }[]][]} */
     const byCause = [...grouped(causes, (/** @type {{ cause: string }} */ { cause }) => CAUSES[cause] ?? 'chart.why.missing')];
-    // Most documents are letters, which have a count of their own.
-    const isOwn = id !== 'alerts';
-    const unopened = isOwn ? this.unopened(...categories) - this.paperwork(...categories) - refused.length : 0;
+    // Custodians tell a clinician's summary which documents are alerts, so the rest are letters.
+    const isSorted = id === 'alerts' && !this.isPlain && this.phase === 'loaded';
+    const delayed = this.file.kinds.reduce((sum, { category, waiting = 0 }) => sum + (this.file.mayWait && categories.includes(category) ? waiting : 0), 0);
+    const older = isSorted ? 0 : Math.max(0, this.unopened(...categories) - this.paperwork(...categories) - refused.length - delayed);
     const reasons = byCause.map(([key, same]) => {
       const hospitals = unique(same.map(({ member }) => here.names.hospital(member))).sort();
       return words(key, { hospitals: listed(hospitals), count: hospitals.length });
     }).sort();
     return {
-      // The summary opens only the newest results, so older ones are missing from most charts.
-      isRoutine: id === 'results' && !causes.length,
-      reasons: unopened > 0 ? [...reasons, words('chart.unopened', { count: unopened })] : reasons,
-      unread: isOwn ? this.summary.documents.filter(({ category }) => category === categories[0]).length : 0, category: categories[0],
+      reasons, older, delayed, categories, isShared: this.isShared(categories[0]),
+      unread: LETTERS.includes(categories[0]) ? 0 : this.summary.documents.filter(({ category, unconverted }) => category === categories[0] && !unconverted).length,
     };
+  }
+
+  /** @param {string | undefined} category */
+  isShared(category) {
+    return !category || (this.file.overview.scope?.includes(category) ?? true);
+  }
+
+  /** The recalls that no line in sight names. */
+  get otherRecalls() {
+    const lines = WITH_PRODUCTS.flatMap((id) => this.section(id).lines);
+    return this.recalls.recalls.filter((recall) => !lines.some((line) => mayConcern(recall, line)));
   }
 
   /**
@@ -114,11 +138,6 @@ export class Contents {
    */
   paperwork(...categories) {
     return categories.reduce((sum, category) => sum + Math.min(this.file.paperwork.get(category) ?? 0, this.unopened(category)), 0);
-  }
-
-  /** How many letters and scans may say more than the summary, opened or not. */
-  get letters() {
-    return this.summary.documents.length + this.unopened(...LETTERS) - this.paperwork(...LETTERS);
   }
 
   get entries() {

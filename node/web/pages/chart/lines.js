@@ -1,5 +1,6 @@
 // The lines of the chart. A line's title opens all that is behind it.
 import { words } from '../../words/words.js';
+import { attachmentButtons, drawBlocks } from '../narrative.js';
 import { dayWords } from '../summary/entries.js';
 import { momentWords } from '../summary/timing.js';
 import { html, omitted } from '../template.js';
@@ -16,7 +17,7 @@ const CLAUSE_MAX = 24;
 // No line begins with it.
 const DOT = html`<span class="dot"> ·</span> `;
 // In these sections a line says itself if its date matters.
-const UNDATED = ['alerts', 'allergies', 'medicines', 'problems'];
+const UNDATED = ['alerts', 'allergies', 'medicines', 'problems', 'devices'];
 // LOINC's codes of the tests that patients know by another name.
 const PLAIN_NAMES = Object.entries({
   sugar: '2345-7 2339-0', longTermSugar: '4548-4 17856-6', kidney: '2160-0 38483-4 98979-8 62238-1 33914-3', haemoglobin: '718-7',
@@ -103,14 +104,14 @@ export const sourceOf = (contents, { hospitals, isDenial }) => (contents.hasSeve
  * @param {string} section
  */
 function lineOf(contents, line, section) {
-  const { mark, value, text, passage, stressed, isDenial } = line;
+  const { mark, value, text, passage, blocks, attachedTo, stressed, isDenial } = line;
   const notes = ownNotes(line);
   const date = !isDenial && (passage !== undefined || !UNDATED.includes(section)) ? [dateOf(line)] : [];
   return html`<li class="entry" data-mark=${mark || omitted}>${markOf(mark, contents.isPlain)}${titleOf(contents, line)}${
     value ? html` <span class="amount">${unbroken(value)}</span>` : omitted}${
     notesOf(line, [...notes.filter((note) => stressed.includes(note)), ...notes.filter((note) => !stressed.includes(note)), ...date, ...sourceOf(contents, line)])}${
-    passage ? html`<p class="written">${passage}</p>` : omitted}${
-    text ? html`<details><summary>${words('records.read')}</summary><p class="written">${text}</p></details>` : omitted}</li>`;
+    passage ? drawBlocks(blocks) : omitted}${
+    text ? html`<details><summary>${words('records.read')}</summary>${drawBlocks(blocks)}</details>` : omitted}${attachedTo ? attachmentButtons(attachedTo) : omitted}</li>`;
 }
 
 /**

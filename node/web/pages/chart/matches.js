@@ -4,6 +4,7 @@ import { instant, unique } from '../summary/entries.js';
 import { momentWords } from '../summary/timing.js';
 import { html, omitted } from '../template.js';
 import { recordOpener } from './lines.js';
+import { olderOf } from './sections.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 
@@ -30,11 +31,12 @@ function matchOf(contents, { row, passage }) {
 export function matches(contents, query) {
   const { find, unread } = contents.search;
   const found = find(query).sort((a, b) => Number(b.isInTitle) - Number(a.isInTitle) || instant(b.row.moment) - instant(a.row.moment));
-  const unopened = contents.unopened(...contents.file.kinds.map(({ category }) => category));
+  const categories = contents.file.kinds.map(({ category }) => category);
+  const unopened = contents.unopened(...categories);
   const limits = [
     found.length > SHOWN_MAX && words('matches.some', { count: SHOWN_MAX }),
     unopened && words('matches.unopened', { count: unopened }), unread && words('matches.unread', { count: unread }),
   ].filter(Boolean);
   return html`<section class="panel" id="matches"><div role="status"><h2>${words(found.length ? 'matches.found' : 'matches.none', { count: found.length })}</h2>
-    <p class="note">${limits.join(' ')}</p></div><ul class="entries">${found.slice(0, SHOWN_MAX).map((each) => matchOf(contents, each))}</ul></section>`;
+    <p class="note">${limits.join(' ')}</p></div>${olderOf(contents, { older: unopened - contents.paperwork(...categories), categories }, 'matches.older')}<ul class="entries">${found.slice(0, SHOWN_MAX).map((each) => matchOf(contents, each))}</ul></section>`;
 }

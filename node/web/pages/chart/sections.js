@@ -1,6 +1,8 @@
 // A section of the chart: what it lacks, its lines, and what it has folded.
 import { hasWords, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
+import { doing } from '../view.js';
+import { formatRecall } from './annotations.js';
 import { linesOf, markOf, recordOpener } from './lines.js';
 import { COLUMNS, tablesOf } from './tables.js';
 
@@ -8,27 +10,42 @@ import { COLUMNS, tablesOf } from './tables.js';
 /** @typedef {import('./contents.js').Section} Section */
 
 /**
- * What keeps a section from being complete.
+ * What keeps a section from being complete. The box above the chart says it in colour, and so do only the allergies.
  * @param {Contents} contents
  * @param {Section} section
  */
 export function gapsOf(contents, { id, isUnknown }) {
-  const { reasons, unread, category, isRoutine } = contents.lacks(id);
+  const { reasons, unread, older, delayed, categories, isShared } = contents.lacks(id);
+  const isEmpty = isUnknown && !reasons.length && !unread && !older && !delayed;
   return [
-    reasons.length ? html`<p class=${isRoutine ? 'note' : 'lack'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
-    unread ? html`<p class="unread">${markOf('check')}${words('chart.unread', { count: unread, kind: words(`kind.${category}`) })}</p>` : omitted,
-    isUnknown && !reasons.length && !unread ? html`<p class="note">${words('chart.unknown')}</p>` : omitted,
+    reasons.length ? html`<p class=${id === 'allergies' ? 'lack' : 'note'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
+    unread ? html`<p class="unread">${markOf('check')}${words('chart.unread', { count: unread, kind: words(`kind.${categories[0]}`) })}</p>` : omitted,
+    delayed && id !== 'alerts' ? html`<p class="note">${words('records.waits', { count: delayed })}</p>` : omitted,
+    !isShared || isEmpty ? html`<p class="note">${words(isShared ? 'chart.unknown' : 'chart.notShared')}</p>` : omitted,
   ];
 }
 
 /**
- * Says that nothing was found in the records of a category, that none of them is open, or that the reader has none.
+ * The end of a list that is cut: a spinner while it loads, and then a button for the rest.
+ * @param {Contents} contents
+ * @param {{ older: number, categories: string[] }} rest
+ */
+export function olderOf(contents, { older: count, categories }, label = 'chart.older') {
+  if (!count) return omitted;
+  if (contents.phase !== 'loaded') return html`<p class="note ${contents.phase}">${words(contents.phase === 'loading' ? 'chart.loading' : 'banner.notOpened')}</p>`;
+  return html`<p><button class="plain older" @click=${doing(() => contents.openOlder(categories))}>${words(label, { count })}</button><span
+    class="printed-only note">${words('chart.unopened', { count })}</span></p>`;
+}
+
+/**
+ * Says that nothing was found in the records of a category, that they are not loaded, or that they are not shared.
  * @param {Contents} contents
  * @param {string} category
  */
 export function absenceOf(contents, category) {
-  const [isOpen, isClosed] = [contents.records.some((each) => each.category === category), contents.unopened(category) > contents.paperwork(category)];
-  return html`<p class="note">${words(isOpen ? 'banner.none' : isClosed ? 'banner.notOpened' : 'banner.unknown')}</p>`;
+  const isClosed = contents.unopened(category) > contents.paperwork(category);
+  if (isClosed && contents.phase !== 'loaded') return olderOf(contents, { older: 1, categories: [] });
+  return html`<p class="note">${words(!contents.isShared(category) ? 'chart.notShared' : isClosed ? 'banner.none' : 'banner.unknown')}</p>`;
 }
 
 /**
@@ -49,9 +66,29 @@ export function restOf(contents, { leftOut }) {
  */
 export function sectionOf(contents, section) {
   const { id, lines, leftOut, isUnknown } = section;
-  if (!lines.length && !leftOut.length && !isUnknown && !contents.lacks(id).reasons.length) return omitted;
+  const [lacks, remarks] = [contents.lacks(id), remarksOf(contents, section)];
+  if (!lines.length && !leftOut.length && !isUnknown && !lacks.reasons.length && !lacks.older && !lacks.delayed && !lacks.unread && lacks.isShared && !remarks.length) return omitted;
   const title = words(contents.isPlain && hasWords(`plain.section.${id}`) ? `plain.section.${id}` : `chart.section.${id}`);
-  const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => id in COLUMNS && passage === undefined && !isDenial;
-  return html`<section class="panel" data-section=${id}><h2>${title}</h2>${gapsOf(contents, section)}${
-    tablesOf(contents, lines.filter(isRow), id)}${linesOf(contents, lines.filter((line) => !isRow(line)), id)}${restOf(contents, section)}</section>`;
+  const layout = id === 'questionnaires' ? 'results' : id;
+  const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => layout in COLUMNS && passage === undefined && !isDenial;
+  const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${linesOf(contents, lines.filter((line) => !isRow(line)), id)}${
+    restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
+  if (!contents.isPlain || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
+  // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
+  const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
+  return html`<details class="panel group menu-item" data-section=${id}><summary><h2>${title}</h2><span class="note">${lines.length || ''}${lines.length && lacks.older ? '+' : ''}</span>${
+    urgent.length ? html`<small>${[...new Set(urgent)].join(' · ')}</small>` : omitted}</summary>${body}</details>`;
+}
+
+/**
+ * What a section says beside its lines.
+ * @param {Contents} contents
+ * @param {Section} section
+ */
+function remarksOf(contents, { id }) {
+  if (id === 'notes' && contents.summary.documents.length) return [html`<p class="note" id="not-summarised">${words('chart.notSummarised')}</p>`];
+  if (id !== 'medicines') return [];
+  const { unanswered } = contents.recalls;
+  return [...contents.otherRecalls.map((recall) => html`<p class="stressed">${formatRecall(recall)}</p>`),
+    ...unanswered.length ? [html`<p class="note">${words('chart.noRecalls', { hospitals: contents.file.here.names.hospitals(unanswered) })}</p>`] : []];
 }

@@ -5,6 +5,7 @@ import { html, omitted, svg } from '../template.js';
 import { ask } from '../view.js';
 import { wholeRecords } from '../whole_record.js';
 import { recordOpener } from './lines.js';
+import { olderOf } from './sections.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('../summary/events.js').CareEvent} CareEvent */
@@ -63,7 +64,7 @@ export function timeline(contents, years, choose) {
   return html`<section class="panel" id="events">
     <div class="row spread"><h2>${words('timeline.title')}</h2><div class="views">${
       YEARS.map((each) => html`<button aria-pressed=${each === years} @click=${() => choose(each)}>${span(each)}</button>`)}</div></div>
-    ${unopened ? html`<p class="note">${words('timeline.unopened', { count: unopened })}</p>` : omitted}
+    ${olderOf(contents, { older: unopened, categories: CATEGORIES })}
     ${lanesOf(contents, shown)}
     ${shown.events.length ? html`<table>
       <thead><tr>${['records.what', 'records.when', 'timeline.hospital'].map((key) => html`<th scope="col">${words(key)}</th>`)}</tr></thead>

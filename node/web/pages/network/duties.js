@@ -29,10 +29,13 @@ function problems({ findings, error }) {
   if (error) return html`<p class="net-refused">${troubleWords(error)}</p>`;
   if (!findings) return html`<p class="soft">${words('network.looking')}</p>`;
   const found = findings.filter(({ state }) => state !== 'good');
-  if (!found.length) return html`<p class="soft">${words('network.noProblems', { count: findings.length })}</p>`;
+  const passed = findings.filter(({ state }) => state === 'good');
+  const list = html`<details id="passed"><summary>${words('network.noProblems', { count: passed.length })}</summary><ul class="lines">${
+    passed.map(({ subject, detail }) => html`<li><p lang="en">✓ <strong>${subject}</strong>: ${detail}</p></li>`)}</ul></details>`;
+  if (!found.length) return list;
   return html`<ul class="lines">${found.map((each) => html`<li data-state=${each.state}><div>
     <p lang="en"><strong>${each.subject}</strong>: ${withLinks(each.detail)}</p>
-    ${each.try_this ? html`<p class="soft">${wordsWith('network.try', { what: withLinks(each.try_this) })}</p>` : omitted}</div></li>`)}</ul>`;
+    ${each.try_this ? html`<p class="soft">${wordsWith('network.try', { what: withLinks(each.try_this) })}</p>` : omitted}</div></li>`)}</ul>${list}`;
 }
 
 /**

@@ -9,6 +9,7 @@ import { custodyPart } from './custody.js';
 import { feedOf, framed } from './frame.js';
 import { noticeList } from './notices.js';
 import { nextStep, packList } from './pack_list.js';
+import { recipientSearch } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
 import { Till } from './till.js';
 import { verdict } from './verdict.js';
@@ -85,6 +86,6 @@ export async function show(here) {
         <div class="scan"><label class="field">${words('counter.field')}${field}</label>${button}</div>
         ${video}${answer}${custody.place}
       </div>
-      <div>${list}${await scannerSetup()}</div>
+      <div>${recipientSearch(here, till, () => field.focus({ preventScroll: true }))}${list}${await scannerSetup()}</div>
     </div>`);
 }

@@ -42,6 +42,7 @@ function line(here, till, row) {
       <div>
         ${productName(found)}
         <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
+        ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : words('counter.toNobody')}</small>`}
       </div>
       <span class="row">
         ${isWaiting(row) ? [
@@ -71,7 +72,7 @@ export function nextStep(here, till) {
         <p id="recipient" class="row">
           <strong>${words('counter.for', { who: here.names.patient(till.patient) })}</strong>
           ${button('nobody', () => till.removePatient())}
-        </p>` : omitted}
+        </p>` : count ? html`<p class="soft" id="no-recipient">${words('counter.notChosen')}</p>` : omitted}
     </div>`;
 }
 

@@ -1,5 +1,6 @@
 // The list of work for each recall: clear the shelf, and tell the patients and wards that got the packs.
 import { time, words } from '../../words/words.js';
+import { contactLinks } from '../contacts.js';
 import { html, omitted } from '../template.js';
 import { feedOf, framed, trying } from './frame.js';
 import { productName, someOf } from './goods.js';
@@ -8,7 +9,8 @@ import { productName, someOf } from './goods.js';
  * @typedef {import('./goods.js').Here} Here
  * @typedef {import('./notices.js').Notices} Notices
  * @typedef {import('./frame.js').Feed<Notices>} Feed
- * @typedef {{ task: string, kind: string, who: string | null, done: string | null, done_by: string | null }} Task
+ * @typedef {{ task: string, kind: string, who: string | null, done: string | null, done_by: string | null,
+ *   packs?: { serial: string | null, given: string, given_by: string | null }[], contacts?: import('../contacts.js').Contact[] }} Task
  * @typedef {object} Recall
  * @property {string} gtin
  * @property {import('./goods.js').Product | null} product
@@ -36,7 +38,7 @@ export const shelfText = ({ shelf, recalled_packs: count }) =>
  * @param {Recall} recall
  * @param {Task} task
  */
-function taskText({ names }, recall, { kind, who }) {
+function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
   const { shelf, recalled_packs: count } = recall;
   if (kind === 'shelf') {
     const serials = [...shelf, ...(shelf.length < count ? ['…'] : [])].join(', ');
@@ -44,7 +46,8 @@ function taskText({ names }, recall, { kind, who }) {
       <small>${shelf.length ? words('recalls.serials', { serials }) : words('recalls.wholeLot')}</small>`;
   }
   if (kind === 'patient') {
-    return html`<b>${words('recalls.tell')} <a href="#patient/${who}">${names.patient(who)}</a></b>
+    return html`<b>${words('recalls.tell')} ${names.patient(who)}</b>
+      ${done ? omitted : html`<p class="contacts">${contacts.length ? contactLinks(contacts) : words('recalls.noPhone')}</p>`}
       ${recall.possibly.includes(who ?? '') ? html`<small>${words('recalls.possibly')}</small>` : omitted}`;
   }
   return html`<b>${words(who === OWN_WARD ? 'recalls.withoutCode' : 'recalls.ward', { ward: who })}</b>`;
@@ -63,6 +66,8 @@ function taskLine(here, feed, recall, task) {
   return html`
     <li class="${task.kind} ${done ? 'done' : ''}">
       <div>${taskText(here, recall, task)}
+        ${task.packs?.map(({ serial, given, given_by: pharmacist }) => html`<small class="pack">${serial} ${
+    words(pharmacist ? 'counter.givenBy' : 'counter.given-here', { who: pharmacist && here.names.person(pharmacist).name, when: time(given) })}</small>`)}
         ${done ? html`<small class="by">${words(by === here.me.did ? 'recalls.doneByYou' : 'recalls.doneBy', { when: time(done), who })}</small>` : omitted}
       </div>
       <button class=${done ? 'plain' : ''} @click=${mark}>${words(done ? 'recalls.reopen' : 'recalls.markDone')}</button>
@@ -98,7 +103,7 @@ export async function show(here) {
   /** @param {Notices} notices */
   async function lookNames({ recalls }) {
     const patients = recalls.flatMap((each) => each.patients).filter((did) => !asked.has(did));
-    const staff = recalls.flatMap(({ tasks }) => tasks.flatMap(({ done_by: by }) => by ?? []));
+    const staff = recalls.flatMap(({ tasks }) => tasks.flatMap(({ done_by: by, packs = [] }) => [by, ...packs.map((each) => each.given_by)].flatMap((did) => did ?? [])));
     lacksNames = await Promise.all([here.names.lookPatients(patients), here.names.look(staff)]).then(([silent]) => silent.length > 0, () => true);
     for (const did of lacksNames ? [] : patients) asked.add(did);
   }

@@ -20,7 +20,7 @@
  * @property {string} [handover]
  * @property {boolean} [unconfirmed]
  * @property {string | null} [fault]
- * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, scannedMs?: number }} Row
+ * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, scannedMs?: number }} Row
  * @typedef {object} Display
  * @property {string} colour
  * @property {string} [sentence] the key of its words; without it or an `error`, it is the verdict on `found`
@@ -249,7 +249,7 @@ export class Till {
     this.#link.draw();
     try {
       row.found = await this.#link.change(act, { gtin, serial, lot, expiry, handover, ...more });
-      Object.assign(row, { isInHand: false, isBusy: false, code: { ...row.code, handover: row.found.handover } });
+      Object.assign(row, { isInHand: false, isBusy: false, recipient: more.patient, code: { ...row.code, handover: row.found.handover } });
       return true;
     } catch (/** @type {any} */ error) {
       const found = await this.#link.ask(row.code).catch(() => null);

@@ -1,4 +1,5 @@
 // Whose data some people or programs have reached: the facts for the notice of a breach, to print and as a table.
+import { encodeSpreadsheet } from '../../js/spreadsheet.js';
 import { number, stated, time, words } from '../../words/words.js';
 import { doing, h, nothing, save } from '../view.js';
 import { lacksOf } from './coverage.js';
@@ -10,19 +11,7 @@ import { table, when } from './table.js';
 const COLUMNS = ['name', 'birth_date', 'address', 'numbers', 'did', 'first', 'last', 'accesses', 'kinds', 'acts', 'explained'];
 const ROWS_MAX = 5000;
 
-/** A table that spreadsheets open in every country, in the form of `as_spreadsheet` in cli/trail_formats.py. */
-export function spreadsheet(rows) {
-  const cell = (value) => {
-    const text = [value ?? ''].flat().join('; ').replace(/[\p{Cc}\u2028\u2029]/gu, ' ').trim();
-    // Attack: a patient's name runs as a formula. A number such as 007 must not change either.
-    const isKept = typeof value !== 'number' && /^(?:[=+\-@\uff1d\uff0b\uff0d\uff20]|[0-9][0-9.,:/eE+-]*$)/.test(text);
-    return `"${isKept ? '\'' : ''}${text.replaceAll('"', '""')}"`;
-  };
-  const text = `\ufeff${[COLUMNS, ...rows.map((row) => COLUMNS.map((name) => row[name]))].map((cells) => `${cells.map(cell).join('\t')}\r\n`).join('')}`;
-  const bytes = new DataView(new ArrayBuffer(2 * text.length));
-  for (let at = 0; at < text.length; at += 1) bytes.setUint16(2 * at, text.charCodeAt(at), true);
-  return bytes.buffer;
-}
+export const spreadsheet = (rows) => encodeSpreadsheet([COLUMNS, ...rows.map((row) => COLUMNS.map((name) => row[name]))]);
 
 export function show(here) {
   const place = h('div', { id: 'found' });

@@ -1,7 +1,7 @@
 // Finds a patient by number, name or complaint, shows their one list of accesses, and notes a complaint.
 import { foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
 import { ask, get } from '../../js/node.js';
-import { day, hasWords, stated, time, words } from '../../words/words.js';
+import { day, hasWords, time, words } from '../../words/words.js';
 import { checkLogs, deedOf, findings, forgedCard, staffMember } from '../looks.js';
 import { counted, hasRead } from '../names.js';
 import { doing, h, nothing, say, several } from '../view.js';
@@ -9,7 +9,7 @@ import { named } from './case_words.js';
 import { lacksOf } from './coverage.js';
 import { lineMarks } from './mistakes.js';
 import { askNode, field, patientWords, printButton, showIn } from './officer.js';
-import { blockLink, table, when } from './table.js';
+import { blockLink, exportButton, table, timeSpan } from './table.js';
 
 /** Show the patient who is meant, or a choice of those who fit. `line` is how the number of one access begins. */
 export async function findPatient(here, place, text, born = '', line = '') {
@@ -50,7 +50,7 @@ async function showPatient(here, place, patient, isForPatient = false) {
       words('complaints.one', { number: each.number, day: day(each.time), by: each.by }), ' ', each.note)),
     list.isOnlyOurs && h('p', { id: 'only-ours' }, h('strong', {}, words('complaints.onlyOurs'))),
     line !== '' && h('p', {}, words('complaints.onlyLine', { line })),
-    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, rows.some(({ cells }) => cells[3]) ? 4 : 3), rows) : nothing(words('complaints.none'))),
+    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, rows.some(({ cells }) => cells[3]) ? 4 : 3), rows, exportButton('access-log.csv')) : nothing(words('complaints.none'))),
     coverage(here, list).map((sentence) => h('p', { class: 'soft' }, sentence)), sealsOf(here, patient, list),
     h('p', { class: 'row' }, printButton(), h('button', { id: 'for-patient', onclick: doing(() => showPatient(here, place, patient, !isForPatient)) },
       words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient'))),
@@ -92,7 +92,7 @@ function rowsOf({ names }, looks) {
     const { name, about } = first.origin === 'ehr' ? staffMember(names, first)
       : first.actor === first.patient ? { name: words('complaints.self') } : names.person(first.actor);
     const height = lines.find(({ origin }) => origin === 'ledger')?.height;
-    return { cells: [when(first.time, lines.length > 1 ? stated : time), named(name, about), deedsOf(lines), height && blockLink(height)] };
+    return { cells: [timeSpan(lines), named(name, about), deedsOf(lines), height && blockLink(height)] };
   });
 }
 

@@ -115,7 +115,7 @@ async function emergenciesOf({ me, names }) {
 function requestTask(request) {
   const { kind, due, patient, about, words: said, record } = request;
   const gist = said.length > GIST_MAX ? `${said.slice(0, GIST_MAX)}…` : said || words(record ? 'asked.oneRecord' : 'asked.wholeFile');
-  return { kind, href: addressOf(request), due, who: kind === 'complaint' ? about : '', whom: patientCell(patient), why: named(gist, kind !== 'complaint' && about) };
+  return { kind, href: addressOf(request), due, who: kind === 'complaint' ? about : '', whom: patientCell(patient), why: named(request.outcome ? words('asked.awaitsVersion') : gist, kind !== 'complaint' && about) };
 }
 
 /**

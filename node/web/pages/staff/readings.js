@@ -4,7 +4,7 @@ import { words } from '../../words/words.js';
 import { counted, together } from '../names.js';
 import { html } from '../template.js';
 import { named } from './case_words.js';
-import { blockLink, table, when } from './table.js';
+import { blockLink, exportButton, table, timeSpan } from './table.js';
 
 const DAY_MS = 86_400_000;
 
@@ -49,11 +49,11 @@ export async function recentReadings({ me, names }, days) {
     const { name, about } = names.person(line.actor);
     return {
       data: { finding: line.finding },
-      cells: [when(line.time), named(name, about), line.patient && html`<a href="#log/${encodeURIComponent(line.patient)}">${names.patient(line.patient)}</a>`,
+      cells: [timeSpan(same), named(name, about), line.patient && html`<a href="#log/${encodeURIComponent(line.patient)}">${names.patient(line.patient)}</a>`,
         counted(same), basisOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
     };
   });
   const titles = ['table.when', 'table.who', 'officer.patient', 'table.what', 'readings.basis', 'inbox.kind', 'officer.block'];
   return html`<div><h2>${words('readings.days', { count: days })}</h2><p class="soft">${words('readings.lead')}</p></div>
-    ${rows.length ? table(titles.map((title) => words(title)), rows) : html`<p class="none">${words('readings.none')}</p>`}`;
+    ${rows.length ? table(titles.map((title) => words(title)), rows, exportButton('access-log.csv')) : html`<p class="none">${words('readings.none')}</p>`}`;
 }

@@ -62,7 +62,7 @@ const answerOf = ({ outcome, ended, answer, answered_by: by }) => html`<section 
  * @param {any} here
  * @param {Request} request
  */
-function answerForm(here, { id, kind, patient }) {
+function answerForm(here, { id, kind, patient, erasure }) {
   const send = doing(async (/** @type {HTMLFormElement} */ form) => {
     const typed = new FormData(form);
     await askNode(here, 'answer', { id, patient: patient.did, outcome: typed.get('outcome'), words: typed.get('words'), by: typed.get('by') ?? '' });
@@ -72,7 +72,7 @@ function answerForm(here, { id, kind, patient }) {
   return html`<form class="card stack no-print" id="verdict" @submit=${send}>
     <fieldset><legend>${words('asked.answer')}</legend>
       <div>${['agreed', 'declined'].map((each) => choice('outcome', each, words(`asked.${each}`)))}</div></fieldset>
-    <p class="soft">${words(`asked.hint.${kind}`)}</p>
+    <p class="soft">${words(kind === 'erasure' && erasure === 'not-requested' ? 'asked.hint.review' : `asked.hint.${kind}`)}</p>
     <label class="field">${words('asked.words')}<textarea name="words" rows="6" maxlength=${WORDS_MAX} required></textarea></label>
     ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
     <p><button class="main wide" id="send">${words('asked.send')}</button></p>

@@ -1,6 +1,8 @@
 // A table for staff: its titles sort it, and a field filters it.
+import { encodeSpreadsheet } from '../../js/spreadsheet.js';
 import { locale, number, time, words } from '../../words/words.js';
 import { element, html, omitted, render } from '../template.js';
+import { save } from '../view.js';
 
 /**
  * @typedef {{ cells: unknown[], data?: Record<string, string> }} Row Cells without a title are left out. `data` becomes data attributes.
@@ -15,6 +17,29 @@ const FILTERED_FROM = 6;
  * @param {(moment: string) => string} format
  */
 export const when = (moment, format = time) => html`<time datetime=${moment}>${format(moment)}</time>`;
+
+/**
+ * The time of the first and the last of some events.
+ * @param {{ time: string }[]} events
+ */
+export function timeSpan(events) {
+  const times = events.map((each) => each.time).sort();
+  const format = new Intl.DateTimeFormat(locale(), { dateStyle: 'medium', timeStyle: 'short' });
+  return when(times[times.length - 1], (last) => format.formatRange(new Date(times[0]), new Date(last)));
+}
+
+/**
+ * A tool of a table that downloads the rows which it shows, in their order.
+ * @param {string} name
+ */
+export function exportButton(name) {
+  /** @param {{ currentTarget: Element }} click */
+  function download({ currentTarget: button }) {
+    const rows = [...button.closest('.listing')?.querySelectorAll('tr') ?? []].filter(({ hidden }) => !hidden);
+    save(encodeSpreadsheet(rows.map(({ cells }) => [...cells].map(({ innerText }) => innerText.trim().split(/\n+/)))), name, 'text/csv');
+  }
+  return html`<button type="button" class="plain export" @click=${download}>${words('table.export')}</button>`;
+}
 
 /**
  * A link to the block of a line that is on the ledger.

@@ -13,6 +13,9 @@ import { unknownModifiers } from './modifiers.js';
  * @property {string} record
  * @property {string} hospital
  * @property {Fhir | null} resource Null for a file that is neither FHIR nor CDA.
+ * @property {string} [text] The content of a file of plain text.
+ * @property {string[]} [unconverted] The FHIR types of a document's facts that did not all become records. Unknown if it was not converted.
+ * @property {boolean} [isOutdated] A later message has corrected one of its results.
  * @property {boolean} [isPartial] Other records of its category are not open, so nothing can be counted.
  */
 /**

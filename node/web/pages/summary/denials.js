@@ -7,7 +7,7 @@ import { alike, dayWords, hasCode, line, named, notesOf, string, unique } from '
 // SNOMED CT, and the International Patient Summary.
 const CODES = ['716186003', '160244002', '409137002', '428607008', '429625007', '428197003', '716184000', '1003774007', '787481004', '160245001',
   'no-known-allergies', 'no-known-medication-allergies', 'no-known-environmental-allergies', 'no-known-food-allergies', 'no-known-medications', 'no-known-problems'];
-const WORDS = /^(n\.?k\.?([def]\.?)?a|none( known)?|nil known|(no known|(patient )?denies) (\w+ ){0,3}allerg(y|ies)( or intolerances?)?( \(nk[def]?a\))?|no (known |current |active )*(allerg(y|ies)|medications|problems)( known)?|keine( bekannten?)?( \w*allergien?)?( bekannt)?)\.?$/i;
+const WORDS = /^(n\.?k\.?([def]\.?)?a|none( known)?|nil known|(no known|(patient )?denies) (\w+ ){0,3}allerg(y|ies)( or intolerances?)?( \((nk[def]?a|(other|all|any)( types?)?|drugs?|medications?|food|environmental)\))?|no (known |current |active )*(allerg(y|ies)|medications|problems)( known)?|keine( bekannten?)?( \w*allergien?)?( bekannt)?)\.?$/i;
 
 /** @param {unknown} concept */
 export const isDenial = (concept) => hasCode(concept, ...CODES) || WORDS.test(named(concept));

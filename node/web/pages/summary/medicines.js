@@ -154,9 +154,9 @@ function medicineLine(same, related, find, now) {
   const [entry] = same;
   const { resource, facts, state, title, said } = entry;
   const years = Math.floor(yearsOld(resource.dateAsserted ? dated(string(resource.dateAsserted), now) : entry, now));
-  const doubts = state !== 'current' ? [] : unique([
-    ...related.map((other) => conflictWords(entry, other)), years > 0 && words('chart.stillTaken', { count: years }),
-  ]);
+  const doubts = state !== 'current' ? [] : unique(related.map((other) => conflictWords(entry, other)));
+  // Most long-term prescriptions are old, so their age gets no colour.
+  const age = state === 'current' && years > 0 && words('chart.stillTaken', { count: years });
   const isStop = GROUPS[state] === 'stopped';
   const prescriber = byWhom(find, entry, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
   return line(same, {
@@ -168,7 +168,7 @@ function medicineLine(same, related, find, now) {
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
     date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
-    notes: [entry.form, entry.contents, !facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, prescriber],
+    notes: [entry.form, entry.contents, !facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, age, prescriber],
     stressed: [state !== 'given' && facts.state, ...isStop ? said : [], ...doubts],
     folded: [prescriber],
   });

@@ -1,18 +1,11 @@
 // Notes, with their authors and their text.
-import { plainText, textOf } from '../../js/note_text.js';
+import { flatten } from '../../js/markup.js';
+import { blocksOfFile } from '../../js/note_text.js';
 import { words } from '../../words/words.js';
-import { newestFirst } from './dates.js';
-import { alike, byWhom, hasCode, line, list, named, Section, string, TAG, unique } from './entries.js';
+import { alike, byWhom, line, list, named, Section, string, TAG } from './entries.js';
+import { sectionBlocks, sectionsOf } from './passages.js';
 
 const OPENING_MAX = 90;
-// LOINC's codes for the sections of a document.
-const SECTION_CODES = {
-  allergies: ['48765-2', '10155-0', '11382-9'],
-  medicines: ['10160-0', '10183-2', '75311-1', '29549-3', '42346-7', '19009-0', '57828-6'],
-  problems: ['11450-4', '11535-2', '29548-5', '46241-6', '29308-4', '57852-6', '78375-3'],
-};
-const sectionsOf = (holder, depth = 0) => (depth > 8 ? [] : list(holder.section).filter(Boolean).flatMap((each) => [each, ...sectionsOf(each, depth + 1)]));
-const sectionText = (section) => [string(section.title), plainText(string(section.text?.div))].filter(Boolean).join('\n');
 
 /** The first words that say something: no heading, no date. */
 function opening(text) {
@@ -24,21 +17,10 @@ function opening(text) {
 function written(entry) {
   const { resource = {} } = entry;
   const files = [...list(resource.presentedForm), ...list(resource.content).map((each) => each?.attachment)].filter(Boolean);
-  const sections = sectionsOf(resource).map(sectionText);
-  const text = entry.text || files.map(({ contentType, data }) => textOf(string(data), string(contentType))).find(Boolean)
-    || sections.join('\n\n').trim() || string(resource.summary);
+  const blocks = [[entry.text], ...files.map(({ contentType, data }) => blocksOfFile(string(data), string(contentType))),
+    sectionsOf(resource).flatMap(sectionBlocks), [string(resource.summary)]].find(([first]) => first) ?? [];
   const title = named(resource.type) || named(resource.code) || [resource.title, resource.description, files[0]?.title].map(string).find(Boolean);
-  return { ...entry, text, fileType: string(files[0]?.contentType), title: title || words('chart.note') };
-}
-
-/** Lines with the text that documents have about the subject of the section `id`, as `passage`. Nothing in that text is interpreted. */
-export function passages(id, compositions) {
-  const found = compositions.flatMap((entry) => sectionsOf(entry.resource).filter(({ code }) => hasCode(code, ...SECTION_CODES[id] ?? [])).map((section) => ({
-    ...entry, title: unique([string(section.title), string(entry.resource.title)]).join(', ') || words('chart.note'),
-    passage: [plainText(string(section.text?.div)), ...sectionsOf(section).map(sectionText)].filter(Boolean).join('\n'),
-  })));
-  return alike(found, ({ title, passage, hospital }) => [title, passage, hospital]).sort(([a], [b]) => newestFirst(a, b) || a.record.localeCompare(b.record))
-    .map((same) => line(same, { title: same[0].title, passage: same[0].passage, mark: 'check', notes: [words('chart.passage')] }));
+  return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: title || words('chart.note') };
 }
 
 export function notes(entries, find) {
@@ -49,9 +31,9 @@ export function notes(entries, find) {
     const [newest] = same;
     const { resource, title, text, fileType } = newest;
     return line(same, {
-      title, text, value: opening(text),
+      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text), stressed: [words('chart.outdated')],
       notes: [byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
-        !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
+        newest.isOutdated && words('chart.outdated'), !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });
   }));
   return section.done();

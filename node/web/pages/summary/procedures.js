@@ -15,17 +15,27 @@ const counted = (key, same) => same.length > 1 && !same.some(({ isPartial }) => 
 const remarksOf = ({ resource }) => [resource.status === 'stopped' ? words('chart.brokenOff') : !['completed', 'active'].includes(resource.status) && statusWords(resource.status),
   ...qualifiersOf(resource.code), ...list(resource.bodySite).map(named), ...notesOf(resource)];
 
-export function procedures(entries, devices, find) {
-  const section = new Section('procedures');
+export function devices(entries, operations, find) {
+  const section = new Section('devices');
+  const implanted = new Set(operations.flatMap((entry) => list(entry.resource.focalDevice).map((each) => find(entry, each?.manipulated))));
+  const used = new Set(entries.map((entry) => find(entry, entry.resource.device)));
+  // Software and analysers are Devices too.
+  const isEquipment = ({ type, resource }) => type === 'Device' && !resource.patient && !implanted.has(resource) && !used.has(resource);
   const udi = ({ resource }) => string(list(resource.udiCarrier)[0]?.carrierHRF) || string(list(resource.udiCarrier)[0]?.deviceIdentifier);
   const ownName = (device) => named(device?.type) || string(list(device?.deviceName)[0]?.name) || string(device?.modelNumber);
   // A statement of use only refers to its device.
   const deviceName = (entry) => ownName(find(entry, entry.resource.device) ?? entry.resource) || string(entry.resource.device?.display);
-  const inUse = section.without('chart.left.unused', section.valid(devices), hasStatus('inactive'), deviceName);
+  const own = section.without('chart.left.equipment', section.valid(entries), isEquipment, deviceName);
+  const inUse = section.without('chart.left.unused', own, hasStatus('inactive'), deviceName);
   for (const same of alike(inUse, (each) => [deviceName(each), udi(each) || each.record, remarksOf(each)])) {
     const name = deviceName(same[0]);
-    section.lines.push(line(same, { title: name || words('chart.unnamedDevice'), value: udi(same[0]), notes: [words('chart.device'), ...remarksOf(same[0])], mark: name ? '' : 'check' }));
+    section.lines.push(line(same, { title: name || words('chart.unnamedDevice'), value: udi(same[0]), notes: remarksOf(same[0]), mark: name ? '' : 'check' }));
   }
+  return section.done();
+}
+
+export function procedures(entries) {
+  const section = new Section('procedures');
   const nameOf = ({ resource }) => named(resource.code) || words('chart.unnamedProcedure');
   const done = section.without('chart.left.notDone', section.valid(entries), hasStatus('not-done'), nameOf);
   for (const same of alike(done, (each) => [nameOf(each), each.hospital, remarksOf(each)])) {

@@ -7,7 +7,7 @@ import {
 import { unknownModifiers } from './modifiers.js';
 import { PREGNANCY, PREGNANCY_YEARS } from './problems.js';
 import { seriesOf } from './series.js';
-import { specimenOf, testName } from './specimens.js';
+import { specimenNotes, specimenOf, testName } from './specimens.js';
 import { momentWords } from './timing.js';
 import { judge, measured, NAMES_CRITICAL, saysCritical } from './values.js';
 
@@ -15,6 +15,8 @@ const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
 // These never grow old: blood group and red cell antibodies.
 const LASTING = ['882-1', '883-9', '884-7', '10331-7', '1305-2', '34530-6', '888-8', '890-4'];
 const LASTING_NAME = /\b(AB[O0]|blood (group|type)|blutgruppe|rhesus\w*|rh (type|group|factor))\b/i;
+// As in node/formats/fhir/relevance.py.
+const QUESTIONNAIRES = /^(32624|54899|56051|56799|63512|63586|67875|71802|76437|76501|82589|9302[5-9]|9303[0-8]|55757|55758|44249|44261|89204|89206|69737|70274|72109|75626)-\d$/;
 const CULTURE = /culture|kultur|(bacteria|fungus|microorganism|virus) identified/i;
 const SAYS_FOUND = /^(pos(itive?)?|rea(ctive)?|reaktiv|detected|nachgewiesen)\b/i;
 const SAYS_NOT_FOUND = /^(no|not|none|neg\w*|kein\w*|nicht|ohne|steril\w*|normal)\b/i;
@@ -47,8 +49,8 @@ function itemsOf(entry, find) {
       pairTitle: [parent || words('chart.pressure'), ...place].join(', '), owner: isPart ? resource : `${entry.hospital} ${entry.when || entry.record} ${place}`,
       test: canReplace ? JSON.stringify([title.toLowerCase(), identityOf(source.code, entry, unknownSpecimen), isPart && specificCodes(resource.code), named(resource.method)]) : '',
       isOwnSeries: isLasting({ codes: known, title }) || (value.number === undefined && isCulture(resource)),
-      wholeFlag: whole.flag, isCritical: own.isCritical || Boolean(whole.isCritical),
-      isHistory: list(resource.category).flatMap(codes).some((kind) => ['survey', 'social-history'].includes(kind)),
+      sampleNotes: specimenNotes(find(entry, resource.specimen)), wholeFlag: whole.flag, isCritical: own.isCritical || Boolean(whole.isCritical),
+      isHistory: codes(resource.code).some((code) => QUESTIONNAIRES.test(code)) || list(resource.category).flatMap(codes).some((kind) => ['survey', 'social-history'].includes(kind)),
     };
   });
 }
@@ -82,7 +84,7 @@ const isLasting = ({ codes: known, title }) => known.some((code) => LASTING.incl
 // The next culture does not undo a germ.
 const seriesKey = (item) => [item.value.unit, item.value.number === undefined, item.isOwnSeries && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
-const remarksOf = (item) => unique((item.parts ?? [item]).flatMap(({ resource }) => [statusNote(resource), ...notesOf(resource)]));
+const remarksOf = (item) => unique((item.parts ?? [item]).flatMap(({ resource, sampleNotes }) => [statusNote(resource), ...notesOf(resource), ...sampleNotes]));
 
 /** When and where another result was taken, as seen from an item. */
 const sourceWords = (item, other) =>
@@ -174,7 +176,8 @@ export function results(observations, reports, find) {
     const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;
     const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);
     const findings = unique([string(conclusion), ...list(conclusionCode).map(named)]);
-    const value = findings.join('; ') || (isEmpty && words('chart.noValue'));
+    const ofSample = list(entry.resource.specimen).flatMap((each) => specimenNotes(find(entry, each)));
+    const value = [...findings, ...ofSample].join('; ') || (isEmpty && words('chart.noValue'));
     const about = findings.some(saysCritical) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
     if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, notes: [statusNote(entry.resource)] }));
     else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));

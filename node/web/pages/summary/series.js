@@ -31,9 +31,9 @@ export const [WIDTH, HEIGHT] = [88, 30];
 const MARGIN = 4;
 
 /** @type {(item: Fhir) => Point} */
-const pointOf = ({ when, at, value, range, flag, resource, hospital, record }) => ({
+const pointOf = ({ when, at, value, range, flag, resource, sampleNotes, hospital, record }) => ({
   when, at, range, flag, hospital, record, number: value.number, isLimit: Boolean(value.comparator), text: value.text,
-  notes: unique([resource.status !== 'final' && statusWords(resource.status), ...notesOf(resource)]),
+  notes: unique([resource.status !== 'final' && statusWords(resource.status), ...notesOf(resource), ...sampleNotes ?? []]),
 });
 
 /**

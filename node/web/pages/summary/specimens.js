@@ -1,6 +1,6 @@
 // The name of a test, with its specimen: sodium in urine is not sodium in blood.
 import { words } from '../../words/words.js';
-import { codings, named, string, unique } from './entries.js';
+import { codings, list, named, notesOf, string, unique } from './entries.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
 
@@ -39,3 +39,12 @@ export function specimenOf({ code }, observation, specimen) {
   const stated = named(specimen?.type) || string(observation.specimen?.display) || (kind ? words(`chart.specimen.${kind}`) : inDisplay);
   return unique([stated, named(specimen?.collection?.bodySite), named(observation.bodySite)]).filter((each) => !name.toLowerCase().includes(each.toLowerCase()));
 }
+
+/**
+ * Return what the laboratory says of a specimen's quality, such as "haemolysed".
+ * @param {Fhir | undefined} specimen
+ * @returns {string[]}
+ */
+export const specimenNotes = (specimen) => (specimen ? unique([
+  ...notesOf(specimen), ...list(specimen.condition).map(named), specimen.status === 'unsatisfactory' && words('chart.unsatisfactory'),
+]) : []);

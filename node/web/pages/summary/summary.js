@@ -16,9 +16,10 @@ import { entriesOf } from './contents.js';
 import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
 import { currentStays } from './events.js';
 import { medicines, MEDICINES } from './medicines.js';
-import { notes, passages } from './notes.js';
+import { notes } from './notes.js';
+import { passages } from './passages.js';
 import { problems } from './problems.js';
-import { immunisations, procedures } from './procedures.js';
+import { devices, immunisations, procedures } from './procedures.js';
 import { results } from './results.js';
 
 const OTHERS = [
@@ -44,11 +45,11 @@ export function summarise(records, now) {
     alerts(all), allergies(of('AllergyIntolerance')),
     medicines(of(...MEDICINES), find, now),
     problems(of('Condition'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
-    procedures(of('Procedure'), of('Device', 'DeviceUseStatement'), find), immunisations(of('Immunization')),
+    devices(of('Device', 'DeviceUseStatement'), of('Procedure'), find), procedures(of('Procedure')), immunisations(of('Immunization')),
     notes([...of('DocumentReference', 'Composition', 'ClinicalImpression'), ...of('').filter(({ text }) => text),
       ...reports.filter((entry) => isWithdrawn(entry) || list(entry.resource.presentedForm).length)], find),
   ];
-  for (const { id, lines } of sections) lines.push(...passages(id, of('Composition').filter((entry) => !isWithdrawn(entry))));
+  for (const { id, lines } of sections) lines.push(...passages(id, of('Composition', '').filter((entry) => !isWithdrawn(entry))));
   const handled = new Set(sections.flatMap(({ lines, leftOut }) => [...lines, ...leftOut]).flatMap((each) => each.records));
   for (const entry of all.filter(({ record }) => !handled.has(record))) {
     const [why] = OTHERS.find(([, pattern]) => pattern.test(entry.type));
@@ -64,3 +65,8 @@ export function summarise(records, now) {
       .filter(({ lines, leftOut, isUnknown }) => lines.length || leftOut.length || isUnknown),
   };
 }
+
+/** Whether a record has a current allergy, alert or implant, whose loss could harm the patient. */
+export const isSafetyCritical = (record, now) => summarise([{ ...record, unconverted: undefined }], now).sections.some(({ id, lines }) =>
+  lines.some((each) => each.isWarning || (['allergies', 'alerts', 'devices'].includes(id) && !each.isQuiet && !each.isDenial)))
+  || (['allergy', 'device'].includes(record.category) && !/^(Allergy|Device)/.test(record.resource?.resourceType));

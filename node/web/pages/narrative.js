@@ -1,0 +1,32 @@
+// Draws the texts and tables of a letter, and offers the files that a page cannot show.
+import { fromBase64 } from '../js/bytes.js';
+import { attachmentsOf } from '../js/fhir.js';
+import { textOf } from '../js/note_text.js';
+import { words } from '../words/words.js';
+import { html } from './template.js';
+import { doing, save } from './view.js';
+
+/** @typedef {import('../js/markup.js').Block} Block */
+
+// Any other type gets no extension, so that no click runs it.
+const EXTENSIONS = new Map(Object.entries({
+  'application/pdf': 'pdf', 'image/jpeg': 'jpg', 'image/png': 'png', 'image/gif': 'gif', 'image/tiff': 'tif', 'application/rtf': 'rtf', 'text/rtf': 'rtf',
+}));
+
+/** @param {import('../js/markup.js').Cell} cell */
+const drawCell = ({ blocks, isHeading, columns, rows }) => (isHeading && blocks.length
+  ? html`<th colspan=${columns} rowspan=${rows}>${drawBlocks(blocks)}</th> ` : html`<td colspan=${columns} rowspan=${rows}>${drawBlocks(blocks)}</td> `);
+
+/** @type {(blocks: Block[]) => unknown[]} A wide table scrolls, so that each cell stays under its heading. */
+export const drawBlocks = (blocks) => blocks.map((block) => (typeof block === 'string' ? html`<p class="written">${block}</p>`
+  : html`<div class="narrative" tabindex="0"><table><tbody>${block.map((row) => html`<tr>${row.map(drawCell)}</tr>`)}</tbody></table></div>`));
+
+/**
+ * Return a button for each attachment of a resource that is no text.
+ * @param {Record<string, any>} resource
+ */
+export const attachmentButtons = (resource) => attachmentsOf(resource).filter(({ base64, type }) => !textOf(base64, type)).map(({ base64, type }) => {
+  const extension = EXTENSIONS.get(type.split(';')[0].trim().toLowerCase());
+  const open = doing(() => (extension ? save(fromBase64(base64), `document.${extension}`, type) : save(fromBase64(base64), 'document')));
+  return html`<button class="attachment no-print" @click=${open}>${words(extension ? 'whole.openFile' : 'whole.saveFile', { type: extension?.toUpperCase() })}</button>`;
+});

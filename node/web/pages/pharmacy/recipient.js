@@ -1,0 +1,43 @@
+// Chooses the patient at the counter by MRN, or by name and birth date.
+import { post } from '../../js/node.js';
+import { words } from '../../words/words.js';
+import { nameAndBirth } from '../names.js';
+import { plainField } from '../search.js';
+import { html, omitted, stateful } from '../template.js';
+import { doing, say } from '../view.js';
+
+/** @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, exact: boolean }} Match */
+
+/**
+ * @param {import('./goods.js').Here} here
+ * @param {import('./till.js').Till} till
+ * @param {() => void} onChosen
+ */
+export function recipientSearch({ me }, till, onChosen) {
+  const fields = [plainField('text', words('counter.patient')), plainField('birth_date', words('search.born'))];
+  const place = stateful({ found: /** @type {Match[]} */ ([]) }, ({ found }, update) => {
+    /** @param {Match} match */
+    function choose({ patient }) {
+      place.querySelector('form')?.reset();
+      update({ found: [] });
+      till.scanned({ text: String(patient), sure: true });
+      onChosen();
+    }
+    const find = doing(async (/** @type {HTMLFormElement} */ form) => {
+      const { text, birth_date: born } = Object.fromEntries(new FormData(form));
+      const isMrn = /\d/.test(String(text));
+      // If nobody is found, the packs must not go to the previous patient.
+      till.removePatient();
+      /** @type {{ patients: Match[] }} */
+      const { patients } = await post(me, '/v1/patient-names/find', { [isMrn ? 'number' : 'name']: text, birth_date: born });
+      say(patients.length ? '' : words('search.nobody'), true);
+      if (patients.length === 1 && patients[0].patient && patients[0].exact) choose(patients[0]);
+      else update({ found: patients });
+    });
+    const line = (/** @type {Match} */ match) => html`<li><span>${match.name && nameAndBirth(match)} <span class="soft">${match.number?.split('|').at(-1)}</span></span>${
+      match.patient ? html`<button @click=${() => choose(match)}>${words('counter.choose')}</button>` : words('search.noKey')}</li>`;
+    return html`<form id="find-recipient" @submit=${find}>${fields}<button>${words('search.find')}</button></form>${
+      found.length ? html`<ul class="lines" id="recipients">${found.map(line)}</ul>` : omitted}`;
+  });
+  return place;
+}

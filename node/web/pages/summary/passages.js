@@ -1,0 +1,70 @@
+// The parts of documents and HL7 v2 messages that belong to a section of the summary, unless all their facts became records.
+// Nothing in them is interpreted.
+import { DOCUMENT_SECTIONS } from '../../js/document_sections.js';
+import { flatten, readBlocks } from '../../js/markup.js';
+import { words } from '../../words/words.js';
+import { newestFirst } from './dates.js';
+import { alike, hasCode, line, list, string, unique } from './entries.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./elements.js').Fhir} Fhir */
+/** @typedef {import('../../js/markup.js').Block} Block */
+/** @typedef {{ title: string, blocks: Block[] }} Passage */
+
+/** @type {Record<string, { categories: string[], segments: string[] }>} */
+const SUBJECTS = {
+  allergies: { categories: ['allergy'], segments: ['AL1', 'IAM'] },
+  medicines: { categories: ['medication'], segments: ['RXO', 'RXE', 'RXD', 'RXG'] },
+  problems: { categories: ['condition'], segments: ['DG1', 'PRB'] },
+  results: { categories: ['laboratory', 'vital-signs'], segments: ['OBX'] },
+  devices: { categories: ['device'], segments: [] },
+  procedures: { categories: ['procedure'], segments: ['PR1'] },
+  immunisations: { categories: ['immunization'], segments: ['RXA'] },
+};
+const FIELD_MAX = 500;
+
+/** @type {(holder: Fhir, depth?: number) => Fhir[]} */
+export const sectionsOf = (holder, depth = 0) => (depth > 8 ? [] : list(holder.section).filter(Boolean).flatMap((each) => [each, ...sectionsOf(each, depth + 1)]));
+
+/** @type {(section: Fhir) => Block[]} */
+export const sectionBlocks = ({ title, text }) => [string(title), ...readBlocks(string(text?.div))].filter(Boolean);
+
+/** @type {(section: Fhir) => typeof DOCUMENT_SECTIONS[0] | undefined} */
+const typeOf = ({ code, title }) => DOCUMENT_SECTIONS.find(({ codes }) => hasCode(code, ...codes))
+  ?? DOCUMENT_SECTIONS.find((each) => each.title && new RegExp(each.title, 'i').test(string(title)));
+
+/** @type {(entry: Entry, types: typeof DOCUMENT_SECTIONS) => Passage[]} */
+const inDocument = ({ resource }, types) => sectionsOf(resource).filter((section) => types.some((each) => each === typeOf(section))).map((section) => ({
+  title: unique([string(section.title), string(resource.title)]).join(', ') || words('chart.note'),
+  blocks: [...readBlocks(string(section.text?.div)), ...sectionsOf(section).flatMap(sectionBlocks)],
+}));
+
+/** @type {(entry: Entry, names: string[]) => Passage[]} The segments with these names and their notes, each with its filled fields. */
+function inMessage({ text = '' }, names) {
+  if (!/^(MSH|FHS|BHS)\W/.test(text)) return [];
+  let isWanted = false;
+  const lines = text.split('\n').map((segment) => segment.split(text[3])).flatMap(([name, ...fields]) => {
+    isWanted = name === 'NTE' ? isWanted : names.includes(name);
+    const filled = fields.slice(name === 'OBX' ? 2 : 0).filter(Boolean).map((each) => (each.length > FIELD_MAX ? `${each.slice(0, FIELD_MAX)}…` : each));
+    return isWanted ? [filled.join(' | ')] : [];
+  });
+  return lines.length ? [{ title: words('chart.message'), blocks: [lines.join('\n')] }] : [];
+}
+
+/**
+ * Return a line for each passage about the subject of a section.
+ * @param {string} id
+ * @param {Entry[]} documents
+ */
+export function passages(id, documents) {
+  const { categories = [], segments = [] } = SUBJECTS[id] ?? {};
+  const types = DOCUMENT_SECTIONS.filter((each) => categories.includes(each.category) && !each.types.includes('FamilyMemberHistory'));
+  const found = documents.filter(({ unconverted }) => types.some((each) => each.types.some((type) => unconverted?.includes(type) ?? true)))
+    .flatMap((entry) => [...inDocument(entry, types), ...inMessage(entry, segments)].map((each) => ({ ...entry, ...each, passage: flatten(each.blocks) })));
+  return alike(found, (/** @type {typeof found[0]} */ { title, passage, hospital }) => [title, passage, hospital])
+    .sort(([a], [b]) => newestFirst(a, b) || a.record.localeCompare(b.record)).map((same) => {
+      const [{ title, passage, blocks, isOutdated }] = same;
+      const stressed = isOutdated ? [words('chart.outdated')] : [];
+      return line(same, { title, passage, blocks, mark: 'check', stressed, notes: [...stressed, words('chart.passage')] });
+    });
+}

@@ -1,0 +1,81 @@
+// What the chart shows of documents, and of what is known beside the records: specimens, disputes and recalls.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { openChart, sightOf } from './chart_page.mjs';
+import { drawn } from './document.mjs';
+import { withPhoneLinks } from '../../../node/web/pages/contacts.js';
+import { isSafetyCritical } from '../../../node/web/pages/summary/summary.js';
+
+const pageOf = async (records, options) => (await openChart(records.map((each) => ({ hospital: 'North', ...each })), options)).page;
+const entriesIn = (page, id) => sightOf(page).entries.filter(({ section }) => section === id).map(({ text }) => text);
+const cda = (body) => `<ClinicalDocument xmlns="urn:hl7-org:v3"><title>Letter</title><component>${body}</component></ClinicalDocument>`;
+const withSection = (code, text) => cda(`<structuredBody><component><section><code code="${code}"/><text>${text}</text></section></component></structuredBody>`);
+const inHtml = (text) => ({ resourceType: 'DocumentReference', content: [{ attachment: { contentType: 'text/html', data: btoa(text) } }] });
+const LATEX = { resourceType: 'AllergyIntolerance', code: { text: 'Latex' } };
+const METFORMIN = { resourceType: 'MedicationRequest', status: 'active', authoredOn: '2020-01-01', medicationCodeableConcept: { text: 'Metformin 500 mg' } };
+
+test('each cell of a table stays under its heading, in CDA, FHIR and HTML', async () => {
+  const table = '<table><tr><th>Drug</th><th>Morning</th><th>Noon</th><th>Night</th></tr><tr><td>Insulin</td><td colspan="2"/><td>24 units</td></tr></table>';
+  const composition = { resourceType: 'Composition', section: [{ text: { div: `<div xmlns="http://www.w3.org/1999/xhtml">${table}</div>` } }] };
+  for (const content of [withSection('10160-0', table), composition, inHtml(table.replaceAll('</td>', '&nbsp;'))]) {
+    const [, row] = (await pageOf([{ content }])).all('.narrative tr');
+    assert.deepEqual([...row.cells].map((cell) => [cell.wording, cell.colSpan]), [['Insulin', 1], ['', 2], ['24 units', 1]]);
+  }
+});
+
+test('no element or attribute of a letter enters the page', async () => {
+  const page = await pageOf([{ content: inHtml('<script>run()</script><img src=x onerror=run()><table onclick=run()><tr><td><a href="javascript:run()">Dose') }]);
+  assert.match(page.all('.narrative')[0].wording, /^Dose$/);
+  assert.doesNotMatch(page.innerHTML, /run\(|<img/);
+});
+
+test('the result in a document or message is in sight, until it has become a record', async () => {
+  for (const content of [withSection('30954-2', 'Potassium 6.8'), 'MSH|^~\\&|LAB\rPID|1\rOBX|1|NM|K^Potassium||6.8|mmol/L||HH']) {
+    assert.match(entriesIn(await pageOf([{ content }]), 'results').join(), /Potassium.*6\.8/);
+    assert.equal(entriesIn(await pageOf([{ content, unconverted: ['Observation'] }]), 'results').length, 1);
+    assert.deepEqual(entriesIn(await pageOf([{ content, unconverted: [] }]), 'results'), []);
+  }
+});
+
+test('a scanned letter offers its PDF', async () => {
+  const content = cda(`<nonXMLBody><text mediaType="application/pdf" representation="B64">\n${btoa('%PDF-1.3')}\n</text></nonXMLBody>`);
+  assert.match(entriesIn(await pageOf([{ content }]), 'notes')[0], /^Letter.*Open PDF$/);
+});
+
+test('software is no implant, and a denial is no allergy', async () => {
+  const contents = [{ resourceType: 'Device', type: { text: 'Software' } }, { ...LATEX, code: { text: 'No Known Allergies (Other Types)' } }];
+  const page = await pageOf(contents.map((content) => ({ content })));
+  assert.deepEqual([entriesIn(page, 'devices'), entriesIn(page, 'allergies')], [[], ['No Known Allergies (Other Types) · North, date not stated']]);
+});
+
+test('the note of a specimen stands beside the value', async () => {
+  const result = { resourceType: 'Observation', code: { text: 'Potassium' }, valueQuantity: { value: 6.8 }, specimen: { reference: 'Specimen/s' } };
+  const page = await pageOf([{ content: result }, { content: { resourceType: 'Specimen', id: 's', note: [{ text: 'Haemolysed' }] } }]);
+  assert.match(entriesIn(page, 'results')[0], /6\.8.*Haemolysed/);
+});
+
+test('a disputed entry and a recalled medicine are marked, and so is a recall without a prescription', async () => {
+  const recalls = [{ product: 'METFORMIN 500 mg', lot: 'B1' }, { product: 'Valsartan', lot: 'B2' }];
+  const page = await pageOf([{ content: LATEX, dispute: 'open' }, { content: METFORMIN }], { recalls });
+  assert.deepEqual(entriesIn(page, 'allergies'), ['Check Latex · Disputed by patient']);
+  assert.match(entriesIn(page, 'medicines')[0], /Recalled: METFORMIN 500 mg, batch B1/);
+  assert.match(sightOf(page).text, /Recalled: Valsartan, batch B2/);
+});
+
+test('old prescriptions, letters and older records get no colour, and a cut list says how much it lacks', async () => {
+  const page = await pageOf([METFORMIN, inHtml('Well'), { resourceType: 'Immunization' }].map((content) => ({ content })), { unopened: 27 });
+  assert.deepEqual(page.all('.lack, .mark, .alarm, .stressed'), []);
+  assert.equal(page.all('[data-section=immunisations] .older')[0].wording, 'Show 27 older');
+  assert.match(sightOf(page, 'print').text, /27 older records are not included/);
+});
+
+test('current allergies, alerts and implants are critical for safety, and other records are not', () => {
+  const critical = [LATEX, { resourceType: 'Flag', status: 'active' }, { resourceType: 'Device', patient: {} }, { resourceType: 'Condition', code: { text: 'Penicillin allergy' } }];
+  const others = [METFORMIN, { ...LATEX, clinicalStatus: 'resolved' }, { resourceType: 'Flag', status: 'inactive' }];
+  assert.deepEqual([...critical, ...others].filter((resource) => isSafetyCritical({ record: 'r', hospital: 'North', resource }, '2026-12-26')), critical);
+});
+
+test('a telephone number is dialled however it is written', () => {
+  const links = drawn(withPhoneLinks('+44 (0)20 7946 0000, (555) 010-0100 ext. 12, or desk1234567@example.org')).all('a');
+  assert.deepEqual(links.map(({ href }) => href), ['tel:+442079460000', 'tel:5550100100']);
+});
