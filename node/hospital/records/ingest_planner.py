@@ -407,6 +407,7 @@ class IngestPlanner:
                 raise DeliveryError("record.not_found", f"there is no record {record}", place)
             record = self._known.first_of(version)
         target = self._file.digest(f"{facts.type}?identifier={how.target}") if how.target else ""
+        how = structs.replace(how, is_live=how.is_checked)
         return structs.replace(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
 
     def _elsewhere(

@@ -100,6 +100,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
         is_new: the sender says that it is a new record.
         is_again: a person says that the erased ``record`` must be added again.
         is_checked: the sender has seen the newest version (``If-Match``).
+        is_live: the sender has just read it from its source, so it is no resent old message.
         may_be: the erased records without facts that it may be; None if the sender keeps no list of what it has sent.
     """
 
@@ -110,6 +111,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
     is_new: bool = False
     is_again: bool = False
     is_checked: bool = False
+    is_live: bool = False
     may_be: frozenset[str] | None = None
 
 
@@ -590,7 +592,7 @@ def _compared(document: VersionedRecord, new: IdentityKeys, how: DeliveryOptions
         return IdentityDecision(
             "older", record, "a later document replaces it", version=-1 if version is None else version
         )
-    if order == "older" and is_told and not how.is_checked and how.put:
+    if how.put and not how.is_checked and (order == "older" or (not how.is_live and _goes_back(document, new))):
         return _ask("a later version is here; name that version (If-Match) to replace it", [document])
     if not is_told and order == "older":
         return IdentityDecision("older", record, _LATER)
@@ -602,6 +604,28 @@ def _compared(document: VersionedRecord, new: IdentityKeys, how: DeliveryOptions
         return _of_another_system(document, new)
     is_certain = is_told or order or new.corrects or new.replaces & document.names
     return IdentityDecision("corrected", record) if is_certain else _changed(document, new, how.pairing)
+
+
+def _goes_back(document: VersionedRecord, new: IdentityKeys) -> bool:
+    """Tell whether a result's ``issued`` or status is behind its record's, as in a resent old message."""
+    before = document.newest
+    if new.type not in _RESULTS or new.withdrawn:
+        return False
+    # An interface engine may stamp a new ``lastUpdated`` on each message that it resends.
+    if _is_issued_earlier(before, new):
+        return True
+    if _order(document, new) == "newer" or new.corrects:
+        return False
+    if before.withdrawn:
+        return _version_with(document, new) is not None
+    is_earlier_stage = before.stage is not None and new.stage is not None and new.stage < before.stage
+    return is_earlier_stage or (before.corrects and before.value != new.value)
+
+
+def _is_issued_earlier(before: IdentityKeys, new: IdentityKeys) -> bool:
+    """Compare ``issued``. A first correction or a later stage is newer, whatever its time says."""
+    is_ahead = (new.stage or 0, new.corrects) > (before.stage or 0, before.corrects)
+    return "" < new.issued < before.issued and not (is_ahead or new.withdrawn)
 
 
 def _was_replaced(document: VersionedRecord, new: IdentityKeys) -> bool:
@@ -882,7 +906,7 @@ def _order(document: VersionedRecord, new: IdentityKeys) -> Order:
     if not _is_same_system(before, new) or is_replacement:
         return ""
     # Two corrections may overtake each other.
-    return compare_versions(before, new) or ("older" if new.issued and new.issued < before.issued else "")
+    return compare_versions(before, new) or ("older" if _is_issued_earlier(before, new) else "")
 
 
 def _differences(document: VersionedRecord, new: IdentityKeys) -> int:
