@@ -14,12 +14,12 @@ from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRBigEndian
 
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
-    ELEMENTS_MAX,
     LOCAL_SYSTEM,
     PARTIAL,
     RESOURCE_BYTES_MAX,
     hl7_time_to_date,
 )
+from node.formats.xml_tree import ELEMENTS_MAX
 
 # The library quotes the values that it finds wrong, and they are personal data.
 logging.getLogger("pydicom").disabled = True

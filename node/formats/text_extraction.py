@@ -1,12 +1,14 @@
 """Extracts the text of one file: PDF, Word, RTF, HTML, or plain text in any usual encoding."""
 
-import html
 import json
 import re
 import subprocess
 import sys
 from binascii import a2b_base64
 from typing import NamedTuple
+
+from node.formats.markup import extract_markup_text
+from node.formats.rtf import extract_rtf_text
 
 TEXT_BYTES_MAX = 32 << 20
 """No more of one file's text is looked at."""
@@ -20,13 +22,7 @@ _WIDE = re.compile(rb"\xff\xfe|\xfe\xff|\0\0\xfe\xff|\0?(?:[\t-~]\0){8}|\0{0,3}(
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=_\s-]")
 _AFTER_PADDING = re.compile(r"=[=\s]*")
 _URL_SAFE = str.maketrans("-_", "+/")
-_RTF_CHARACTER = re.compile(rb"\\'([0-9a-fA-F]{2})")
-_RTF_WORD = re.compile(rb"\\[a-z]+-?[0-9]* ?|[{}\r\n]")
 _RUNS = re.compile(rb"[\x20-\x7e\xa0-\xff]{4,}|(?:[\x20-\x7e\xa0-\xff]\x00){4,}")
-# Markup that may stand within a word: of HTML, and of Word, which begins a new run wherever somebody has typed.
-_TAGS = re.compile(
-    r"</?(?:b|i|u|em|strong|span|font|w:(?!(?:p|br|cr|tab|tc|tr)\b)[a-z]+)(?: [^<>]*)?/?>", re.IGNORECASE
-)
 
 
 def is_text(beginning: bytes) -> bool:
@@ -58,12 +54,12 @@ def extract_text(content: bytes) -> ExtractedText:
         runs = _RUNS.findall(beginning)
         words = "\n".join(run.decode("utf-16-le" if run[1:2] == b"\0" else "cp1252", "replace") for run in runs)
         return ExtractedText(words, is_whole)
-    if content.startswith(_RTF):
-        characters = _RTF_CHARACTER.sub(lambda found: bytes.fromhex(found[1].decode()), beginning)
-        return ExtractedText(_RTF_WORD.sub(b"", characters).decode("cp1252", "replace"), is_whole)
+    if content[:64].lstrip(b"\xef\xbb\xbf \r\n\t").startswith(_RTF):
+        words, is_all_text = extract_rtf_text(beginning)
+        return ExtractedText(words, is_whole and is_all_text)
     if not is_text(content[:64]):
         return NOTHING
-    return ExtractedText(strip_inline_markup(decode_text(beginning)), is_whole and is_text(content[:4096]))
+    return ExtractedText(extract_field_text(decode_text(beginning)), is_whole and is_text(content[:4096]))
 
 
 def decode_text(content: bytes) -> str:
@@ -90,9 +86,12 @@ def from_base64(text: str) -> bytes:
     return b"".join(a2b_base64((each[:-1] if len(each) % 4 == 1 else each) + "==") for each in pieces)
 
 
-def strip_inline_markup(text: str) -> str:
-    """Take out the markup that can stand within a word; other tags stay, and part words as they should."""
-    return html.unescape(_TAGS.sub("", text)) if "<" in text else text
+def extract_field_text(value: str) -> str:
+    """Return the text of a field that may hold HTML or RTF."""
+    before, start, rest = value.partition(_RTF.decode())
+    if start:
+        return f"{before}\n{extract_rtf_text((start + rest).encode('cp1252', 'replace'))[0]}"
+    return extract_markup_text(value)
 
 
 def _text_of_pdf(content: bytes) -> ExtractedText:

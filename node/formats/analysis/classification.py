@@ -31,6 +31,7 @@ from node.formats.fhir.patient_matching import (
     require_subject,
     subject_identifier_sets,
 )
+from node.formats.fhir.sections import match_section_types
 from node.formats.text_extraction import extract_text
 
 # --- Classification ---------------------------------------------------------------------------------------------------
@@ -144,7 +145,9 @@ def classify_resource(
             require_subject(each, patient, contained)
         names += _categories_of(each).names
     for found in map(_categories_of, attached):
-        names += () if found.is_default and stated.categories else found.names
+        # To call a file a document does not say that its results are no laboratory results.
+        is_replaced = {*stated.categories} - _MAY_BE_ANYTHING or (stated.categories and "document" in found.names)
+        names += () if found.is_default and is_replaced else found.names
     if patient:
         _require_same_mrn(documents, patient)
     topics, is_whole = _topics_in(contents)
@@ -539,6 +542,10 @@ def _categories_of(resource: dict[str, Any]) -> _Categories:
     """Return all categories of a resource. The sections of a document have categories too."""
     found, guess = _by_codings(resource)
     found |= {name for code in _measured(resource, _SECTIONS) if (name := _BY_LOINC.get(code))}
+    for section in (each for path in ("section", "section.section") for each in values_at(resource, path)):
+        if isinstance(section, dict):
+            types = match_section_types(_measured(section, ("code",)), str(section.get("title", "")))
+            found |= {each.category for each in types if each.category}
     if (guess or found == {"document"}) and any(_IMAGING_WORDS.search(words) for words in _names(resource)):
         # A document stays one, for patients who exclude documents.
         return _Categories(
@@ -558,9 +565,14 @@ def _is_genetic(name: str) -> bool:
     return bool(_GENOTYPE.search(name)) and not _VIRUS.search(name)
 
 
+def category_of_code(code: str) -> str:
+    """Return the category that a code of a service section, a category or LOINC stands for; empty if none."""
+    return _BY_CODE.get(code.casefold()) or _BY_LOINC.get(code, "")
+
+
 def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
     kind = str(resource.get("resourceType"))
-    stated = {name for code in _stated(resource) if (name := _BY_CODE.get(code.casefold()) or _BY_LOINC.get(code))}
+    stated = {name for code in _stated(resource) if (name := category_of_code(code))}
     measured = {name for code in _measured(resource) if (name := _BY_LOINC.get(code))}
     if kind in _SAID_BY_CODING:
         default = _SAID_BY_CODING[kind]

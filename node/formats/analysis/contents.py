@@ -26,9 +26,9 @@ from node.formats.text_extraction import (
     TEXT_BYTES_MAX,
     ZIP,
     decode_text,
+    extract_field_text,
     from_base64,
     is_plain_text,
-    strip_inline_markup,
 )
 
 LEVELS_MAX = 8
@@ -220,6 +220,7 @@ class _Reader:
                 self._found.faults.append(reason)
                 if place.level == 1 and self._is_whole_file and text.startswith(("<", "{", "[")):
                     self._found.refusal = reason
+                    return
         if _HL7_IN_XML.search(text):
             self._found.faults.append("HL7 version 2 in XML is not supported")
         files_left = self._files_left
@@ -229,7 +230,7 @@ class _Reader:
             self._keep(content, place)
         elif not _HL7.match(text):
             # An envelope may say more than the documents in it.
-            self._found.texts.append(strip_inline_markup(text[:TEXT_BYTES_MAX]))
+            self._found.texts.append(extract_field_text(text[:TEXT_BYTES_MAX]))
         if files_left != self._files_left:
             return  # The base64 in it is that of these attachments.
         for run in _ENCODED.finditer(text):

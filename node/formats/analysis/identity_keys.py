@@ -32,7 +32,7 @@ from node.formats.analysis.classification import (
     sort_strictest_first,
 )
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.file_formats import is_markup, parse_resource, xml_to_resource
+from node.formats.fhir.file_formats import CDA_ID, RENDERED_TEXT, is_markup, parse_resource, xml_to_resource
 
 # --- References between records ---------------------------------------------------------------------------------------
 
@@ -326,7 +326,7 @@ _INTERIM = {"registered", "partial", "preliminary", "planned", "draft", "unconfi
 _CORRECTING = {"amended", "appended", "corrected"}
 _ENDED = _CORRECTING | {"final", "completed", "finished", "stopped", "cancelled", "ended", "refuted", "resolved"}
 _ENDED |= {"inactive", "remission", "not-done", "revoked", "superseded", "current"}
-_NOT_CONTENT = frozenset({"id", "meta", "subject", "patient", "identifier"})
+_NOT_CONTENT = frozenset({"id", "meta", "subject", "patient", "identifier", RENDERED_TEXT})
 _VALUE = re.compile("value|(component|conclusion|content|dataAbsentReason|section)$")
 _PLACEHOLDER = re.compile(r"(?i)(unknown|none|null|n/?a|unk|test|temp|[0x.-]+)?")
 _UUID = re.compile(r"(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -369,7 +369,7 @@ class IdentityKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
         details: digest of dose, reactions and notes, which tell the entries of one order apart.
         value: digest of the result alone.
         updated: ``lastUpdated`` in UTC; ``number`` is ``versionId``.
-        issued: when a corrected result was issued, in UTC.
+        issued: when a result was issued, in UTC.
         stage: ``INTERIM``, ``RUNNING`` or ``FINAL``; None without a status.
         is_subset: only some of its elements were sent.
         has_position: its id may only be its position in a file, such as ``Observation/1``.
@@ -467,7 +467,7 @@ def identity_keys_of(resource: Json, system: str = "", url: str = "") -> Identit
         address=address,
         # The ``masterIdentifier`` belongs to one version of a document, and the others to all versions.
         numbers=_numbers(listed, address) or _numbers(master, address),
-        names=_set(address.name, url, *listed, *master),
+        names=_set(address.name, url, *listed, *master, *cda_id_queries(resource)),
         claims=claims | _set(RECORD_URN + own_id if own_id.startswith(IdKind.RECORD.prefix) else ""),
         codes=_set(*(f"{of}|{code}" for of, code in coded)),
         systems=frozenset(of for of, _ in coded),
@@ -480,7 +480,7 @@ def identity_keys_of(resource: Json, system: str = "", url: str = "") -> Identit
         value=_digest(values)[0] if values else "",
         updated=updated,
         number=int(number) if number.isascii() and number.isdecimal() and len(number) < 10 else 0,
-        issued="" if _CORRECTING.isdisjoint(statuses) else _moment(resource.get("issued")),
+        issued=_moment(resource.get("issued")),
         stage=_stage(statuses),
         corrects=withdrawn or not _CORRECTING.isdisjoint(statuses),
         withdrawn=withdrawn,
@@ -501,6 +501,11 @@ def format_identifier_queries(kind: str, identifiers: Iterable[Any]) -> list[str
     """Write identifiers like a search for them: ``Observation?identifier=SYSTEM|VALUE``."""
     valid = [each for each in identifiers if isinstance(each, dict) and each.get("value")][:NAMES_MAX]
     return [f"{kind}?identifier={each.get('system') or ''}|{str(each['value']).strip()}" for each in valid]
+
+
+def cda_id_queries(resource: Json) -> list[str]:
+    """Return the name by which another CDA document may replace this one. Some vendors reuse such ids."""
+    return format_identifier_queries("Composition", values_at(resource, CDA_ID)) if CDA_ID in resource else []
 
 
 def resolve_references(facts: IdentityKeys, records: Mapping[str, str], *, has_own_names: bool = False) -> IdentityKeys:

@@ -7,7 +7,7 @@ from functools import cache, lru_cache
 from itertools import product
 from typing import Any, NamedTuple
 
-from node.formats.text_extraction import strip_inline_markup
+from node.formats.text_extraction import extract_field_text
 
 # --- What a resource says ---------------------------------------------------------------------------------------------
 
@@ -43,7 +43,7 @@ def collect_text_and_codes(objects: Iterable[tuple[str, dict[str, Any]]], letter
             codes.append((str(each.get("system", "")), code))
         for name, value in each.items():
             if isinstance(value, str) and name != "data":
-                texts.append(strip_inline_markup(value))
+                texts.append(extract_field_text(value))
                 if name in _NAMES or (name == "display" and place in _CODINGS):
                     names.append(value)
     return TextAndCodes(tuple(names), BETWEEN_ELEMENTS.join(texts), tuple(codes))
@@ -517,7 +517,7 @@ def _sentences(text: str) -> list[str]:
 
 def _folded(text: str) -> str:
     """Remove letter case and accents. Read ae, oe and ue like a, o and u, because older systems write umlauts so."""
-    text = _CAPITALS.sub(r"\g<0>0capitals", text)
+    text = _CAPITALS.sub(r"\g<0>0capitals", text.replace("\N{SOFT HYPHEN}", ""))
     if not text.isascii():
         text = _ACCENTS.sub("", unicodedata.normalize("NFKD", text))
     return text.casefold().replace("ae", "a").replace("oe", "o").replace("ue", "u")

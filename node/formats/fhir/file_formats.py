@@ -6,15 +6,15 @@
 import json
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from html.entities import name2codepoint
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
+from xml.etree.ElementTree import Element
 from xml.parsers import expat
 from xml.sax.saxutils import quoteattr
 
 from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
 from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, reject_duplicate_keys
-from node.formats.text_extraction import OLD_WORD, PDF, ZIP, decode_text, is_text
+from node.formats.text_extraction import OLD_WORD, PDF, ZIP, is_text
+from node.formats.xml_tree import local_name, parse_xml, render_text, strip_namespaces, xml_in_utf8
 
 # --- Resources in files -----------------------------------------------------------------------------------------------
 
@@ -141,14 +141,12 @@ def _is_resource(found: object) -> bool:
 # HL7 CDA is read as a Composition that says the same, and FHIR in XML like FHIR in JSON.
 
 
-ELEMENTS_MAX = 1_000_000
-DEPTH_MAX = 200
-_FHIR, _CDA, _XHTML = "http://hl7.org/fhir", "urn:hl7-org:v3", "http://www.w3.org/1999/xhtml"
-_DECLARED_ENCODING = re.compile(
-    rb"""\s*<\?xml[^>]{0,100}?encoding\s*=\s*["']((?:iso|win|cp|latin|koi|mac|shift|euc|gb|big5)[\w.-]{0,20})""",
-    re.IGNORECASE,
-)
-_ENTITY = re.compile(r"&(?!(?:amp|lt|gt|quot);)([A-Za-z0-9]{2,8});")
+CDA_ID, RENDERED_TEXT = "_cdaId", "_renderedText"
+"""Elements that FHIR does not have: a CDA document's ``id``, and narratives in the order in which they are read."""
+CDA_NAMESPACE = "{urn:hl7-org:v3}"
+_FHIR, _XHTML = "{http://hl7.org/fhir}", "{http://www.w3.org/1999/xhtml}"
+_OID = re.compile(r"[0-9.]*")
+_GENDERS = {"F": "female", "M": "male", "UN": "other"}
 _CODED = frozenset({"code", "value", "translation", "interpretationCode", "routeCode", "reasonCode"})
 
 
@@ -159,46 +157,15 @@ class XmlEntry(NamedTuple):
     url: str | None
 
 
-class _Element:
-    """An element, and all text in it."""
-
-    __slots__ = ("attributes", "children", "name", "namespace", "texts")
-
-    def __init__(self, name: str, attributes: dict[str, str]) -> None:
-        self.namespace, _, self.name = name.rpartition(" ")
-        self.attributes = attributes
-        self.children: list[_Element] = []
-        self.texts: list[str] = []
-
-    def at(self, path: str) -> "Iterator[_Element]":
-        """Yield the elements at a path."""
-        name, _, rest = path.partition("/")
-        for child in self.children:
-            if child.name == name:
-                yield from child.at(rest) if rest else (child,)
-
-    def all(self) -> "Iterator[_Element]":
-        """Yield this element and all within it."""
-        within = [self]
-        for each in within:
-            yield each
-            within += each.children
-
-    @property
-    def text(self) -> str:
-        """All text in it; a blank stands between two elements."""
-        return " ".join(text for each in self.all() for text in each.texts)
-
-
 def xml_to_resource(content: bytes) -> dict[str, Any] | None:
     """Return a clinical document as a FHIR resource in JSON; None if it is no such document."""
     try:
-        root = _parse_xml(content)
+        root = parse_xml(content)
     except ValueError:
         return None
-    if root.namespace == _FHIR:
-        return _resource(root)
-    return _composition(root) if (root.namespace, root.name) == (_CDA, "ClinicalDocument") else None
+    if root.tag.startswith(_FHIR):
+        return _with_rendered_text(root)
+    return _composition(root) if root.tag == f"{CDA_NAMESPACE}ClinicalDocument" else None
 
 
 def documents_in_xml(content: bytes) -> list[dict[str, Any]]:
@@ -207,38 +174,26 @@ def documents_in_xml(content: bytes) -> list[dict[str, Any]]:
     Raises:
         ValueError: it is no XML, or not safe to read.
     """
-    found, within = [], [_parse_xml(content)]
+    found, within = [], [parse_xml(content)]
     for each in within:
-        if each.name == "ClinicalDocument":
+        if local_name(each) == "ClinicalDocument":
             found.append(_composition(each))
-        elif each.namespace == _FHIR or (each.name in R4_TYPES and any(map(_is_plain, each.all()))):
+        elif each.tag.startswith(_FHIR) or (local_name(each) in R4_TYPES and any(map(_is_plain, each.iter()))):
             found.append(_resource(each))
         else:
-            within += each.children
+            within += each
     return found
-
-
-def xml_in_utf8(content: bytes) -> bytes:
-    """Return XML in UTF-8, whatever it declares, with numbers in place of the entities of HTML such as ``&nbsp;``."""
-    text = None
-    if declared := _DECLARED_ENCODING.match(content):
-        with suppress(LookupError, ValueError):  # The declaration is wrong, so the bytes decide.
-            text = content.decode(declared[1].decode())
-    text = (decode_text(content) if text is None else text).lstrip()
-    return _ENTITY.sub(
-        lambda found: f"&#{name2codepoint[found[1]]};" if found[1] in name2codepoint else found[0], text
-    ).encode(errors="replace")
 
 
 def entries_in_xml(content: bytes) -> list[XmlEntry] | None:
     """Return the resources of a FHIR Bundle in XML, or the only one of another FHIR document; None if it is no FHIR."""
     try:
-        root = _parse_xml(content)
+        root = parse_xml(content)
     except ValueError:
         return None
-    if root.namespace != _FHIR:
+    if not root.tag.startswith(_FHIR):
         return None
-    return _Entries().read(content) if root.name == "Bundle" else [XmlEntry(content, None)]
+    return _Entries().read(content) if local_name(root) == "Bundle" else [XmlEntry(content, None)]
 
 
 class _Entries:
@@ -285,55 +240,16 @@ class _Entries:
         self._namespaces.pop()
 
 
-def _parse_xml(content: bytes) -> _Element:
-    """Parse XML.
-
-    Raises:
-        ValueError: it is no XML, or not safe to read.
-    """
-    top = _Element("", {})
-    opened, count = [top], 0
-
-    def begin(name: str, attributes: dict[str, str]) -> None:
-        nonlocal count
-        count += 1
-        if count > ELEMENTS_MAX or len(opened) > DEPTH_MAX:
-            raise ValueError(f"it has more than {ELEMENTS_MAX} elements, or {DEPTH_MAX} levels")
-        element = _Element(name, attributes)
-        opened[-1].children.append(element)
-        opened.append(element)
-
-    def add(text: str) -> None:
-        opened[-1].texts.append(text)
-
-    parser = expat.ParserCreate("utf-8", namespace_separator=" ")
-    parser.buffer_text = True
-    parser.StartElementHandler = begin
-    parser.EndElementHandler = lambda _: opened.pop()
-    parser.CharacterDataHandler = add
-    # Attack: entities that hold each other grow without bound.
-    parser.EntityDeclHandler = _refuse_entities
-    try:
-        parser.Parse(xml_in_utf8(content), True)
-    except expat.ExpatError as error:
-        raise ValueError(f"{expat.ErrorString(error.code)} in line {error.lineno}") from None
-    return top.children[0]
-
-
-def _refuse_entities(*_declared: object) -> NoReturn:
-    raise ValueError("it declares entities")
-
-
-def _resource(element: _Element) -> dict[str, Any]:
+def _resource(element: Element) -> dict[str, Any]:
     """Return a resource that is written in XML; a list with one item stands as the item."""
-    return {"resourceType": element.name} | _fields(element)
+    return {"resourceType": local_name(element)} | _fields(element)
 
 
-def _fields(element: _Element) -> dict[str, Any]:
-    fields: dict[str, Any] = {name: value for name, value in element.attributes.items() if name in ("id", "url")}
-    values = [(child.name, _value(child)) for child in element.children]
+def _fields(element: Element) -> dict[str, Any]:
+    fields: dict[str, Any] = {name: value for name, value in element.attrib.items() if name in ("id", "url")}
+    values = [(local_name(child), _value(child)) for child in element]
     # Like JSON, list the extensions of a plain value under its name with an underscore.
-    values += [(f"_{each.name}", _fields(each)) for each in element.children if each.children and _is_plain(each)]
+    values += [(f"_{local_name(each)}", _fields(each)) for each in element if len(each) and _is_plain(each)]
     for name, value in values:
         before = fields.get(name)
         if before is None:
@@ -345,97 +261,133 @@ def _fields(element: _Element) -> dict[str, Any]:
     return fields
 
 
-def _is_plain(element: _Element) -> bool:
-    return "value" in element.attributes
+def _is_plain(element: Element) -> bool:
+    return "value" in element.attrib
 
 
-def _value(element: _Element) -> Any:
-    if element.namespace == _XHTML:
-        return element.text
+def _value(element: Element) -> Any:
+    if element.tag.startswith(_XHTML):
+        return _text(element)
     if _is_plain(element):
-        return element.attributes["value"]
-    if element.name in ("contained", "resource", "outcome") and element.children:
-        return _resource(element.children[0])
+        return element.attrib["value"]
+    if local_name(element) in ("contained", "resource", "outcome") and len(element):
+        return _resource(element[0])
     return _fields(element)
 
 
-def _composition(document: _Element) -> dict[str, Any]:
+def _with_rendered_text(root: Element) -> dict[str, Any]:
+    """Return a resource with its narratives as they read: markup within a word must not hide the word."""
+    narratives = [render_text(each) for each in root.iterfind(f".//{_FHIR}text/{_XHTML}div") if len(each)]
+    return _resource(root) | ({RENDERED_TEXT: ";".join(narratives)} if narratives else {})
+
+
+def _by_level(root: Element) -> list[Element]:
+    """Return an element and all within it, level by level. Stored digests depend on this order."""
+    found = [root]
+    for each in found:
+        found += each
+    return found
+
+
+def _own_texts(element: Element) -> Iterator[str]:
+    return filter(None, (element.text, *(child.tail for child in element)))
+
+
+def _text(element: Element) -> str:
+    return " ".join(text for each in _by_level(element) for text in _own_texts(each))
+
+
+def _composition(document: Element) -> dict[str, Any]:
     """Return a CDA document as a Composition. Its entries stand as codes and days, and its pictures as Binaries.
 
     All versions of a document share its ``setId``, so that is the identifier.
     """
-    elements = list(document.all())
-    files = list(filter(_is_file, elements))
-    people = [_number(each) for each in document.at("recordTarget/patientRole/id")]
+    elements = _by_level(strip_namespaces(document))
+    people = [_identifier(each) for each in document.iterfind("recordTarget/patientRole/id") if _is_mrn(each)]
     days = sorted(_days(elements))
-    levels = [each.attributes.get("code", "") for each in elements if each.name == "confidentialityCode"]
-    text = " ".join(text for each in elements if not _is_file(each) for text in each.texts)
-    is_only_link = any(document.at("component/nonXMLBody/text/reference"))
+    levels = [each.get("code", "") for each in elements if each.tag == "confidentialityCode"]
+    replaced = document.iterfind("relatedDocument[@typeCode='RPLC']/parentDocument/id")
+    is_only_link = document.find("component/nonXMLBody/text/reference") is not None
     return ({PARTIAL: True} if is_only_link else {}) | {
         "resourceType": "Composition",
-        "identifier": [{"system": URI_SYSTEM} | _number(each) for each in document.at("setId")],
-        "meta": {"versionId": "".join(each.attributes.get("value", "") for each in document.at("versionNumber"))},
-        "title": " ".join(each.text for each in document.at("title")),
-        "type": [_concept(each) for each in document.at("code")],
-        "date": [hl7_time_to_date(each.attributes.get("value", "")) for each in document.at("effectiveTime")],
+        "identifier": [{"system": URI_SYSTEM} | _identifier(each) for each in document.iterfind("setId")],
+        CDA_ID: [*map(_identifier, document.iterfind("id"))],
+        "relatesTo": [{"code": "replaces", "targetIdentifier": _identifier(each)} for each in replaced],
+        "meta": {"versionId": "".join(each.get("value", "") for each in document.iterfind("versionNumber"))},
+        "title": " ".join(map(_text, document.iterfind("title"))),
+        "type": [_concept(each) for each in document.iterfind("code")],
+        "date": [hl7_time_to_date(each.get("value", "")) for each in document.iterfind("effectiveTime")],
         "confidentiality": [level for level in levels if level],
-        "text": {"div": text},
+        # Vendors also write lists as adjacent inline elements, so both readings count.
+        "text": {"div": " ".join(text for each in elements if not _is_file(each) for text in _own_texts(each))},
+        RENDERED_TEXT: render_text(document),
         "subject": {"reference": "#patient"},
-        "section": [_section(each) for each in elements if each.name == "section"],
-        "event": [{"code": [_concept(each) for each in elements if each.name in _CODED and "code" in each.attributes]}],
+        "section": [_section(each) for each in elements if each.tag == "section"],
+        "event": [{"code": [_concept(each) for each in elements if each.tag in _CODED and "code" in each.attrib]}],
         "contained": [
             {"resourceType": "Patient", "id": "patient", "identifier": people} | _person(document),
             *({"resourceType": "Basic", "created": day} for day in dict.fromkeys((*days[:1], *days[-1:]))),
-            *({"resourceType": "Binary", "data": each.text} for each in files),
+            *({"resourceType": "Binary", "data": _text(each)} for each in elements if _is_file(each)),
         ],
     }
 
 
-def _section(section: _Element) -> dict[str, Any]:
+def _section(section: Element) -> dict[str, Any]:
     """Return a section's code and title, and an empty reference if it has entries."""
     return {
-        "code": [_concept(each) for each in section.at("code")],
-        "title": " ".join(each.text for each in section.at("title")),
-        "entry": [{}] if any(section.at("entry")) else [],
+        "code": [_concept(each) for each in section.iterfind("code")],
+        "title": " ".join(_text(each) for each in section.iterfind("title")),
+        "entry": [{}] if section.find("entry") is not None else [],
     }
 
 
-def _is_file(element: _Element) -> bool:
-    return element.attributes.get("representation") == "B64"
+def _is_file(element: Element) -> bool:
+    return element.get("representation") == "B64"
 
 
-def _person(document: _Element) -> dict[str, Any]:
-    """Return the name, the date of birth and the death of a document's patient."""
+def _person(document: Element) -> dict[str, Any]:
+    """Return the names, sex, date of birth and the death of a document's patient."""
     path = "recordTarget/patientRole/patient"
-    given, family = ([each.text for each in document.at(f"{path}/name/{part}")] for part in ("given", "family"))
-    born = [hl7_time_to_date(each.attributes.get("value", "")) for each in document.at(f"{path}/birthTime")]
+    born = [hl7_time_to_date(each.get("value", "")) for each in document.iterfind(f"{path}/birthTime")]
     died, stated = (
-        "".join(each.attributes.get("value", "") for each in document.at(f"{path}/{name}"))
+        "".join(each.get("value", "") for each in document.iterfind(f"{path}/{name}"))
         for name in ("deceasedTime", "deceasedInd")
     )
-    person = {"name": [{"given": given, "family": " ".join(family)}], "birthDate": "".join(born[:1])}
+    person = {"name": [*map(_name, document.iterfind(f"{path}/name"))], "birthDate": "".join(born[:1])}
+    for sex in document.iterfind(f"{path}/administrativeGenderCode"):
+        person |= {"gender": gender} if (gender := _GENDERS.get(sex.get("code", "").upper())) else {}
     return person | deceased_element(died, has_died=stated == "true")
 
 
-def _number(element: _Element) -> dict[str, str]:
+def _name(name: Element) -> dict[str, Any]:
+    return {"given": [*map(_text, name.iterfind("given"))], "family": " ".join(map(_text, name.iterfind("family")))}
+
+
+def _is_mrn(identifier: Element) -> bool:
+    """Tell whether an id names a patient. An OID without an extension names a system, which all patients share."""
+    is_system = not identifier.get("extension") and _OID.fullmatch(identifier.get("root", ""))
+    return not is_system and "nullFlavor" not in identifier.attrib
+
+
+def _identifier(element: Element) -> dict[str, str]:
     """Return an identifier as FHIR has it: its OID is a URI, and a root alone is the value."""
-    root, extension = element.attributes.get("root", ""), element.attributes.get("extension")
+    root, extension = element.get("root", ""), element.get("extension")
     return {"value": root} if extension is None else {"system": f"urn:oid:{root}", "value": extension}
 
 
-def _concept(element: _Element) -> dict[str, Any]:
-    attributes = element.attributes
+def _concept(element: Element) -> dict[str, Any]:
+    attributes = element.attrib
     system = f"urn:oid:{attributes.get('codeSystem', '')}"
     coding = {"system": system, "code": attributes.get("code", ""), "display": attributes.get("displayName", "")}
     return {"coding": [coding]}
 
 
-def _days(elements: list[_Element]) -> Iterator[str]:
+def _days(elements: list[Element]) -> Iterator[str]:
     """Yield the days on which something happened that the document tells of."""
     for element in elements:
-        if element.name == "effectiveTime":
-            for time in (element, *element.children):
-                if date := hl7_time_to_date(time.attributes.get("value", "")):
+        if local_name(element) == "effectiveTime":
+            for time in (element, *element):
+                if date := hl7_time_to_date(time.get("value", "")):
                     yield date
 
 

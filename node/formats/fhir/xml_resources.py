@@ -7,7 +7,8 @@ from typing import Any
 from xml.etree import ElementTree as ET
 
 from node.formats.fhir.elements import element_type
-from node.formats.fhir.file_formats import is_markup, xml_in_utf8, xml_to_resource
+from node.formats.fhir.file_formats import is_markup, xml_to_resource
+from node.formats.xml_tree import xml_in_utf8
 
 _FHIR, _XHTML = "{http://hl7.org/fhir}", "http://www.w3.org/1999/xhtml"
 _INTEGERS = frozenset({"integer", "positiveInt", "unsignedInt"})

@@ -1,20 +1,24 @@
 """Reads messages of HL7 version 2 as resources: patient, date, confidentiality, codes, text and documents.
 
-The resources only serve to classify a message. They do not translate its clinical content, and are never shown.
+The resources only serve to classify a message. ``node.formats.conversion`` translates its clinical content.
 """
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import hl7
 
-from node.formats.fhir.file_formats import ELEMENTS_MAX, GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
-from node.formats.text_extraction import PDF, ZIP, from_base64
+from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
+from node.formats.text_extraction import PDF, ZIP, decode_text, from_base64
+from node.formats.xml_tree import ELEMENTS_MAX
 
 Json = dict[str, Any]
+FieldReader = Callable[[int], Iterator[list[str]]]
+"""Yields the components of each repetition of one segment's field."""
 
 _LINE_END = re.compile(r"[\r\n\x0b\x1c]+")
 _ENVELOPE = ("FHS", "BHS", "BTS", "FTS")
@@ -43,11 +47,28 @@ _FILE_BEGINNINGS = (PDF, ZIP, GZIP, b"{\\rtf", b"<?xml", b"<Clin", b"\xff\xd8\xf
 
 
 def hl7_to_resources(text: str) -> list[Json]:
-    """Return a resource for each message of a file. Its lines may end in any way, and it may be a batch.
+    """Return a resource for each message of a file. Raises the same errors as ``split_messages``."""
+    with translate_parser_errors():
+        return [Hl7Message(each).resource() for each in split_messages(text)]
+
+
+def decode_hl7(content: bytes) -> str:
+    """Decode a file of messages. Many senders state a wrong MSH-18, so it counts only if the bytes are no UTF-8."""
+    with suppress(UnicodeDecodeError):
+        content.decode()
+        return decode_text(content).lstrip()
+    stated = re.search(rb"\|8859/([2-9]|15)\b", content[:2048])
+    return (content.decode(f"iso8859-{int(stated[1])}", "replace") if stated else decode_text(content)).lstrip()
+
+
+def split_messages(text: str) -> list[str]:
+    """Return the messages of a file. Its lines may end in any way, and it may be a batch.
 
     Raises:
         ValueError: it is damaged, or too large.
     """
+    if sum(map(text.count, "\r\n|")) > ELEMENTS_MAX:
+        raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
     messages = list[list[str]]()
     for line in filter(None, _LINE_END.split(text)):
         if line.startswith("MSH"):
@@ -63,8 +84,7 @@ def hl7_to_resources(text: str) -> list[Json]:
         raise ValueError("HL7 version 2 with only a header, or without line ends")
     if sum(map(text.count, {"\r", "\n", *(each for lines in messages for each in lines[0][3:8])})) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
-    with translate_parser_errors():
-        return [Hl7Message("".join(lines)).resource() for lines in messages]
+    return [*map("".join, messages)]
 
 
 @contextmanager
@@ -81,7 +101,8 @@ class Hl7Message:
 
     def __init__(self, text: str) -> None:
         self._segments = defaultdict[str, list[hl7.Segment]](list)
-        for segment in hl7.parse(text):
+        self._in_order = hl7.parse(text)
+        for segment in self._in_order:
             self._segments[str(segment[0])].append(segment)
         field, component, repetition, escape, sub = list(text[3:8])
         self._sub = sub
@@ -108,6 +129,8 @@ class Hl7Message:
             found[PARTIAL] = True  # It only points to a document.
         if self._named("TXA"):
             return found | {"resourceType": "Composition", "date": day, "type": self._concepts("TXA", 2)}
+        if kind in ("ADT", "ORU") and not self._named("OBR"):
+            found["contained"] += ({"resourceType": "Observation", "code": each} for each in self._concepts("OBX", 3))
         if not self._named("OBR"):
             return found | {"resourceType": "Basic", "created": day}
         days = {hl7_time_to_date(parts[0]) for parts in self.all("OBR", 7)} - {""}
@@ -115,6 +138,10 @@ class Hl7Message:
         if any(self._value(each, 2) not in ("ED", "RP") for each in self._named("OBX")):
             found["contained"].append(report | {"resourceType": "Observation"})
         return found | report | {"resourceType": "DiagnosticReport", "effectiveDateTime": sorted(days) or day}
+
+    def segments(self) -> list[tuple[str, FieldReader]]:
+        """Return the name and the fields of each segment, in their order."""
+        return [(str(each[0]), partial(self._field, each)) for each in self._in_order]
 
     def patients(self) -> list[Json]:
         """Return a Patient for each PID segment."""
@@ -157,7 +184,7 @@ class Hl7Message:
                 # Some senders put base64 into a field for text.
                 if not is_file and not any(len(each) > _WORD_MAX and " " not in each for each in parts):
                     continue
-                piece = _decoded(parts)
+                piece = decode_encapsulated_data(parts)
                 if code == before and not piece.startswith(_FILE_BEGINNINGS):
                     files[-1] += piece
                 else:
@@ -214,7 +241,7 @@ class Hl7Message:
         return self._escaped.get(found[1], "\n")
 
 
-def _decoded(parts: list[str]) -> bytes:
+def decode_encapsulated_data(parts: list[str]) -> bytes:
     """Return the data of an ED field. Senders differ in where they put the encoding and the data."""
     data, said = parts[4] or max(parts, key=len), {each.upper() for each in parts if len(each) < 4}
     if "HEX" in said:

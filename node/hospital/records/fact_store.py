@@ -33,6 +33,7 @@ from node.formats.analysis.identity_keys import (
     RECORD_URN,
     IdentityKeys,
     blind_identity_keys,
+    cda_id_queries,
     encounter_identifier_queries,
     identity_keys_of_content,
     new_content_hasher,
@@ -181,12 +182,13 @@ class RecordFactStore:
         self.keep_new(version, known)
         return known
 
-    def add_encounters(self, version: bytes, resource: dict[str, Any]) -> None:
-        """Add the encounters that a version names by identifier to its facts. Earlier releases have left them out."""
+    def add_missing_names(self, version: bytes, resource: dict[str, Any]) -> None:
+        """Add what earlier releases left out of a version's facts: its encounters' identifiers, and its CDA id."""
         stays = frozenset(map(self.data_keys.digest, encounter_identifier_queries(resource)))
-        known = self.find(version) if stays else None
-        if known and known.facts and not stays <= known.facts.follows:
-            facts = structs.replace(known.facts, follows=known.facts.follows | stays)
+        names = frozenset(map(self.data_keys.digest, cda_id_queries(resource)))
+        known = self.find(version) if stays or names else None
+        if known and known.facts and not (stays <= known.facts.follows and names <= known.facts.names):
+            facts = structs.replace(known.facts, follows=known.facts.follows | stays, names=known.facts.names | names)
             self.keep(version, structs.replace(known, facts=facts))
 
     def lifted_in(self, resource: dict[str, Any] | None) -> frozenset[str]:

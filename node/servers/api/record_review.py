@@ -111,7 +111,7 @@ class ClassificationReviewRoutes:
         if reviewed is None:
             return []
         # The review of mixups, which comes next, passes a stay's labels on.
-        await in_thread(self._services.known.add_encounters, record, reviewed.resource)
+        await in_thread(self._services.known.add_missing_names, record, reviewed.resource)
         is_anothers = await is_about_other_patient(
             self._services.patient_numbers, reviewed.entry.patient, reviewed.resource
         )

@@ -1,0 +1,102 @@
+"""Extracts all text of an RTF document, including headers, footnotes, comments and text boxes.
+
+Converters for display leave those parts out. Labelling needs them, because a reader of the file sees them.
+"""
+
+import codecs
+import re
+from contextlib import suppress
+from typing import NamedTuple
+
+DEPTH_MAX = 1000
+
+_TOKEN = re.compile(
+    rb"\\(?P<word>[a-zA-Z]{1,32})(?P<argument>-?[0-9]{1,10})? ?"
+    rb"|(?P<hex>(?:\\'[0-9a-fA-F]{2})++)"
+    rb"|\\(?P<symbol>.)"
+    rb"|(?P<brace>[{}])"
+    rb"|(?P<text>[^\\{}\r\n]+)",
+    re.DOTALL,
+)
+_BREAKS = b"""par pard line tab cell nestcell row nestrow sect page column emspace enspace qmspace emdash endash bullet
+    lquote rquote ldblquote rdblquote chftn pmartabql pmartabqc pmartabqr"""
+_ASIDES = b"""header headerl headerr headerf footer footerl footerr footerf footnote annotation shptxt listtext pntext
+    title subject author operator keywords doccomm xe tc deleted"""
+_FORMATTING = b"fonttbl colortbl stylesheet listtable themedata colorschememapping latentstyles datastore"
+_BREAK_WORDS, _ASIDE_WORDS, _FORMATTING_WORDS = (frozenset(each.split()) for each in (_BREAKS, _ASIDES, _FORMATTING))
+_IMAGE_WORDS = (b"pict", b"objdata")
+_SYMBOLS = {b"-": "", b"_": "-", b"~": " "}
+
+
+class _Group(NamedTuple):
+    """The state within a pair of braces: where its text goes, and how many characters repeat a Unicode character."""
+
+    output: list[str] | None
+    fallback_length: int = 1
+
+
+def extract_rtf_text(content: bytes) -> tuple[str, bool]:
+    """Return a document's text, and whether that is all: pictures and embedded objects are not read."""
+    return _RtfParser(content).parse()
+
+
+class _RtfParser:
+    def __init__(self, content: bytes) -> None:
+        self._content, self._position = content, 0
+        # The body, and each part outside its flow. So a bookmark within a word does not split the word.
+        self._outputs: list[list[str]] = [[]]
+        self._groups = [_Group(self._outputs[0])]
+        self._encoding, self._to_skip, self._is_complete = "cp1252", 0, True
+
+    def parse(self) -> tuple[str, bool]:
+        while len(self._groups) <= DEPTH_MAX and (token := _TOKEN.search(self._content, self._position)):
+            self._position = token.end()
+            if token["word"]:
+                self._apply_control_word(token["word"], int(token["argument"] or 0))
+            elif token["brace"]:
+                self._apply_brace(token["brace"])
+            elif token["symbol"] == b"*":
+                self._begin_aside()
+            elif token["symbol"]:
+                self._write(_SYMBOLS.get(token["symbol"], token["symbol"].decode("latin-1")))
+            else:
+                data = token["text"] or bytes.fromhex(token["hex"].replace(b"\\'", b"").decode())
+                self._write(data[self._to_skip :].decode(self._encoding, "replace"))
+                self._to_skip = max(0, self._to_skip - len(data))
+        return "\n".join(map("".join, self._outputs)), self._is_complete and len(self._groups) <= DEPTH_MAX
+
+    def _apply_brace(self, brace: bytes) -> None:
+        self._to_skip = 0
+        if brace == b"{":
+            self._groups.append(self._groups[-1])
+        elif len(self._groups) > 1:
+            self._groups.pop()
+
+    def _apply_control_word(self, word: bytes, argument: int) -> None:
+        self._to_skip, group = 0, self._groups[-1]
+        if word in _BREAK_WORDS:
+            self._write("\n")
+        elif word in _ASIDE_WORDS:
+            self._begin_aside()
+        elif word in _FORMATTING_WORDS or word in _IMAGE_WORDS:
+            self._groups[-1] = group._replace(output=None)
+            self._is_complete &= word not in _IMAGE_WORDS
+        elif word == b"u":
+            self._write(chr(argument % 0x10000))
+            self._to_skip = group.fallback_length
+        elif word == b"uc":
+            self._groups[-1] = group._replace(fallback_length=max(0, argument))
+        elif word == b"bin":
+            self._position += max(0, argument)
+        elif word == b"ansicpg":
+            with suppress(LookupError):  # Unknown code pages still have ASCII.
+                self._encoding = codecs.lookup(f"cp{argument}").name
+
+    def _begin_aside(self) -> None:
+        if self._groups[-1].output is not None:
+            self._outputs.append([])
+            self._groups[-1] = self._groups[-1]._replace(output=self._outputs[-1])
+
+    def _write(self, text: str) -> None:
+        if (output := self._groups[-1].output) is not None:
+            output.append(text)

@@ -1,0 +1,98 @@
+"""Parses XML from outside into an ElementTree, in any usual encoding and within fixed limits."""
+
+import re
+from contextlib import suppress
+from html.entities import name2codepoint
+from sys import intern
+from typing import NoReturn
+from xml.etree.ElementTree import Element, TreeBuilder
+from xml.parsers import expat
+
+from node.formats.markup import INLINE_ELEMENTS
+from node.formats.text_extraction import decode_text
+
+ELEMENTS_MAX = 1_000_000
+DEPTH_MAX = 200
+_DECLARED_ENCODING = re.compile(
+    rb"""\s*<\?xml[^>]{0,100}?encoding\s*=\s*["']((?:iso|win|cp|latin|koi|mac|shift|euc|gb|big5)[\w.-]{0,20})""",
+    re.IGNORECASE,
+)
+_ENTITY = re.compile(r"&(?!(?:amp|lt|gt|quot);)([A-Za-z0-9]{2,8});")
+
+
+def parse_xml(content: bytes) -> Element:
+    """Return the root element.
+
+    Raises:
+        ValueError: it is no XML, or not safe to read.
+    """
+    # Counting takes milliseconds, and parsing that many elements takes seconds.
+    if content.count(b"<") - sum(map(content.count, (b"</", b"<\0/", b"<!", b"<?"))) > ELEMENTS_MAX:
+        raise ValueError(f"it has more than {ELEMENTS_MAX} elements")
+    builder, depth = TreeBuilder(), 0
+
+    def begin(name: str, attributes: dict[str, str]) -> None:
+        nonlocal depth
+        if (depth := depth + 1) > DEPTH_MAX:
+            raise ValueError(f"it has more than {DEPTH_MAX} levels")
+        builder.start(intern("{" + name) if "}" in name else name, attributes)
+
+    def end(name: str) -> None:
+        nonlocal depth
+        depth -= 1
+        builder.end("{" + name if "}" in name else name)
+
+    parser = expat.ParserCreate("utf-8", namespace_separator="}")
+    parser.buffer_text = True
+    parser.StartElementHandler, parser.EndElementHandler, parser.CharacterDataHandler = begin, end, builder.data
+    # Attack: entities that hold each other grow without bound.
+    parser.EntityDeclHandler = _refuse_entities
+    try:
+        parser.Parse(xml_in_utf8(content), True)
+    except expat.ExpatError as error:
+        raise ValueError(f"{expat.ErrorString(error.code)} in line {error.lineno}") from None
+    return builder.close()
+
+
+def _refuse_entities(*_declared: object) -> NoReturn:
+    raise ValueError("it declares entities")
+
+
+def xml_in_utf8(content: bytes) -> bytes:
+    """Return XML in UTF-8, whatever it declares, with numbers in place of the entities of HTML such as ``&nbsp;``."""
+    text = None
+    if declared := _DECLARED_ENCODING.match(content):
+        with suppress(LookupError, ValueError):  # The declaration is wrong, so the bytes decide.
+            text = content.decode(declared[1].decode())
+    text = (decode_text(content) if text is None else text).lstrip()
+    return _ENTITY.sub(
+        lambda found: f"&#{name2codepoint[found[1]]};" if found[1] in name2codepoint else found[0], text
+    ).encode(errors="replace")
+
+
+def local_name(element: Element) -> str:
+    """Return an element's name without its namespace."""
+    return element.tag.rpartition("}")[2]
+
+
+def strip_namespaces(root: Element) -> Element:
+    """Remove the namespaces from all element names of a tree, and return it."""
+    for element in root.iter():
+        element.tag = intern(local_name(element))
+    return root
+
+
+def render_text(element: Element) -> str:
+    """Return the text in reading order. Only inline markup joins words, and embedded files are left out."""
+    pieces = list[str]()
+
+    def render(each: Element) -> None:
+        gap = "" if local_name(each).lower() in INLINE_ELEMENTS else " "
+        pieces.extend((gap, "" if each.get("representation") == "B64" else each.text or ""))
+        for child in each:
+            render(child)
+            pieces.append(child.tail or "")
+        pieces.append(gap)
+
+    render(element)
+    return " ".join("".join(pieces).split())
