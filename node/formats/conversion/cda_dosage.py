@@ -1,0 +1,111 @@
+"""Reads the dosage of a CDA ``substanceAdministration``. What FHIR cannot state exactly stays in the text."""
+
+from decimal import Decimal
+from xml.etree.ElementTree import Element
+
+from node.formats.conversion.cda_values import CdaValueReader, read_attribute
+from node.formats.conversion.facts import Json, UnconvertibleError
+
+_PERIOD_UNITS = ("s", "min", "h", "d", "wk", "mo", "a")
+_PER_DAY = {"h": 24, "d": 1}
+_EVENTS = ("HS", "WAKE", "C", "CM", "CD", "CV", "AC", "ACM", "ACD", "ACV", "PC", "PCM", "PCD", "PCV")
+_FREE_TEXT_SIG = "76662-6"
+_ROUNDING = Decimal("0.05")
+
+
+def read_dosage(values: CdaValueReader, entry: Element) -> Json:
+    """Return a Dosage.
+
+    Raises:
+        UnconvertibleError: it has several steps, and no text describes them.
+    """
+    parts = entry.findall("entryRelationship[@typeCode='COMP']/substanceAdministration")
+    sigs = [each for each in parts if read_attribute(each, "code", "code") == _FREE_TEXT_SIG]
+    instructions = entry.iterfind("entryRelationship[@typeCode='SUBJ']/act[@moodCode='INT']/text")
+    text = "; ".join(filter(None, (values.read_text(each.find("text")) for each in sigs)))
+    found: Json = {
+        "text": text or values.read_text(entry.find("text")),
+        "patientInstruction": "; ".join(filter(None, map(values.read_text, instructions))),
+        "route": values.read_concept(entry.find("routeCode")),
+        "site": values.read_concept(entry.find("approachSiteCode")),
+        **_read_as_needed(values, entry),
+    }
+    if _has_steps(entry, parts):
+        if not found["text"]:
+            raise UnconvertibleError("a medicine has a split or tapered dose without a text")
+        return found
+    repeat, dose = _read_repeat(values, entry), _read_dose(values, entry)
+    unread = [] if dose else [_as_written(entry, "doseQuantity", "dose")]
+    unread += [] if "period" in repeat else [_as_written(entry, "effectiveTime/period", "period")]
+    # Some vendors put the interval between doses here.
+    rate = _positive(values.read_quantity(entry.find("rateQuantity")))
+    limit = {name: values.read_quantity(entry.find(f"maxDoseQuantity/{name}")) for name in ("numerator", "denominator")}
+    return found | {
+        "text": "; ".join(filter(None, (found["text"], *unread))),
+        "timing": {"repeat": repeat},
+        "doseAndRate": [dose | {"rateQuantity": rate if "/" in rate.get("unit", "") else None}],
+        "maxDosePerPeriod": limit if all(map(_positive, limit.values())) else None,
+    }
+
+
+def _has_steps(entry: Element, parts: list[Element]) -> bool:
+    """Tell whether one dose and one schedule would misstate the entry."""
+    schedules = ("effectiveTime/comp", "effectiveTime[@operator='E']", "effectiveTime/offset//*[@value]")
+    return (
+        any(each.find("doseQuantity[@value]") is not None or each.find("doseQuantity/*") is not None for each in parts)
+        or any(entry.find(path) is not None for path in schedules)
+        or len(entry.findall("effectiveTime/period[@value]")) > 1
+    )
+
+
+def _positive(quantity: Json) -> Json:
+    """Systems write 0 or -1 for an unknown amount."""
+    return quantity if quantity and quantity["value"] > 0 else {}
+
+
+def _read_dose(values: CdaValueReader, entry: Element) -> Json:
+    dose = entry.find("doseQuantity")
+    if found := _positive(values.read_quantity(dose) or values.read_quantity(entry.find("doseQuantity/center"))):
+        unit = found["unit"] or read_attribute(entry, "administrationUnitCode", "displayName")
+        return {"doseQuantity": found | {"unit": unit}}
+    return {"doseRange": ends} if (ends := values.read_range(dose)) else {}
+
+
+def _as_written(entry: Element, path: str, name: str) -> str:
+    value, unit = (read_attribute(entry, path, each) for each in ("value", "unit"))
+    is_stated = value or (name == "period" and unit not in ("", *_PERIOD_UNITS))
+    return f"{name} as sent: {f'{value} {unit}'.strip()}" if is_stated else ""
+
+
+def _read_repeat(values: CdaValueReader, entry: Element) -> Json:
+    events = {"when": [code for each in entry.iterfind("effectiveTime/event") if (code := each.get("code")) in _EVENTS]}
+    period = entry.find("effectiveTime/period")
+    exact, ends = values.read_quantity(period), values.read_range(period)
+    low, high = ends.get("low", exact), ends.get("high", exact)
+    spread = values.read_quantity(entry.find("effectiveTime/period/standardDeviation")) or low | {"value": 0}
+    if not (low and high and low["unit"] == high["unit"] == spread["unit"] and low["unit"] in _PERIOD_UNITS):
+        return events
+    shortest, longest, unit = low["value"] - spread["value"], high["value"] + spread["value"], low["unit"]
+    if not 0 < shortest <= longest:
+        return events
+    # C-CDA writes "three times a day" as a period of 8 hours whose exact times the institution chooses.
+    times = _PER_DAY.get(unit, 0) / shortest
+    is_count = shortest == longest and 1 <= round(times) <= 4 and abs(times - round(times)) < _ROUNDING
+    if is_count and read_attribute(entry, "effectiveTime[period]", "institutionSpecified") == "true":
+        return events | {"frequency": round(times), "period": 1, "periodUnit": "d"}
+    return events | {
+        "frequency": 1,
+        "period": shortest,
+        "periodMax": longest if longest > shortest else None,
+        "periodUnit": unit,
+    }
+
+
+def _read_as_needed(values: CdaValueReader, entry: Element) -> Json:
+    for criterion in entry.iterfind("precondition/criterion"):
+        if reason := values.read_concept(criterion.find("value"), criterion.find("text")):
+            return {"asNeededCodeableConcept": reason}
+        # HL7 writes "as needed" without a reason so. Some vendors give every medicine an unknown (UNK) precondition.
+        if criterion.find("value[@nullFlavor='NI']") is not None:
+            return {"asNeededBoolean": True}
+    return {}

@@ -1,0 +1,162 @@
+"""Reads CDA's data types, and the narrative that they refer to. The elements have no namespaces."""
+
+from xml.etree.ElementTree import Element
+
+from node.formats.conversion.datatypes import Hl7Time, build_coding, build_quantity, drop_empty, parse_time
+from node.formats.conversion.facts import Json, UnconvertibleError
+from node.formats.xml_tree import render_text
+
+COPIED_CHARACTERS_MAX = 16 << 20
+"""Attack: thousands of entries refer to one long paragraph."""
+_XSI_TYPE = "http://www.w3.org/2001/XMLSchema-instance}type"
+_NULL_FLAVORS = "2.16.840.1.113883.5.1008"
+
+
+def read_attribute(element: Element, path: str, name: str) -> str:
+    """Return an attribute of the first element at a path; empty if that has a ``nullFlavor``."""
+    found = element.find(path)
+    return "" if found is None or found.get("nullFlavor") else found.get(name, "").strip()
+
+
+def read_time(element: Element, *paths: str) -> Hl7Time:
+    """Return the first valid time at some paths: by default, when an entry happened or began."""
+    paths = paths or ("effectiveTime", "effectiveTime/low", "effectiveTime/center")
+    times = (parse_time(read_attribute(element, path, "value")) for path in paths)
+    return next((each for each in times if each.value), Hl7Time())
+
+
+def read_id(element: Element, path: str = "id") -> str:
+    """Return the first id at a path as one text; empty if there is none."""
+    return f"{read_attribute(element, path, 'root')} {read_attribute(element, path, 'extension')}".strip().lower()
+
+
+def is_negated(element: Element) -> bool:
+    """Tell whether an entry says that something is not so."""
+    return any(element.get(name, "").strip().lower() in ("true", "1") for name in ("negationInd", "valueNegationInd"))
+
+
+class CdaValueReader:
+    """Reads the values of one document."""
+
+    def __init__(self, document: Element) -> None:
+        """Index the narrative. An ID that is used twice refers to nothing."""
+        self._targets: dict[str, Element | None] = {}
+        for each in document.iterfind(".//*[@ID]"):
+            self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each
+        self._headings = {row: names for table in document.iter("table") for row, names in _rows_with_headings(table)}
+        self._rendered: dict[str, str] = {}
+        self._characters_left = COPIED_CHARACTERS_MAX
+
+    def read_text(self, element: Element | None) -> str:
+        """Return an element's own text, or the part of the narrative that it refers to."""
+        if element is None:
+            return ""
+        name = read_attribute(element, "reference", "value").removeprefix("#")
+        if name not in self._rendered:
+            self._rendered[name] = self._render(self._targets.get(name))
+        text = render_text(element) or self._rendered[name]
+        self._characters_left -= len(text)
+        if self._characters_left < 0:
+            raise UnconvertibleError("the entries refer to too much narrative")
+        return text
+
+    def _render(self, target: Element | None) -> str:
+        if target is None or target.tag in ("text", "section"):
+            return ""
+        if target.tag in ("table", "tbody", "list") and len(target.findall(".//tr[td]") + target.findall("item")) > 1:
+            return ""  # It is about other entries too.
+        if target.tag != "tr":
+            return render_text(target)
+        # A cell means nothing without its column: 10 units in the morning, or at night?
+        cells, headings = [*map(render_text, target)], self._headings.get(target, [])
+        if len(headings) != len(cells):
+            return " | ".join(cells)
+        return "; ".join(
+            f"{name}: {cell}".removeprefix(": ") for name, cell in zip(headings, cells, strict=True) if cell
+        )
+
+    def read_concept(self, element: Element | None, name: Element | None = None) -> Json:
+        """Return a CodeableConcept with all translations. ``name`` has the text if nothing else has."""
+        if element is None:
+            return drop_empty({"text": self.read_text(name)})
+        stated = [
+            each for each in (element, *element.iterfind("translation")) if each.get("codeSystem") != _NULL_FLAVORS
+        ]
+        codings = [
+            build_coding(each.get("codeSystem", ""), read_attribute(each, ".", "code"), each.get("displayName", ""))
+            for each in stated
+        ]
+        text = (
+            read_attribute(element, ".", "displayName").lstrip("?")
+            or self.read_text(element.find("originalText"))
+            or next(filter(None, (each.get("displayName", "").strip().lstrip("?") for each in stated)), "")
+            or self.read_text(name)
+        )
+        return drop_empty({"coding": codings, "text": text})
+
+    def read_quantity(self, element: Element | None) -> Json:
+        """Return a Quantity. A unit that UCUM lacks stands in a translation."""
+        if element is None:
+            return {}
+        unit, other = element.get("unit", "").strip(), element.find("translation")
+        found = build_quantity(read_attribute(element, ".", "value"), "" if unit == "1" else unit)
+        if other is None or found.get("unit"):
+            return found
+        unit = self.read_text(other.find("originalText")) or other.get("displayName", "") or other.get("code", "")
+        return build_quantity(other.get("value") or read_attribute(element, ".", "value"), unit) or found
+
+    def read_range(self, element: Element | None) -> Json:
+        """Return the known ends of an interval."""
+        ends = () if element is None else (each for each in element if each.tag in ("low", "high"))
+        return {each.tag: found for each in ends if (found := self.read_quantity(each))}
+
+    def read_value(self, value: Element) -> Json:
+        """Return an Observation's ``value[x]``; empty if it is unknown.
+
+        Raises:
+            UnconvertibleError: it is a file, or has a structure that FHIR lacks.
+        """
+        kind, literal = value.get(_XSI_TYPE, "").rpartition(":")[2], read_attribute(value, ".", "value")
+        if kind == "TS" and (time := parse_time(literal).value):
+            return {"valueDateTime": time}
+        if kind == "BL" and literal in ("true", "false"):
+            return {"valueBoolean": literal == "true"}
+        if kind in ("CD", "CE", "CO", "CV", "CS") and (concept := self.read_concept(value, value)):
+            return {"valueCodeableConcept": concept}
+        if kind == "IVL_TS" or value.get("representation") == "B64":
+            raise UnconvertibleError("a result is a file or a period")
+        if found := self._read_measurement(value):
+            return found
+        literal = literal or next((each.attrib["value"] for each in value.iterfind("translation[@value]")), "")
+        unit = value.get("unit", "") if literal and value.get("unit") != "1" else ""
+        if text := f"{literal} {unit}".strip() or self.read_text(value):
+            return {"valueString": text}
+        if any(read_attribute(each, ".", "value") for each in value if each.tag != "reference"):
+            raise UnconvertibleError("a result has a value of an unknown form")
+        return drop_empty({"valueCodeableConcept": self.read_concept(value)})
+
+    def _read_measurement(self, value: Element) -> Json:
+        if quantity := self.read_quantity(value) or self.read_quantity(value.find("center")):
+            return {"valueQuantity": quantity}
+        ratio = {name: self.read_quantity(value.find(name)) for name in ("numerator", "denominator")}
+        if all(ratio.values()):
+            return {"valueRatio": ratio}
+        ends = self.read_range(value)
+        # C-CDA writes "less than 5" as the interval from 0 to 5.
+        if len(ends) == 2 and ends["low"]["value"]:
+            return {"valueRange": ends}
+        side, sign = ("high", "<") if "high" in ends else ("low", ">")
+        comparator = sign if read_attribute(value, side, "inclusive") == "false" else f"{sign}="
+        return ends and {"valueQuantity": ends[side] | {"comparator": comparator}}
+
+
+def _rows_with_headings(table: Element) -> list[tuple[Element, list[str]]]:
+    rows, headings, found = [*table.iterfind("*/tr"), *table.iterfind("tr")], list[str](), []
+    for row in rows:
+        if any(cell.get("colspan", "1") != "1" for cell in row):
+            continue
+        if row.find("td") is None:
+            headings = [*map(render_text, row)]
+        else:
+            found.append((row, headings))
+    return found

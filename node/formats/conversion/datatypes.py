@@ -1,0 +1,159 @@
+"""Builds FHIR R4 data types from HL7's times, numbers and codes. A missing value is None or empty, never a default."""
+
+import re
+from collections.abc import Iterable
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, NamedTuple
+
+from node.formats.conversion.facts import Json, UnconvertibleError
+
+TERMINOLOGY = "http://terminology.hl7.org/CodeSystem/"
+SNOMED = "http://snomed.info/sct"
+
+# Each system's OID below 2.16.840.1.113883, and its names in HL7 v2.
+_SYSTEMS = {
+    "http://loinc.org": ("6.1", "LN", "LOINC"),
+    SNOMED: ("6.96", "SCT", "SNOMED-CT", "SNOMEDCT"),
+    "http://www.nlm.nih.gov/research/umls/rxnorm": ("6.88", "RXNORM", "RXN"),
+    "http://hl7.org/fhir/sid/cvx": ("12.292", "CVX"),
+    "http://hl7.org/fhir/sid/ndc": ("6.69", "NDC"),
+    "http://hl7.org/fhir/sid/icd-10": ("6.3", "I10", "ICD10", "ICD-10"),
+    "http://hl7.org/fhir/sid/icd-10-cm": ("6.90", "I10C", "ICD-10-CM"),
+    "http://hl7.org/fhir/sid/icd-9-cm": ("6.103", "I9C", "I9CDX", "I9"),
+    "http://www.cms.gov/Medicare/Coding/ICD10": ("6.4", "I10P"),
+    "http://www.ama-assn.org/go/cpt": ("6.12", "C4", "CPT"),
+    "http://www.whocc.no/atc": ("6.73", "WC", "ATC"),
+    "http://fdasis.nlm.nih.gov": ("4.9", "UNII"),
+    "http://ncicb.nci.nih.gov/xml/owl/EVS/Thesaurus.owl": ("3.26.1.1", "NCIT"),
+    "http://unitsofmeasure.org": ("6.8", "UCUM"),
+    f"{TERMINOLOGY}v3-ObservationInterpretation": ("5.83", "HL70078"),
+    f"{TERMINOLOGY}v3-ActCode": ("5.4",),
+}
+_URI_OF = {name: uri for uri, (oid, *names) in _SYSTEMS.items() for name in (f"2.16.840.1.113883.{oid}", *names)}
+_OID = re.compile(r"[0-2](\.[0-9]+)+")
+_NUMBER = re.compile(r"[+-]?([0-9]{1,30}(\.[0-9]{0,30})?|\.[0-9]{1,30})([eE][+-]?0?[0-9]{1,2})?")
+_TIME = re.compile(r"((?:[0-9]{2}){2,7})(?:\.[0-9]*)?([+-](?:(?:0[0-9]|1[0-3])[0-5][0-9]|1400))?")
+_NO_KNOWN_ALLERGY = {
+    "": ("716186003", "No known allergy"),
+    "medication": ("409137002", "No known drug allergy"),
+    "food": ("429625007", "No known food allergy"),
+}
+_YEARS = range(1880, 2200)
+"""Systems write years such as 0001 and 9999 when they know none."""
+
+
+class Hl7Time(NamedTuple):
+    """A time as FHIR can state it. FHIR has no clock time without a zone, so such a time is left in ``clock``."""
+
+    value: str = ""
+    clock: str = ""
+    seconds: int = 0
+    zone: str = ""
+
+    @property
+    def key(self) -> str:
+        """The same text for the same time, however many digits it was written with."""
+        return str(self.seconds)
+
+    @property
+    def instant(self) -> str:
+        """The value, if it has a clock time."""
+        return self.value if "T" in self.value else ""
+
+    @property
+    def note(self) -> str:
+        """A sentence with the clock time that ``value`` lacks."""
+        return self.clock and f"At {self.clock}; the sender gave no time zone."
+
+
+def parse_time(text: str, zone: str = "") -> Hl7Time:
+    """Parse ``20240502101500+0200`` or its beginning. ``zone`` applies if it has none. An invalid time is empty."""
+    if not (found := _TIME.fullmatch(text.strip())):
+        return Hl7Time()
+    digits, zone = found[1], found[2] or zone
+    whole = digits + "00000101000000"[len(digits) :]
+    try:
+        moment = datetime.fromisoformat(f"{whole[:8]}T{whole[8:]}{zone}")
+    except ValueError:
+        return Hl7Time()
+    if moment.year not in _YEARS:
+        return Hl7Time()
+    written, seconds = moment.isoformat(), int((moment if zone else moment.replace(tzinfo=UTC)).timestamp())
+    if len(digits) <= 8:
+        return Hl7Time(written[: len(digits) * 3 // 2 - 2], "", int(moment.replace(tzinfo=UTC).timestamp()), zone)
+    if zone:
+        return Hl7Time(written, "", seconds, zone)
+    # Many systems pad a date with zeros.
+    return Hl7Time(written[:10], written[11:].removesuffix(":00") if int(whole[8:]) else "", seconds)
+
+
+def parse_decimal(text: str) -> Decimal | None:
+    """Parse a number, and keep its digits: 7.10 is not 7.1."""
+    return Decimal(text) if _NUMBER.fullmatch(text.strip()) else None
+
+
+def build_quantity(number: str, unit: str) -> Json:
+    """Return a Quantity with the unit as it was written; empty if there is no number."""
+    return {} if (value := parse_decimal(number)) is None else {"value": value, "unit": unit}
+
+
+def build_period(start: Hl7Time, end: Hl7Time) -> Json:
+    """Return a Period. FHIR forbids an end before the start, so such an end is left out."""
+    is_ordered = start.seconds <= end.seconds or start.value.startswith(end.value) or not start.value
+    return {"start": start.value, "end": end.value if is_ordered else ""}
+
+
+def build_coding(system: str, code: str, display: str = "") -> Json:
+    """Return a Coding for a system's OID or HL7 v2 name. A local name is no URI, so it is left out."""
+    uri = _URI_OF.get(system.upper()) or (f"urn:oid:{system}" if _OID.fullmatch(system) else "")
+    return {"system": uri, "code": " ".join(code.split()), "display": display.strip()} if code.strip() else {}
+
+
+def build_hl7_concept(code_system: str, code: str) -> Json:
+    """Return a CodeableConcept of one of HL7's own code systems; empty without a code."""
+    return {"coding": [{"system": TERMINOLOGY + code_system, "code": code}]} if code else {}
+
+
+def build_no_known_allergy(category: str) -> Json:
+    """Return the concept that denies all allergies, or those to ``medication`` or ``food``."""
+    code, display = _NO_KNOWN_ALLERGY[category]
+    return {"coding": [{"system": SNOMED, "code": code, "display": display}], "text": display}
+
+
+def build_notes(texts: Iterable[str]) -> list[Json]:
+    """Return an Annotation for each distinct text."""
+    return [{"text": each} for each in dict.fromkeys(texts) if each.strip()]
+
+
+def require_concept(concept: Json) -> Json:
+    """Return the concept that an entry is about.
+
+    Raises:
+        UnconvertibleError: it is empty.
+    """
+    if not concept:
+        raise UnconvertibleError("an entry has neither a code nor a name")
+    return concept
+
+
+def concept_key(concept: Json) -> str:
+    """Return a concept's first code, or else its text."""
+    return str(concept["coding"][0]["code"] if "coding" in concept else concept.get("text", "").casefold())
+
+
+def concept_name(concept: Json) -> str:
+    """Return a concept's text, or else its first code."""
+    return str(concept.get("text") or concept_key(concept))
+
+
+def drop_empty(element: Json) -> Json:
+    """Remove the empty elements at any depth, as FHIR requires. Zero and false are values."""
+    kept = ((name, _without_empty(value)) for name, value in element.items())
+    return {name: value for name, value in kept if value or value == 0}
+
+
+def _without_empty(value: Any) -> Any:
+    if isinstance(value, list):
+        return [*filter(None, map(_without_empty, value))]
+    return drop_empty(value) if isinstance(value, dict) else value

@@ -1,0 +1,309 @@
+"""Maps an HL7 v2 message to FHIR R4: allergies, diagnoses, procedures, vaccines, prescriptions and documents."""
+
+from collections.abc import Callable, Iterator, Sequence
+
+from node.formats.conversion.datatypes import (
+    build_coding,
+    build_hl7_concept,
+    build_no_known_allergy,
+    build_notes,
+    build_period,
+    concept_key,
+    concept_name,
+    drop_empty,
+    require_concept,
+)
+from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, Stage, UnconvertibleError
+from node.formats.conversion.hl7_results import build_attachments, map_results
+from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments, read_segments
+from node.formats.hl7v2.parser import Hl7Message
+
+_DENIALS = {
+    **dict.fromkeys(("nka", "no known allergies", "no known allergy", "716186003"), ""),
+    **dict.fromkeys(("nkda", "nkma", "no known drug allergies", "no known drug allergy", "409137002"), "medication"),
+    **dict.fromkeys(("nkfa", "no known food allergies", "429625007"), "food"),
+}
+_ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
+_SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
+_VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
+_ORDER_CONTROLS = {
+    **dict.fromkeys(("DC", "OD", "DR"), "stopped"),
+    **dict.fromkeys(("CA", "OC", "CR"), "cancelled"),
+    **dict.fromkeys(("HD", "OH", "HR"), "on-hold"),
+}
+_ORDER_STATUSES = {
+    "CM": "completed",
+    "DC": "stopped",
+    "RP": "stopped",
+    "CA": "cancelled",
+    "HD": "on-hold",
+    "IP": "active",
+}
+_DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
+_UNKNOWN_AMOUNT, _NO_VACCINE = "999", "998"
+_UNMAPPED = {
+    "OBX": "Observation",
+    "OBR": "ServiceRequest",
+    "RXA": "MedicationAdministration",
+    "RXD": "MedicationDispense",
+    **dict.fromkeys(("RXE", "RXO", "RXG"), "MedicationRequest"),
+}
+"""What these segments hold in a message of a type that has no mapper."""
+
+
+def convert_hl7_message(message: Hl7Message) -> Conversion:
+    """Convert one message about one patient."""
+    segments = read_segments(message)
+    header, visit = segments[0], find_segment(segments, "PV1").value(19)
+    sent_s, sender = header.time(7).seconds, "|".join(header.value(each) or header.value(each, 2) for each in (3, 4))
+    found = Conversion("hl7v2", sender, find_segment(segments, "EVN").time(2).seconds or sent_s, sent_s)
+    for segment in segments:
+        if segment.name in _SEGMENT_MAPPERS:
+            kind, mapper = _SEGMENT_MAPPERS[segment.name]
+            with found.gap_on_failure(kind):
+                found.facts.append(mapper(segment, visit))
+    _MESSAGE_MAPPERS.get(header.code(9), _report_unmapped)(segments, found)
+    if found.facts and len({each.text(3) for each in segments if each.name == "PID"}) > 1:
+        found.facts.clear()
+        found.add_gap("the message is about several patients", ANY_TYPE)
+    return found
+
+
+def _report_unmapped(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    types = {_UNMAPPED[each.name] for each in segments if each.name in _UNMAPPED}
+    found.add_gap("messages of this type are not converted", *sorted(types))
+
+
+def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> Fact:
+    """A key counts only if its first part, the order or visit, is known."""
+    if is_deleted and not key[0]:
+        raise UnconvertibleError("a deletion names no order or visit")
+    return Fact(drop_empty(resource), key if key[0] else (), Stage.WITHDRAWN if is_deleted else Stage.STATED)
+
+
+def _map_allergy(segment: Hl7Segment, _visit: str) -> Fact:
+    allergen, is_iam = require_concept(segment.concept(3)), segment.name == "IAM"
+    names = (concept_key(allergen).casefold(), concept_name(allergen).casefold())
+    allergen = next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)
+    severity, signs = _SEVERITIES.get(segment.code(4), ""), segment.concepts(5)
+    degree = "" if severity and signs else severity or concept_name(segment.concept(4))
+    resource = {
+        "resourceType": "AllergyIntolerance",
+        "clinicalStatus": build_hl7_concept(
+            "allergyintolerance-clinical", "inactive" if segment.code(17) == "I" else "active"
+        ),
+        "verificationStatus": build_hl7_concept(
+            "allergyintolerance-verification", _VERIFICATIONS.get(segment.code(17), "")
+        ),
+        "category": [_ALLERGEN_TYPES.get(segment.code(2))],
+        "code": allergen,
+        "onsetDateTime": segment.time(11).value,
+        "recordedDate": segment.time(13 if is_iam else 6).value,
+        "reaction": signs and [{"manifestation": signs, "severity": severity}],
+        "note": build_notes((degree and f"Severity: {degree}", *segment.comments)),
+    }
+    return _fact(
+        resource, (concept_key(allergen),), is_deleted=is_iam and (segment.code(6) == "D" or segment.code(17) == "E")
+    )
+
+
+def _described_concept(segment: Hl7Segment) -> Json:
+    """Before version 2.3, DG1 and PR1 had the system, the code and the text in three fields."""
+    if segment.value(4) and segment.text(3) == segment.value(3):
+        return drop_empty({"coding": [build_coding(segment.value(2), segment.value(3))], "text": segment.text(4)})
+    return require_concept(segment.concept(4) | segment.concept(3))
+
+
+def _map_diagnosis(segment: Hl7Segment, visit: str) -> Fact:
+    code, is_provisional = _described_concept(segment), segment.code(6) in ("A", "W")
+    resource = {
+        "resourceType": "Condition",
+        "verificationStatus": build_hl7_concept("condition-ver-status", "provisional" if is_provisional else ""),
+        "category": [build_hl7_concept("condition-category", "encounter-diagnosis")],
+        "code": code,
+        "recordedDate": segment.time(5).value,
+        "note": build_notes(segment.comments),
+    }
+    return _fact(resource, (visit, concept_key(code)), is_deleted=segment.code(21) == "D")
+
+
+def _map_problem(segment: Hl7Segment, _visit: str) -> Fact:
+    code, end = require_concept(segment.concept(3)), segment.time(9).value
+    # The tables of these statuses are local, so they stay text.
+    statuses = (f"Status: {concept_name(each)}" for number in (13, 14) for each in segment.concepts(number))
+    resource = {
+        "resourceType": "Condition",
+        "clinicalStatus": build_hl7_concept("condition-clinical", end and "resolved"),
+        "category": [build_hl7_concept("condition-category", "problem-list-item")],
+        "code": code,
+        "onsetDateTime": segment.time(16).value,
+        "abatementDateTime": end,
+        "recordedDate": segment.time(7).value,
+        "note": build_notes((*statuses, *segment.comments)),
+    }
+    return _fact(resource, (segment.value(4), concept_key(code), "problem"), is_deleted=segment.code(1) == "DE")
+
+
+def _map_procedure(segment: Hl7Segment, visit: str) -> Fact:
+    code, time = _described_concept(segment), segment.time(5)
+    resource = {
+        "resourceType": "Procedure",
+        "status": "unknown",
+        "code": code,
+        "performedDateTime": time.value,
+        "note": build_notes((time.note, *segment.comments)),
+    }
+    return _fact(resource, (visit, concept_key(code), time.key), is_deleted=segment.code(20) == "D")
+
+
+def _map_vaccinations(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    for order in group_segments(segments, "ORC"):
+        control = find_segment(order, "ORC")
+        for group in group_segments(order, "RXA")[1:]:
+            with found.gap_on_failure("Immunization"):
+                found.facts.append(_map_vaccination(group[0], find_segment(group, "RXR"), control))
+
+
+def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) -> Fact:
+    vaccine, time = require_concept(given.concept(5)), given.time(3)
+    if concept_key(vaccine) == _NO_VACCINE or given.code(20) not in ("", "CP", "PA", "RE", "NA"):
+        raise UnconvertibleError("a vaccine is neither given nor refused")
+    is_refused = given.code(20) in ("RE", "NA") or bool(given.concept(18) and not given.code(20))
+    resource = {
+        "resourceType": "Immunization",
+        "status": "not-done" if is_refused else "completed",
+        "statusReason": given.concept(18) if is_refused else None,
+        "vaccineCode": vaccine,
+        **({"occurrenceDateTime": time.value} if time.value else {"occurrenceString": "unknown"}),
+        "lotNumber": given.value(15),
+        "site": route.concept(2),
+        "route": route.concept(1),
+        "doseQuantity": None if given.value(6) in (_UNKNOWN_AMOUNT, "0") else given.quantity(6, 7),
+        "isSubpotent": given.code(20) == "PA" or None,
+        "note": build_notes(given.comments),
+    }
+    key = (control.value(3) or control.value(2), concept_key(vaccine), time.key)
+    return _fact(resource, key, is_deleted=given.code(21) == "D")
+
+
+def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    for order in group_segments(segments, "ORC"):
+        control, groups = find_segment(order, "ORC"), group_segments(order, "RXE")[1:]
+        if control.name and not groups:
+            found.add_gap("an order has no RXE segment", "MedicationRequest")
+        for group in groups:
+            with found.gap_on_failure("MedicationRequest"):
+                found.facts.append(_map_prescription(group, control))
+
+
+def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
+    order, route = group[0], find_segment(group, "RXR")
+    drug, low, high = require_concept(order.concept(2)), order.quantity(3, 5), order.quantity(4, 5)
+    status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
+    steps = [each for each in group if each.name == "TQ1"]
+    schedule = (
+        [*map(_describe_timing, steps)] or [*_describe_old_timing(order, 1)] or [*_describe_old_timing(control, 7)]
+    )
+    dose = {"doseRange": {"low": low, "high": high}} if high and high != low else {"doseQuantity": low}
+    amount = (
+        f"{'-'.join(dict.fromkeys(filter(None, map(order.value, (3, 4)))))} {order.unit(5)}" if order.value(3) else ""
+    )
+    rate = order.value(23) and f"rate {order.value(23)} {order.unit(24)}"
+    per = order.value(22) and f"per {order.value(22)}"
+    is_simple = len(schedule) <= 1 and not per and all(each.value(2) in ("", "1") for each in steps)
+    dosage = {
+        "text": "; ".join(filter(None, (amount, per, rate, *schedule, *map(concept_name, order.concepts(7))))),
+        "timing": {"repeat": {"boundsPeriod": build_period(steps[0].time(7), steps[-1].time(8)) if steps else None}},
+        "asNeededBoolean": (len(schedule) == 1 and "PRN" in schedule[0].upper()) or None,
+        "route": route.concept(1),
+        "site": route.concept(2),
+        "doseAndRate": [dose] if is_simple and low.get("value") else None,
+    }
+    parts = (
+        f"Contains {concept_name(each.concept(2))}: {each.value(3)} {each.unit(4)}"
+        for each in group
+        if each.name == "RXC"
+    )
+    resource = {
+        "resourceType": "MedicationRequest",
+        "status": status or ("active" if control.code(1) in ("NW", "OK", "XO", "XX", "RL", "OE") else "unknown"),
+        "intent": "order",
+        "medicationCodeableConcept": drug,
+        "authoredOn": control.time(15, 9).value,
+        "dosageInstruction": [dosage],
+        "note": build_notes((*parts, *control.comments, *order.comments)),
+    }
+    # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
+    return _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
+
+
+def _describe_timing(timing: Hl7Segment) -> str:
+    """Return a TQ1 as text. Repeat patterns are local codes, which FHIR could only state by a guess."""
+
+    def amount(number: int) -> str:
+        return f"{timing.value(number)} {timing.value(number, 2).strip('&').partition('&')[0]}".strip()
+
+    parts = {
+        "quantity {}": "" if amount(2) == "1" else amount(2),
+        "{}": " ".join(word for each in timing.repetitions(3) for word in each[0].split("&")[:2]),
+        "at {}": timing.text(4).replace("\n", ", "),
+        "every {}": amount(5),
+        "for {}": amount(6),
+        "{} times in all": timing.value(14),
+    }
+    texts = (
+        "PRN" if timing.code(9) == "PRN" else "",
+        timing.text(10),
+        timing.text(11),
+        "then" if timing.code(12) == "S" else "",
+    )
+    return ", ".join((*(form.format(each) for form, each in parts.items() if each), *filter(None, texts)))
+
+
+def _describe_old_timing(segment: Hl7Segment, number: int) -> Iterator[str]:
+    forms = ("quantity {}", "{}", "duration {}", "from {}", "until {}", "priority {}", "{}", "{}")
+    for parts in segment.repetitions(number):
+        yield ", ".join(form.format(each.replace("&", " ")) for form, each in zip(forms, parts, strict=False) if each)
+
+
+def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    header, event = find_segment(segments, "TXA"), segments[0].value(9, 2).upper()
+    own, parent, time = header.text(12), header.text(13), header.time(4, 6, 7)
+    is_addendum, status = event in ("T05", "T06"), _DOCUMENT_STATUSES.get(header.code(17))
+    bare: Json = {"resourceType": "DocumentReference"}
+    with found.gap_on_failure("DocumentReference"):
+        if event == "T11" or header.code(19) == "CA":
+            found.facts.append(_fact(bare, (own,), is_deleted=True))
+        elif content := build_attachments([each for each in segments if each.name == "OBX"]):
+            resource = bare | {
+                "status": "superseded" if header.code(19) == "OB" else "current",
+                "docStatus": status,
+                "type": header.concept(2),
+                "date": time.instant,
+                "description": " ".join(filter(None, ("Addendum" if is_addendum else "", header.value(25)))),
+                "context": {"period": {"start": time.value, "end": time.value}},
+                "content": content,
+            }
+            # An addendum under its document's own number must not replace that document.
+            fact = _fact(resource, ("" if is_addendum and parent in ("", own) else own,))
+            fact.stage = Stage.PRELIMINARY if status == "preliminary" else Stage.STATED
+            found.facts.append(fact)
+            if event == "T10" and parent not in ("", own):
+                found.facts.append(_fact(bare, (parent,), is_deleted=True))
+
+
+_SEGMENT_MAPPERS: dict[str, tuple[str, Callable[[Hl7Segment, str], Fact]]] = {
+    "AL1": ("AllergyIntolerance", _map_allergy),
+    "IAM": ("AllergyIntolerance", _map_allergy),
+    "DG1": ("Condition", _map_diagnosis),
+    "PRB": ("Condition", _map_problem),
+    "PR1": ("Procedure", _map_procedure),
+}
+_MESSAGE_MAPPERS: dict[str, Callable[[Sequence[Hl7Segment], Conversion], None]] = {
+    "ADT": map_results,
+    "ORU": map_results,
+    "MDM": _map_document,
+    "RDE": _map_prescriptions,
+    "VXU": _map_vaccinations,
+}
+"""An OBX in a VXU or RDE describes the order, and is no result."""

@@ -1,0 +1,240 @@
+"""Maps the results of an HL7 v2 message: each OBX to an Observation or a document, and each OBR to a report."""
+
+import re
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import groupby
+
+from node.formats.analysis.classification import category_of_code
+from node.formats.conversion.datatypes import (
+    build_hl7_concept,
+    build_notes,
+    build_quantity,
+    concept_key,
+    concept_name,
+    drop_empty,
+    require_concept,
+)
+from node.formats.conversion.facts import Conversion, Fact, Json, Stage, UnconvertibleError
+from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments
+from node.formats.hl7v2.parser import decode_encapsulated_data
+from node.formats.text_extraction import PDF
+
+TEXT_TYPES = ("TX", "FT")
+_CODED_TYPES = ("CE", "CWE", "CNE", "CF")
+_PLAIN_TYPES = (*TEXT_TYPES, "", "ST", "NM", "SN", "ID", "IS", "DT", "DTM", "TS", "TM")
+_STATUSES = {
+    **dict.fromkeys("IO", ("registered", Stage.PRELIMINARY)),
+    **dict.fromkeys("PRS", ("preliminary", Stage.PRELIMINARY)),
+    **dict.fromkeys("FUV", ("final", Stage.FINAL)),
+    **dict.fromkeys("AB", ("amended", Stage.CORRECTED)),
+    "C": ("corrected", Stage.CORRECTED),
+    "X": ("cancelled", Stage.CORRECTED),
+    "D": ("entered-in-error", Stage.WITHDRAWN),
+    "W": ("entered-in-error", Stage.WRONG_PATIENT),
+}
+_REPORT_STATUSES = _STATUSES | {"A": ("partial", Stage.PRELIMINARY), "S": ("registered", Stage.PRELIMINARY)}
+_UNKNOWN = ("unknown", Stage.STATED)
+_OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
+_FLAGS = ("L", "H", "LL", "HH", "LU", "HU", "<", ">", "N", "A", "AA", "S", "R", "I", "POS", "NEG", "DET", "ND", "IND")
+_COMPARED = re.compile(r"(<=|>=|<|>|)=?(.*)", re.DOTALL)
+_RANGE = re.compile(r"(-?[0-9.]{1,30}) ?(?:-|to) ?(-?[0-9.]{1,30})")
+_MEDIA_TYPES = {
+    PDF: "application/pdf",
+    b"{\\rtf": "application/rtf",
+    b"\x89PNG": "image/png",
+    b"\xff\xd8\xff": "image/jpeg",
+}
+
+
+def map_results(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    """Add the results of all orders, and those that belong to none."""
+    organisms = dict[tuple[str, str], str]()
+    for group in group_segments(segments, "OBR"):
+        _OrderMapper(group, found, organisms).map()
+
+
+def build_attachments(segments: Sequence[Hl7Segment]) -> list[Json]:
+    """Return the ``content`` of a DocumentReference for some OBX segments: their text, and their files.
+
+    Raises:
+        UnconvertibleError: one only points to a file.
+    """
+    files, lines = list[bytearray](), list[str]()
+    for each in segments:
+        if each.code(2) == "RP":
+            raise UnconvertibleError("a segment only points to a file")
+        if each.code(2) != "ED":
+            is_text = each.code(2) in (*TEXT_TYPES, "ST", "")
+            lines.append(each.text(5) if is_text else f"{concept_name(each.concept(3))}: {each.text(5)} {each.unit(6)}")
+        for piece in map(decode_encapsulated_data, each.repetitions(5) if each.code(2) == "ED" else ()):
+            files += [bytearray()] if not files or piece.startswith(tuple(_MEDIA_TYPES)) else []
+            files[-1] += piece
+        lines += each.comments
+    contents = [("\n".join(lines).strip().encode(errors="replace"), "text/plain; charset=utf-8")]
+    contents += [(bytes(each), "application/octet-stream") for each in files]
+    return [
+        {"attachment": {"contentType": _media_type(data) or otherwise, "data": b64encode(data).decode()}}
+        for data, otherwise in contents
+        if data
+    ]
+
+
+def _media_type(data: bytes) -> str:
+    return next((name for beginning, name in _MEDIA_TYPES.items() if data.startswith(beginning)), "")
+
+
+class _OrderMapper:
+    """Maps one OBR with its OBX segments. ``organisms`` has the message's earlier values, by test and sub-id."""
+
+    def __init__(self, group: Sequence[Hl7Segment], found: Conversion, organisms: dict[tuple[str, str], str]) -> None:
+        self._group, self._found, self._organisms = group, found, organisms
+        self._order = order = find_segment(group, "OBR")
+        self._number, self._test, self._time = order.value(3) or order.value(2), order.concept(4), order.time(7)
+        parent = order.value(26).partition("&")[0], order.value(26, 2).replace("&", "^").strip("^")
+        self._parent = order.value(26, 3) or (organisms.get(parent, " ".join(parent)) if any(parent) else "")
+        self._key = (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
+        self._specimen = concept_name(find_segment(group, "SPM").concept(4))
+        self._issued_s = order.time(22).seconds
+
+    def map(self) -> None:
+        facts = list[Fact]()
+        for lines in self._results():
+            is_file = lines[0].code(2) in ("ED", "RP")
+            with self._found.gap_on_failure("DiagnosticReport" if is_file else "Observation"):
+                facts.append(self._map_result(lines, is_file=is_file))
+        self._found.facts += facts
+        if self._order.name:
+            with self._found.gap_on_failure("DiagnosticReport"):
+                self._found.facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation")))
+
+    def _results(self) -> Iterator[list[Hl7Segment]]:
+        """Yield the segments of each result. A text or a file may continue over several."""
+
+        def continued(each: Hl7Segment) -> object:
+            return [*map(each.text, (2, 3, 4, 11, 14))] if each.code(2) in (*TEXT_TYPES, "ED") else each
+
+        return ([*lines] for _, lines in groupby((each for each in self._group if each.name == "OBX"), continued))
+
+    def _map_result(self, lines: Sequence[Hl7Segment], *, is_file: bool) -> Fact:
+        first = lines[0]
+        code, (status, stage) = require_concept(first.concept(3) or self._test), _STATUSES.get(first.code(11), _UNKNOWN)
+        key = self._key and (*self._key, concept_key(code), first.text(4))
+        if first.code(11) == "U" and not first.text(5):
+            stage = Stage.CONFIRMED
+        if not key and stage >= Stage.CORRECTED:
+            self._found.add_gap("a correction names no order, so the earlier result stays", "Observation")
+        if not is_file:
+            return Fact(drop_empty(self._observation(lines, code, status)), key, stage, self._issued_s)
+        resource = {
+            "resourceType": "DocumentReference",
+            "status": "current",
+            "docStatus": {"preliminary": status, "final": status, "amended": status, "corrected": "amended"}.get(
+                status
+            ),
+            "type": code,
+            "category": [self._category(code)],
+            "context": {"period": {"start": self._time.value, "end": self._time.value}},
+            "content": build_attachments(lines),
+        }
+        fact = Fact(drop_empty(resource), key, stage, self._issued_s)
+        if fact.has_content and not resource["content"]:
+            raise UnconvertibleError("an attached file is empty")
+        return fact
+
+    def _observation(self, lines: Sequence[Hl7Segment], code: Json, status: str) -> Json:
+        first = lines[0]
+        time = first.time(14) if first.time(14).value else self._time
+        value = {} if status in ("cancelled", "entered-in-error") else _read_value(lines)
+        self._organisms[first.value(3), first.text(4)] = concept_name(first.concept(5))[:200]
+        comments = "\n".join(comment for each in lines for comment in each.comments)
+        flags = [each[0] for line in lines for each in line.repetitions(8)]
+        return {
+            "resourceType": "Observation",
+            "identifier": [{"value": self._number}],
+            "status": status,
+            "category": [self._category(code)],
+            # A susceptibility means nothing without its organism.
+            "code": code | {"text": f"{concept_name(code):.300} (for: {self._parent:.300})"} if self._parent else code,
+            "effectiveDateTime": time.value,
+            **(value or {"dataAbsentReason": build_hl7_concept("data-absent-reason", "unknown")}),
+            "interpretation": [*map(_build_flag, dict.fromkeys(flags))],
+            "specimen": {"display": self._specimen},
+            "referenceRange": [_read_range(first)],
+            "note": build_notes((time.note, comments, first.text(5) if status == "cancelled" else "")),
+        }
+
+    def _category(self, code: Json) -> Json:
+        """Return the category that the codes state. Without one, only a specimen or a range shows a laboratory."""
+        codes = (concept_key(code), self._order.code(24), concept_key(self._test))
+        stated = next(filter(None, map(category_of_code, codes)), self._default_category)
+        return build_hl7_concept("observation-category", stated if stated in _OBSERVATION_CATEGORIES else "")
+
+    @cached_property
+    def _default_category(self) -> str:
+        if "vital" in concept_name(self._test).lower():
+            return "vital-signs"
+        has_range = any(each.name == "OBX" and each.value(7) for each in self._group)
+        has_specimen = self._specimen or self._order.text(14) or self._order.text(15)
+        return "laboratory" if self._order.name and (has_specimen or has_range) else ""
+
+    def _map_report(self, results: tuple[Fact, ...]) -> Fact:
+        order = self._order
+        status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
+        if results and not any(each.has_content for each in results):
+            stage = min(each.stage for each in results)
+        if stage >= Stage.CORRECTED and not any(each.name == "OBX" for each in self._group):
+            self._found.add_gap("an order is cancelled or corrected without naming its results", "Observation")
+        section = order.code(24) or ("LAB" if concept_key(self._category(self._test)) == "laboratory" else "")
+        resource = {
+            "resourceType": "DiagnosticReport",
+            "status": status,
+            "category": [
+                build_hl7_concept("v2-0074", section) if category_of_code(section) else self._category(self._test)
+            ],
+            "code": require_concept(self._test),
+            "effectiveDateTime": self._time.value,
+            "conclusion": "\n".join(order.comments).strip(),
+        }
+        # A message may have only the changed results. Its report must not replace the one with all of them.
+        key = self._key and (*self._key, *sorted({repr(each.key[-2:]) for each in results}))
+        return Fact(drop_empty(resource), key, Stage.STATED if stage == Stage.FINAL else stage, self._issued_s, results)
+
+
+def _build_flag(flag: str) -> Json:
+    return build_hl7_concept("v3-ObservationInterpretation", flag.upper()) if flag.upper() in _FLAGS else {"text": flag}
+
+
+def _read_value(lines: Sequence[Hl7Segment]) -> Json:
+    first = lines[0]
+    kind, unit, repetitions = first.code(2), first.unit(6), first.repetitions(5)
+    if not (text := "\n".join(each.text(5) for each in lines).strip()):
+        return {}
+    if kind in _CODED_TYPES:
+        if len(concepts := first.concepts(5)) == 1 and not unit:
+            return {"valueCodeableConcept": concepts[0]}
+        text = "; ".join(map(concept_name, concepts))
+    elif kind not in _PLAIN_TYPES:
+        raise UnconvertibleError("a result has a data type that is not converted")
+    elif kind in ("DT", "DTM", "TS") and (time := first.time(5)).value and not time.clock:
+        return {"valueDateTime": time.value}
+    elif kind == "SN":
+        text = "\n".join(map(_format_structured_number, repetitions))
+    compared = _COMPARED.fullmatch(text) if kind in ("NM", "SN") or unit else None
+    if compared and (quantity := build_quantity(compared[2], unit)):
+        return {"valueQuantity": quantity | {"comparator": compared[1]}}
+    return {"valueString": f"{text} {unit}".strip()}
+
+
+def _format_structured_number(parts: list[str]) -> str:
+    """Join comparator, number, separator and number. Two numbers must never run together."""
+    is_regular = not parts[0].strip("<>=") and (parts[2] in ("-", "+", "/", ".", ":") or not any(parts[2:]))
+    return ("" if is_regular and not any(parts[4:]) else " ").join(filter(None, parts))
+
+
+def _read_range(result: Hl7Segment) -> Json:
+    text, unit = result.text(7), result.unit(6)
+    ends = _RANGE.fullmatch(text)
+    numbers = {"low": build_quantity(ends[1], unit), "high": build_quantity(ends[2], unit)} if ends else {}
+    return numbers | {"text": text if text.strip("[] ") else ""}

@@ -1,0 +1,93 @@
+"""Reads the data types in the fields of HL7 v2 segments."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from node.formats.conversion.datatypes import Hl7Time, build_coding, build_quantity, drop_empty, parse_time
+from node.formats.conversion.facts import Json
+from node.formats.hl7v2.parser import FieldReader, Hl7Message
+
+_NULL = '""'
+
+
+@dataclass(slots=True, eq=False)
+class Hl7Segment:
+    """A segment, with the time zone of its message and the comments (NTE) that follow it."""
+
+    name: str
+    read_field: FieldReader = lambda _: iter(())
+    zone: str = ""
+    comments: list[str] = field(default_factory=list)
+
+    def repetitions(self, number: int) -> list[list[str]]:
+        """Return the components of each repetition of a field: at least six."""
+        return [["" if part == _NULL else part for part in each] for each in self.read_field(number)]
+
+    def value(self, number: int, component: int = 1) -> str:
+        """Return one of the first six components of a field."""
+        return next((each[component - 1] for each in self.repetitions(number)), "")
+
+    def code(self, number: int) -> str:
+        """Return the first component in upper case."""
+        return self.value(number).upper()
+
+    def text(self, number: int) -> str:
+        """Return a field with one repetition per line. Senders forget to escape a caret, as in ``10^9``."""
+        return "\n".join("^".join(each).strip("^") for each in self.repetitions(number))
+
+    def time(self, *numbers: int) -> Hl7Time:
+        """Return the first valid time in some fields."""
+        times = (parse_time(self.value(each), self.zone) for each in numbers)
+        return next((each for each in times if each.value), Hl7Time())
+
+    def concepts(self, number: int) -> list[Json]:
+        """Return a CodeableConcept for each repetition."""
+        return [*filter(None, map(_build_concept, self.repetitions(number)))]
+
+    def concept(self, *numbers: int) -> Json:
+        """Return the first CodeableConcept in some fields."""
+        return next((found for each in numbers for found in self.concepts(each)), {})
+
+    def unit(self, number: int) -> str:
+        """Return a unit's code, or its text if the code is only a local number."""
+        code, text = self.value(number), self.value(number, 2)
+        if code.endswith("10") and text[:1].isdecimal():
+            return f"{code}^{text}"
+        return text if text and (not code or code.isdecimal()) else code
+
+    def quantity(self, amount: int, unit: int) -> Json:
+        """Return the Quantity in two fields."""
+        return build_quantity(self.value(amount), self.unit(unit))
+
+
+def read_segments(message: Hl7Message) -> list[Hl7Segment]:
+    """Return the segments in their order. Each NTE becomes a comment of the segment that it is about."""
+    zone, found = parse_time(message.first("MSH", 7)).zone, list[Hl7Segment]()
+    for name, read_field in message.segments():
+        segment = Hl7Segment(name, read_field, zone)
+        if name == "NTE":
+            found[-1].comments.append(segment.text(3))
+        elif name != "PRT" and not name.startswith("Z"):
+            found.append(segment)
+    return found
+
+
+def find_segment(segments: Iterable[Hl7Segment], name: str) -> Hl7Segment:
+    """Return the first segment with a name, or one without a name whose fields are all empty."""
+    return next((each for each in segments if each.name == name), Hl7Segment(""))
+
+
+def group_segments(segments: Sequence[Hl7Segment], name: str) -> list[list[Hl7Segment]]:
+    """Split segments before each one with a name. The first group has those before the first one."""
+    groups: list[list[Hl7Segment]] = [[]]
+    for each in segments:
+        groups += [[]] if each.name == name else []
+        groups[-1].append(each)
+    return groups
+
+
+def _build_concept(parts: list[str]) -> Json:
+    if not any(parts[1:]):
+        return drop_empty({"text": parts[0]})
+    codings = [build_coding(parts[first + 2], parts[first], parts[first + 1]) for first in (0, 3)]
+    return drop_empty({"coding": codings, "text": "".join(parts[8:9]) or parts[1] or parts[4]})

@@ -1,0 +1,88 @@
+"""Converts an original of either format, and gives each fact its lasting id."""
+
+from collections import Counter
+from collections.abc import Iterator
+from hashlib import blake2b
+from itertools import accumulate
+
+import msgspec
+
+from node.formats.analysis.contents import is_hl7
+from node.formats.conversion.cda import convert_cda
+from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, Stage
+from node.formats.fhir.elements import values_at
+from node.formats.fhir.file_formats import CDA_ID, is_markup, may_be_json, read_file_as_resource
+from node.formats.text_extraction import decode_text, from_base64
+from node.formats.xml_tree import local_name, parse_xml
+
+FACTS_MAX = 10_000
+CONVERTED_BYTES_MAX = 128 << 20
+"""Attack: each of thousands of results repeats a huge field of its order."""
+
+encode_resource = msgspec.json.Encoder(decimal_format="number").encode
+
+
+def is_convertible(content: bytes, resource: Json | None) -> bool:
+    """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with such a file as its only content."""
+    if resource is None or not may_be_json(content[:64]):
+        return resource is not None and (CDA_ID in resource or is_hl7(content))
+    beginning = from_base64(_attached_data(resource)[:16_384])
+    return is_hl7(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
+
+
+def _attached_data(resource: Json) -> str:
+    data = [*values_at(resource, "content.attachment.data")] if resource.get("status") == "current" else []
+    return str(data[0]) if len(data) == 1 and resource["resourceType"] == "DocumentReference" else ""
+
+
+def convert_original(content: bytes) -> list[Conversion]:
+    """Return the conversion of a document, or of each message of a file. What cannot be read is a gap."""
+    try:
+        found = _convert(content)
+        _require_limits([fact for each in found for fact in each.facts])
+    except ValueError as error:
+        found = [Conversion("ccda")]
+        found[0].add_gap(f"it cannot be converted: {error}", ANY_TYPE)
+    return found
+
+
+def _convert(content: bytes) -> list[Conversion]:
+    if may_be_json(content[:64]):
+        content = from_base64(_attached_data(read_file_as_resource(content) or {}))
+    if not is_hl7(content):
+        if local_name(root := parse_xml(content)) != "ClinicalDocument":
+            raise ValueError("it is no CDA document")
+        return [convert_cda(root)]
+    # Imported late: few nodes need the library.
+    from node.formats.conversion.hl7_messages import convert_hl7_message
+    from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages, translate_parser_errors
+
+    with translate_parser_errors():
+        messages = [*map(Hl7Message, split_messages(decode_hl7(content)))]
+        if len({each.first("PID", 3) for each in messages}) > 1:
+            raise ValueError("its messages are about several patients")
+        return [*map(convert_hl7_message, messages)]
+
+
+def _require_limits(facts: list[Fact]) -> None:
+    sizes = accumulate(len(encode_resource((each.key, each.resource))) for each in facts)
+    if len(facts) > FACTS_MAX or any(each > CONVERTED_BYTES_MAX for each in sizes):
+        raise ValueError(f"it has more than {FACTS_MAX} facts, or {CONVERTED_BYTES_MAX >> 20} MiB of them")
+
+
+def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Fact, str]]:
+    """Yield each fact with a resource id that later originals of its sender give it too. ``scope`` names the chart.
+
+    A fact without a key of its own is identified by its content, so it overwrites no other.
+    """
+    uses, seen = Counter((each.type, each.key) for each in conversion.facts), Counter[bytes]()
+    for fact in conversion.facts:
+        name = encode_resource((scope, conversion.sender, fact.type, fact.key))
+        if not fact.key or uses[fact.type, fact.key] > 1:
+            name += encode_resource([each.resource for each in (fact, *fact.results)])
+            # Two equal measurements or doses are two events. A diagnosis that two sections list is one.
+            seen[name] += fact.type not in ("AllergyIntolerance", "Condition")
+            name += b"%d" % seen[name]
+            if fact.key and fact.stage >= Stage.CORRECTED:
+                conversion.add_gap("a correction fits several entries, so the earlier ones stay", fact.type)
+        yield fact, blake2b(name, digest_size=16).hexdigest()
