@@ -30,7 +30,7 @@ from node.formats.analysis.identity_keys import replace_references_with_records
 from testnet.cluster import Cluster, interrupting_on_termination, kill_node
 from testnet.commands import close_network, open_network, open_tour
 from testnet.demo_runner import DemoRunner, expect
-from testnet.people import prepare_test_people
+from testnet.people import TEST_PATIENT_BUNDLE, prepare_test_people
 from testnet.population import BenchSigner, forged_grant, make_signed_envelope
 
 # --- caretrace demo ---------------------------------------------------------------------------------------------------
@@ -59,9 +59,10 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     People and records come from the Bundles. The physician of the second hospital is invented, and so is a label if the
     Bundles have none. --verbose also shows each command.
     """
-    bundles, parts = choose_record_roles(
-        read_patient_bundles(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True))
-    )
+    found = read_patient_bundles(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True))
+    # The tour registers its own patient, who must not be at the hospital twice.
+    taken = TEST_PATIENT_BUNDLE.resolve() if keep else None
+    bundles, parts = choose_record_roles([each for each in found if each.path.resolve() != taken])
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
     runner = DemoRunner(folder, is_verbose=click.get_current_context().meta[VERBOSE])
     started = time.monotonic()

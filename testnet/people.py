@@ -19,7 +19,7 @@ from testnet.demo_runner import DemoRunner
 
 MRN_SYSTEM, PATIENT_MRN = "urn:caretrace:test-patient", "1001"
 PHYSICIAN_NAME = "Dr Ben Osei"
-_BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
+TEST_PATIENT_BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
 _KINDS: tuple[Kind, ...] = ("patient", "practitioner")
 _TIMEOUT_S = 30.0
 # A few of each kind are enough to look around, and are added in two seconds instead of ten.
@@ -49,7 +49,7 @@ def prepare_test_people(cluster: Cluster) -> None:
     folder.mkdir(mode=0o700)
     for kind in _KINDS:
         create_key_file(folder / f"{kind}.key", kind, _secrets_of(chain_id, kind), None)
-    content = json.dumps(_few_records(json.loads(_BUNDLE.read_text("utf-8"))))
+    content = json.dumps(_few_records(json.loads(TEST_PATIENT_BUNDLE.read_text("utf-8"))))
     _records_of(cluster).write_text(content, encoding="utf-8")
 
 
@@ -69,7 +69,7 @@ def register_test_people(cluster: Cluster) -> None:
     for place in cluster.places:
         about = {
             "hospital": f"{place.name.title()} Hospital",
-            "contact": f"Privacy office, privacy@{place.name}.example",
+            "contact": f"Privacy office, privacy@{place.name}.example, 020 7946 0000",
         }
         NodeClient(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
     if not is_registered(cluster, home, "patient"):

@@ -68,6 +68,7 @@ class ReceivedRequest(Struct, kw_only=True):
     category: str | None
     corrected_by: Id | None
     erasure: str | None
+    retained_by: list[str] = []
     outcome: str | None
     ended: Time | None
     answer: str

@@ -54,7 +54,7 @@ def as_patient(browser: Browser, door: str) -> None:
     browser.see("[data-news=recall]")
     take(browser, "home", *PHONE)
     browser.press("nav a", "Activity")
-    checked = browser.see("#checked", "Checked")
+    checked = browser.see("#checked", "Access history verified")
     assert "in part" not in checked, checked
     take(browser, "trail", *PHONE)
     browser.press("nav a", "Sharing")
@@ -92,7 +92,7 @@ def as_staff(browser: Browser, doors: dict[str, str], packs: dict[str, str]) -> 
     take(browser, "desk", 1366, 625)
     browser.open(doors["pharmacist"])
     browser.write("#scan", packs["genuine"] + ENTER)
-    browser.see("main", "Genuine")
+    browser.see("main", "Verified")
     take(browser, "counter", 1100, 605)
 
 

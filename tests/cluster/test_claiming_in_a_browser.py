@@ -64,7 +64,7 @@ def test_a_patient_without_a_phone_gets_a_letter_and_claims_their_file_later(
     town: RunningNetwork, tmp_path: Path
 ) -> None:
     with browsing() as phone, staff_pages(town, "north") as desk:
-        desk.press("nav a", "Desk")
+        desk.press("nav a", "Registration")
         add_person(desk, "Una Meyer", "9.2.1951", "4712")
         link = open_letter(desk)
         phone.keep_downloads(tmp_path)
@@ -144,7 +144,7 @@ def test_the_desk_adds_a_child_to_a_parents_account_and_the_child_takes_it_over_
 
 
 def add_a_child(desk: Browser) -> None:
-    desk.press("nav a", "Desk")
+    desk.press("nav a", "Registration")
     search(desk, "Pia Meyer", "3.4.1990")
     desk.press(".person", "Has an account")
     desk.press("#add-child")
@@ -160,14 +160,14 @@ def add_a_child(desk: Browser) -> None:
 
 def test_the_desk_corrects_a_number_and_notes_an_objection(town: RunningNetwork) -> None:
     with staff_pages(town, "north") as desk:
-        desk.press("nav a", "Desk")
+        desk.press("nav a", "Registration")
         add_person(desk, "Ole Meyer", "5.6.1970", "4751")
         desk.press("#correct")
         desk.write("#visitor [name=number]", "4715")
         desk.press("#visitor .patient-name button")
         desk.see(".visitor", "number 4715")
         open_letter(desk)
-        desk.press("summary", "objects")
+        desk.press("summary", "opt-out")
         desk.write("#objection [name=number]", "4715")
         desk.write("#objection [name=by]", "Carla Roth")
         desk.press("#objection button")

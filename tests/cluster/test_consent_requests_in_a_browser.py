@@ -45,7 +45,7 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetw
         phone.see("#said", "You are signed in")
         phone.press("nav a", "Sharing")
         asked = phone.see(".request", SAID)
-        assert "Dr Ben Osei asks to read your diagnoses, medicines, allergies, and laboratory results until" in asked
+        assert "Dr Ben Osei asks to read your patient summary" in asked
         check(phone)
         phone.press(".request .yes")
         phone.see("[data-consent]", "Dr Ben Osei may read your diagnoses")
@@ -71,7 +71,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
     with browsing() as his:
         sign_in(his, pages["north"], network, "tim")
         his.press("nav a", "Account")
-        his.press("a", "For whom I act")
+        his.press("a", "Linked profiles")
         his.see(f"[data-patient='{vera}']", "1 request waits for an answer")
         check(his)
         his.press(".act-for")
@@ -79,7 +79,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
         his.press(".request .yes")
         his.see("[data-consent]", "A physician at South Hospital may read all your records")
         his.press("#let-in")
-        his.see("#grant", "What a physician usually needs")
+        his.see("#grant", "Patient summary")
         check(his, NOT_CLOSE)
     (consent,) = network.ask("consent", "list", "--patient", "vera", "--node", "north")["consents"]
     assert (consent["patient"], consent["delegate"]) == (vera, tim)

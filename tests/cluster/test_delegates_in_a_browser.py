@@ -27,7 +27,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         sign_in(hers, pages["north"], network, "olga")
         sign_in(his, pages["south"], network, "tim")
         hers.press("nav a", "Account")
-        hers.press("a", "Who can act for me")
+        hers.press("a", "Proxy access")
         hers.see(".none", "Nobody can act for you")
         hers.press("summary", "Let somebody act for me")
         hers.write("#delegate [name=code]", tim)
@@ -87,7 +87,7 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         sign_in(his, pages["south"], network, "ben")
         his.see("h1", "My patients")
         his.press("nav a", "Account")
-        his.press("a", "For whom I act")
+        his.press("a", "Linked profiles")
         his.press(f"[data-patient='{vera}'] .act-for")
         his.see("main[data-page=home]")
         his.see(".emergency", SAID)
@@ -101,11 +101,11 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         his.see("[data-consent]", "Everybody who treats you at West Hospital may read")
         his.press(".take-back")
         his.press(".sure")
-        his.see("#said", "Taken back")
+        his.see("#said", "Sharing stopped")
         check(his, NOT_CLOSE)
         his.press("#acts button")
         his.see("h1", "My patients")
-        his.see(".none", "Nobody has let you in by name yet")
+        his.see(".none", "No patient has shared their record with you yet")
         check(his, NOT_CLOSE)
 
 
@@ -199,7 +199,7 @@ def open_a_page_offline(phone: Browser) -> None:
     phone.press("nav a", "Records")
     phone.see(".alarm", "This page could not be loaded")
     phone.connect(is_connected=True)
-    phone.see("h1 + .lead", "Opening them leaves a trace")
+    phone.see("#download")
 
 
 def press_offline_and_close(phone: Browser, button: str, then: str = "") -> None:
@@ -247,7 +247,7 @@ def act_for_her(his: Browser) -> None:
 def name_a_new_key(his: Browser, patient: str, new_key: str) -> None:
     his.press("nav a", "Konto")
     his.press("#to-openers")
-    his.press("a", "Jemand kann sich nicht anmelden")
+    his.press("a", "Kontowiederherstellung")
     # The command line shows the new key alone.
     his.write("[name=code]", new_key)
     his.press("summary", "aus einem anderen Programm")

@@ -98,10 +98,10 @@ def give_out_only_what_waits(pc: Browser) -> None:
     pc.see("#give-all", "3 packs")
     check(pc)
     pc.see("#verdict", "Unnamed product")
-    press(pc, TAB * 4 + ENTER)  # From the field, past the camera, "Give out all" and "Give out", to "Put back".
+    press(pc, TAB * 4 + ENTER)  # From the field, past the camera, "Give out all" and "Dispense", to "Put back".
     pc.see("#packs li", "0003 in stock")
     press(pc, ENTER)
-    pc.see("#verdict", "2 packs were given out")
+    pc.see("#verdict", "2 packs were dispensed")
     pc.run("location.reload()")
     pc.press("#packs .undo")
     pc.see("#verdict", "back in stock")
@@ -110,7 +110,7 @@ def give_out_only_what_waits(pc: Browser) -> None:
     pc.see("#verdict", "Ready")
     scan_all(pc, ["0003"])
     press(pc, ENTER)
-    assert pc.see("#verdict", "One pack was given out").endswith("0003"), "not the undone pack, nor that put back"
+    assert pc.see("#verdict", "One pack was dispensed").endswith("0003"), "not the undone pack, nor that put back"
     pc.write("#scan", "(01)03007812345678(21)1" + ENTER)
     pc.see("#verdict.amber", "does not cover")
     check(pc)
@@ -136,12 +136,12 @@ def read_with_other_keyboards_and_the_camera(pc: Browser) -> None:
 
 def undo_for_a_colleague_and_see_a_recall_arrive(pc: Browser, network: RunningNetwork) -> None:
     scan_all(pc, ["0001"])
-    pc.see("#verdict.amber", "pharmacist at North Hospital gave it out")
+    pc.see("#verdict.amber", "pharmacist at North Hospital dispensed it")
     pc.press("#packs .undo")
     pc.see("#verdict", "back in stock")
     scan_all(pc, ["0001"])
     press(pc, code_of("0001") + ENTER)
-    pc.see("#packs li", "You gave it out")
+    pc.see("#packs li", "You dispensed it")
 
     scan_all(pc, ["0002"])
     pc.write("#scan", encode_did(Actor("nobody").key) + ENTER)
@@ -166,19 +166,19 @@ def give_out_while_cut_off(pc: Browser, network: RunningNetwork) -> None:
     check(pc)
     for serial in ("0005", "0004"):
         pc.press("#packs .unchecked")
-        pc.see("#packs li", f"{serial} Given out unchecked")
+        pc.see("#packs li", f"{serial} Dispensed unchecked")
     pc.run("location.reload()")
     pc.see("#pending", "2 packs")
-    pc.see("#packs li", "0004 Given out unchecked")
+    pc.see("#packs li", "0004 Dispensed unchecked")
     check(pc)
 
     recall(network, "--serial", "0004")
     network.ask("testnet", "heal")
-    pc.see("#packs li", "0005 You gave it out")
-    pc.see("#packs li", "0004 Recalled. Do not use it. You gave it out")
+    pc.see("#packs li", "0005 You dispensed it")
+    pc.see("#packs li", "0004 Recalled. Do not use it. You dispensed it")
     assert Trade(network).verdict("west", "0005") == "dispensed"
     pc.press("#notices a")
-    pc.see(f"#recalls a[href='#patient/{patient}']")
+    pc.see("#recalls .patient", patient[-6:])
 
 
 def finish_a_recall(pc: Browser, network: RunningNetwork) -> None:
@@ -234,7 +234,7 @@ def receive_and_give_out_goods_by_lot(pc: Browser, network: RunningNetwork, fold
     pc.see("#give-all", "2 packs")
     check(pc)
     pc.press("#give-all")
-    pc.see("#verdict", "2 packs were given out")
+    pc.see("#verdict", "2 packs were dispensed")
     pc.run("location.reload()")
     pc.press("#packs .undo")
     pc.see("#verdict", "back in stock")

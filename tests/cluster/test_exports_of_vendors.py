@@ -30,7 +30,7 @@ FACTS = re.compile(
     r"|interpretation|conclusion|(effective|onset|occurrence|performed)[A-Z].*"
 )
 STATUS_WORDS = {"active": "current", "completed": "done", "final": "", "confirmed": "", "refuted": "ruled out"}
-STATUS_WORDS |= {"recurrence": "came back", "inactive": "over", "resolved": "over"}
+STATUS_WORDS |= {"recurrence": "came back", "inactive": "resolved", "resolved": "resolved"}
 STATUS_WORDS |= dict.fromkeys(("unconfirmed", "provisional", "differential"), "suspected")
 SHOW_MORE = """
     const more = [...document.querySelectorAll('button.show')].filter((each) => !each.hidden);

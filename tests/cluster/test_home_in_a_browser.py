@@ -107,7 +107,7 @@ def see_the_first_page(phone: Browser, north: str) -> int:
     assert "Dr Ben Osei" in phone.see(".emergency", SAID)
     assert "Dr Ben Osei asks" in phone.see("#requests")
     assert phone.run(IS_ON_FIRST_SCREEN, "#week strong")
-    phone.see("#checked", "Checked")
+    phone.see("#checked", "Access history verified")
     phone.see("#readers", "Dr Ben Osei, in an emergency")
     phone.see(".lookers [data-came=read]", f"Dr Ben Osei read {RECORDS}")
     assert [name for name in (*TEAM, "Nora Berg") if name not in phone.see("#week")] == []

@@ -65,6 +65,7 @@ def test_each_request_ends_with_its_answer_on_the_patients_screen(network: Runni
         ask_about(phone, "Penicillin", ".correct", "I am allergic to sulfonamides, not to penicillin.")
         ask_about(phone, "Latex", ".erase", "")
         phone.see("[data-message=erasure]", "erase this from its own systems")
+        phone.see("[data-erasure=open]", "You can confirm the erasure here from")
         check(phone)
 
         with staff_pages(network, "south") as officer:
@@ -114,9 +115,12 @@ def test_a_guardian_asks_in_german_and_gets_each_answer(network: RunningNetwork,
             phone.see(f"[data-message={kind}] [data-state=agreed]", "Gern.")
         # Before protocol version 5, the ledger lets only the patient erase.
         is_erased = network.node("north").get("/v1/status", Json)["protocol"]["version"] >= 5
+        if is_erased:
+            confirm_erasure(phone)
         phone.see(f"[data-erasure={'destroyed' if is_erased else 'open'}]")
         check(phone)
         phone.press("nav a", "Akte")
+        open_allergies(phone)
         assert ("Latex" not in phone.see("#chart[aria-busy=false]", "Penicillin")) == is_erased
         phone.press("#wrong-or-missing")
         phone.write("dialog textarea", "Kim verträgt keine Nüsse.")
@@ -180,7 +184,7 @@ def act_for(phone: Browser, name: str) -> None:
 def print_the_file(phone: Browser) -> None:
     phone.press("nav a", "Records")
     phone.see("#chart[aria-busy=false]")
-    phone.press("main a", "Take my records with me")
+    phone.press("#download")
     phone.press("#to-document")
     phone.press("#make")
     phone.see("#document h2", "Health records of Pia Weiss")
@@ -203,14 +207,35 @@ def complain(phone: Browser) -> None:
     phone.see("[data-message=complaint]:has([data-state=open])", COMPLAINT)
 
 
+def open_allergies(phone: Browser) -> None:
+    phone.see("#chart[aria-busy=false]")
+    if phone.run("return document.querySelector('details[data-section=allergies]:not([open])') !== null"):
+        phone.press("[data-section=allergies] summary")
+
+
+def confirm_erasure(phone: Browser) -> None:
+    phone.press("[data-erasure=open] button")
+    phone.press("[data-erasure=open] .grave")
+    phone.see("[data-erasure]:not([data-erasure=open])")
+    while phone.run("return document.querySelector('[data-erasure=waiting]') !== null"):
+        phone.press("nav a")
+        phone.press("main a[href='#messages']")
+        phone.see("[data-erasure]")
+
+
 def ask_about(phone: Browser, title: str, button: str, words: str) -> None:
-    """Send a request with four taps from any page."""
+    """Send a request from any page."""
     phone.press("nav a[href^='#records']")
     phone.see("#chart[aria-busy=false]")
+    open_allergies(phone)
     phone.press("button.record", title)
     phone.see(f"dialog {button}")
     check(phone)
     phone.press(f"dialog {button}")
+    phone.see("dialog .subject", title)
+    if phone.run("return document.querySelector('#erase-anyway') !== null"):
+        check(phone)
+        phone.press("#erase-anyway")
     phone.see("#request .subject", title)
     phone.write("dialog textarea", words)
     check(phone)
@@ -238,14 +263,15 @@ def read_the_answers(phone: Browser, network: RunningNetwork) -> None:
     phone.see("[data-news]", "South Hospital has answered")
     check(phone)
     phone.press("[data-news] a", "North Hospital has answered")
-    assert "We are sorry" in phone.see("[data-message=complaint]", "South Hospital agreed")
+    assert "We are sorry" in phone.see("[data-message=complaint]", "South Hospital upheld")
     assert "both allergies" in phone.see("[data-message=correction]", "North Hospital declined")
+    confirm_erasure(phone)
     assert "own system too" in phone.see("[data-message=erasure]", "North Hospital confirms that it destroyed its copy")
     check(phone)
 
     phone.press("[data-message=complaint] .withdrawal button")
     phone.press("[data-message=complaint] .grave")
-    assert COMPLAINT not in phone.see("[data-message=complaint]", "The words are erased")
+    assert COMPLAINT not in phone.see("[data-message=complaint]", "The message is deleted")
     phone.press("footer button", "Deutsch")
     phone.see("[data-message=correction]", "abgelehnt")
     check(phone)

@@ -41,7 +41,7 @@ def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(t
         end = phone.see("#code-for-desk strong")
         check(phone)
         with staff_pages(network, "east") as desk:
-            desk.press("nav a", "Desk")
+            desk.press("nav a", "Registration")
             add_person(desk, "Pia Lind", "3.2.1950", "815")
             scan_phone(desk, phone)
             assert desk.see("#check .whole") == end

@@ -81,7 +81,7 @@ def test_a_reader_and_a_patient_check_the_same_block_and_learn_nothing_of_others
         sign_in(phone, network, "pia", "north")
         phone.run(LISTEN)
         visit(phone, f"#block/{olga['height']}", "#not-found")
-        visit(phone, "#network", "#health", "The network works")
+        visit(phone, "#network", "#health", "Healthy")
         assert phone.run("return document.querySelector('#blocks, #events')") is None
         check(phone)
         visit(phone, f"#block/{height}", "#genuine", "of 4 hospitals")
@@ -116,7 +116,7 @@ def test_the_page_shows_failures_without_a_reload_also_that_of_its_own_node(netw
     own, other, *_ = (name for name in network.names if name != leader)
     with staff_pages(network, own) as operator:
         operator.press("nav a", "Network")
-        operator.see("#health", "1 more hospital may fail")
+        operator.see("#health", "tolerates 1 node failure")
         operator.see("#started", "less than an hour ago")
         network.kill(leader)
         operator.see("#health", "one more failure stops it")
@@ -145,4 +145,4 @@ def test_the_page_shows_failures_without_a_reload_also_that_of_its_own_node(netw
         operator.run("location.reload()")
         operator.see("body", "This page returns when the node answers again")
         network.start(own, leader)
-        operator.see("#health", "1 more hospital may fail")
+        operator.see("#health", "tolerates 1 node failure")

@@ -152,7 +152,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.open(pages["north"])  # The browser has kept the key.
         phone.see("#week h2", "Woche")
 
-        phone.press("#foot a", "Ist eine Datei echt?")
+        phone.press("#foot a", "Download prüfen")
         phone.write("#proof", str(proof))
         phone.press("#genuine summary")
         assert registered["patient"] in phone.see("#genuine", "Sie ist echt")
@@ -299,7 +299,7 @@ def test_a_patient_with_firefox_lets_a_hospital_in_reads_and_takes_it_back(
         phone.see("[data-consent]", "Everybody who treats you at West Hospital may read")
         phone.press(".take-back")
         phone.press(".sure")
-        phone.see("#said", "Taken back")
+        phone.see("#said", "Sharing stopped")
         phone.run(axe())
         assert phone.run_until_done(CHECK, ALL_WCAG) == []
 
@@ -331,13 +331,13 @@ def see_that_nothing_has_happened(phone: Browser, ward: Browser, pages: dict[str
         check(browser)
     phone.see("#week h2", "Nobody is listed for this week")
     phone.press("nav a", "Activity")
-    phone.see(".none", "No reading by others through CareTrace")
-    ward.see(".none", "Nobody has let you in by name yet")
+    phone.see(".none", "No access by others through CareTrace")
+    ward.see(".none", "No patient has shared their record with you yet")
 
 
 def break_the_glass(ward: Browser) -> None:
     ward.press("#test-patient")
-    ward.see("#not-let-in", "This patient has not let you in")
+    ward.see("#not-let-in", "No consent on file")
     check(ward, r"/v1/records\?patient=.* 403")
     ward.press("#break-glass")
     ward.see("h1", "Open the records without consent")
@@ -382,7 +382,7 @@ def let_the_physician_in(phone: Browser) -> None:
     check(phone)
     phone.press("#grant button")
     phone.see("#said", "Done")
-    phone.see("[data-consent]", "Dr Ben Osei may read your diagnoses, medicines, allergies, and laboratory results.")
+    phone.see("[data-consent]", "Dr Ben Osei may read your patient summary")
     check(phone)
 
 
@@ -404,8 +404,8 @@ def take_it_back(phone: Browser) -> None:
     phone.press(".sure")
     phone.see("#said", "What you did is kept")
     phone.connect(is_connected=True)
-    phone.see("#said", "Taken back")
-    assert phone.run("return document.querySelector('#heard').textContent").startswith("Taken back")
+    phone.see("#said", "Sharing stopped")
+    assert phone.run("return document.querySelector('#heard').textContent").startswith("Sharing stopped")
     phone.see("h1", "Dr Ben Osei may no longer read")
     phone.see("#stopped", "You ended it")
     check(phone, "ERR_INTERNET_DISCONNECTED")
@@ -415,7 +415,7 @@ def take_it_back(phone: Browser) -> None:
 
 
 def see_what_was_done(ward: Browser) -> None:
-    ward.press("nav a", "What I did")
+    ward.press("nav a", "My activity")
     ward.see("li", f"You opened the records of {NAME}")
     ward.see("li", "You read 3 diagnoses")
     check(ward)
@@ -425,7 +425,7 @@ def take_everything_along(phone: Browser, folder: Path) -> None:
     phone.keep_downloads(folder)
     phone.press("nav a", "Records")
     phone.see("#chart[aria-busy=false]")
-    phone.press("a", "Take my records with me")
+    phone.press("a", "Download my record")
     check(phone)
     phone.press("#take")
     phone.see("#taken", "Saved, with 18 records")
@@ -439,7 +439,7 @@ def take_everything_along(phone: Browser, folder: Path) -> None:
     changed = folder / "changed.json"
     changed.write_text(saved.read_text("utf-8").replace('"final"', '"amended"', 1), "utf-8")
 
-    phone.press("#foot a", "Is a file genuine?")
+    phone.press("#foot a", "Verify a download")
     phone.write("#proof", str(saved))
     phone.see("#genuine", "18 records. Each is as a hospital registered it")
     phone.write("#proof", str(changed))

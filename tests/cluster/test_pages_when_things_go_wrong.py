@@ -204,7 +204,7 @@ def test_a_key_that_the_hospital_does_not_know_signs_nobody_in_and_leads_to_the_
         phone.see("#said.wrong", "This hospital does not know this sign-in")
         phone.see("#open")
         phone.press("#to-desk")
-        phone.see("#code-for-desk", "The desk sees the same letters")
+        phone.see("#code-for-desk", "The desk sees this confirmation code")
 
 
 def test_somebody_elses_key_file_is_not_printed_as_ones_own(own_network: RunningNetwork, page: str) -> None:

@@ -142,7 +142,7 @@ def mail_with(network: RunningNetwork, words: str) -> str:
 
 def ask_for_mail(phone: Browser, network: RunningNetwork) -> None:
     phone.press("nav a", "Account")
-    phone.press("main a", "Tell me by e-mail")
+    phone.press("main a", "Notifications")
     phone.write("#choose [name=address]", " Vera@Straße.example")
     check(phone, UNKNOWN_KEY)
     phone.press("#choose button")

@@ -46,7 +46,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
             sign_in(his, pages["west"], network, "tim")
             his.press("nav a", "Konto")
             his.press("#to-openers")
-            his.press("a", "Jemand kann sich nicht anmelden")
+            his.press("a", "Kontowiederherstellung")
             confirm(his, code, "noch eine Person")
         phone.see("#first-step", "One person has confirmed it")
         with browsing() as ward:
@@ -60,7 +60,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
         phone.see("#code-for-desk")
         with staff_pages(network, "north") as desk:
             desk.resize(*DESKTOP)
-            desk.press("nav a", "Desk")
+            desk.press("nav a", "Registration")
             add_person(desk, "Pia Lind", "3.2.1950", "815")
             scan_phone(desk, phone)
             desk.see("#check", "has lost their key")

@@ -71,7 +71,7 @@ def test_a_patient_registers_on_their_phone_and_signs_in_again_with_the_printed_
 
 
 def register_at_the_desk(desk: Browser, photo: Path, code: str, letters: str) -> None:
-    desk.press("nav a", "Desk")
+    desk.press("nav a", "Registration")
     add_person(desk, "Vera Lind", "3.2.1950", "815")
     desk.run(SLOW_PHOTO)
     desk.write("[data-picture-of=code]", str(photo))

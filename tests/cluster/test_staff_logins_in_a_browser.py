@@ -106,7 +106,7 @@ def test_the_officer_answers_a_complaint_signs_a_review_and_lists_a_breach(
     log_in(pc, "Ruth Meier")  # A review needs a fresh login. The verdict comes back.
     pc.see("#said", "What you typed is still here")
     pc.press("#sign")
-    pc.see("#said", "Your verdict is signed")
+    pc.see("#said", "The outcome is signed")
     pc.press("main a", "Back to the inbox")
     pc.press("#review #sign")
     assert "Ruth Meier, logged in" in pc.see("article", "her husband")
@@ -184,7 +184,7 @@ def test_desk_physician_nurse_and_officer_work_with_their_logins(
 
 def register_a_patient(pc: Browser) -> None:
     log_in(pc, "Eva Lang", age_s=4000)
-    assert pc.see("nav") == "Desk"
+    assert pc.see("nav") == "Registration"
     add_person(pc, "Vera Lind", "3.2.1950", "815")
     pc.run("document.querySelector('#desk [name=code]').value = arguments[0]", pc.run_until_done(NEWCOMER))
     pc.press("#desk button")
@@ -323,7 +323,7 @@ def test_a_physician_finds_an_unconscious_patient_of_another_hospital_and_reads_
 def get_the_name_late(pc: Browser) -> None:
     chart = pc.run("return document.querySelector('#found a').hash")
     pc.run(WITHOUT_NAMES)
-    pc.press("nav a", "What I did")
+    pc.press("nav a", "My activity")
     pc.see("main li a", "Patient …")
     pc.run("window.silent = ['south']; location.hash = arguments[0]", chart)
     pc.see("#no-name", "South Hospital")
@@ -352,7 +352,7 @@ def read_the_chart(pc: Browser) -> None:
     check(pc)
     pc.press("dialog button", "Close")
     pc.command("Emulation.setEmulatedMedia", media="print")
-    pc.see("[data-section=medicines] .amount", "5 mg, 1 \N{MULTIPLICATION SIGN} a day, on Monday")
+    pc.see("[data-section=medicines] .amount", "5 mg, once daily, on Monday")
     assert pc.see("main").startswith("Otto Brandvold, born March 1, 1955")
     assert "Otto" in pc.run("return document.documentElement.style.getPropertyValue('--on-each-sheet')")
     pc.resize(*PHONE)

@@ -108,7 +108,7 @@ def emergencies_to_judge(network: RunningNetwork, node: str) -> int:
 def watch_the_network(operator: Browser, proposal: str, height: int) -> None:
     """Go from the network to a block and its transaction. Then the node sends both with a forged signature."""
     operator.press("nav a", "Network")
-    operator.see("#health", "The network works")
+    operator.see("#health", "Healthy")
     operator.see("[data-member=south]", "South Hospital")
     operator.see("#problems", "waits for this hospital's vote")
     assert "South Hospital made a proposal" in operator.run("return document.querySelector('#events').textContent")
@@ -187,7 +187,7 @@ def mark_a_line_and_its_delivery(officer: Browser) -> None:
     officer.press("#lines summary")
     mark("a shared login")
     officer.see("#list td", "Marked as a mistake: a shared login")
-    officer.press("main a", "Deliveries")
+    officer.press("main a", "Log feeds")
     officer.see("[data-source=ehr]", "has entries of each day")
     mark("a test system")
     officer.see("[data-source=ehr]", "has gaps")
@@ -206,7 +206,7 @@ def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: P
         officer.press("[data-task=complaint] button")
         officer.see("#said", "B-17 is marked as answered")
         officer.press("[data-task=many-people] a")
-        officer.see("#timeline", "Stays and looks")
+        officer.see("#timeline", "Admissions and access")
         dots, rows = (
             officer.run(f"return document.querySelectorAll('{each}').length")
             for each in ("#timeline circle", "[data-look]")

@@ -73,7 +73,7 @@ def test_one_address_leads_to_a_consent_a_read_and_its_block(network: RunningNet
         check(browser)
         assert "have refused" in press_step(browser, "refusal")
         with browser.inside(".desktop iframe"):
-            browser.see("main", "has not let you in")
+            browser.see("main", "No consent on file")
         assert "has signed a consent" in press_step(browser, "consent")
         assert re.search(r"Dr Novak reads: \D+ [\d.]+ \S+", press_step(browser, "read"))
         with browser.inside(".desktop iframe"):
@@ -94,7 +94,7 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         "patient": "Dr Amira Haddad",
         "physician": "Ives Dummett",
         "officer": "Nora Falk",
-        "desk": "Who is at the desk?",
+        "desk": "Patient search",
         "operator": "West Hospital",
         "pharmacist": "Recall",
     }

@@ -191,7 +191,7 @@ def see_the_page(phone: Browser, days: list[str]) -> None:
     assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
     assert "has found that it was an emergency" in phone.see(".emergency", SAID)
     assert "treatment that the hospital has declared" in phone.see("[data-came=read]", WIM)
-    phone.see("[data-came=ehr]", f"{NURSE} used your file 2 times")
+    phone.see("[data-came=ehr]", f"{NURSE} accessed your record 2 times")
     assert "You have excluded" in phone.see("[data-came=refused]", BEN)
     assert "In an emergency" in phone.see("[data-came=read]", DORA)
     assert texts(phone, "#forged") == []

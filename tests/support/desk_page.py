@@ -29,7 +29,7 @@ def scan_phone(desk: Browser, phone: Browser) -> None:
 
 def register_phone(desk: Browser, phone: Browser, name: str, number: str) -> None:
     """Register somebody new, who shows the code for the desk."""
-    desk.press("nav a", "Desk")
+    desk.press("nav a", "Registration")
     add_person(desk, name, "3.2.1950", number)
     scan_phone(desk, phone)
     desk.press("#confirm")

@@ -344,6 +344,7 @@ class OfficerMessageRoutes:
             category=entry.category if entry else None,
             corrected_by=format_id("record", correction_of(state, record)) if entry else None,
             erasure=erasure.status if erasure else None,
+            retained_by=[each.member for each in erasure.holders if each.answer == "retained"] if erasure else [],
             outcome=message.outcome or None,
             ended=format_time_ms(message.ended_ms) if message.outcome else None,
             answer=details.answer,

@@ -293,10 +293,10 @@ function card(here, consent, consents, isAsked = false) {
   const { provision, kind, paused_for: paused = [] } = consent;
   const actions = h('div', { class: 'row' });
   const [unnamed] = provision.practitioners.filter((did) => here.names.isUnnamed(did));
-  const sure = h('button', { class: 'grave sure', onclick: doing(takeBack) }, words('allowed.sure'));
+  const sure = h('button', { class: 'grave sure', onclick: doing(takeBack) }, words(consent.kind === 'exclusion' ? 'allowed.liftSure' : 'allowed.sure'));
   const keep = h('button', { onclick: () => { actions.replaceChildren(first); first.focus(); } }, words('allowed.keep'));
   const first = h('button', { class: 'take-back', onclick: () => { actions.replaceChildren(sure, keep); sure.focus(); } },
-    words('allowed.takeBack'));
+    words(consent.kind === 'exclusion' ? 'allowed.lift' : 'allowed.takeBack'));
   async function takeBack() {
     say(words('app.signing'));
     // Once it is signed, this button cannot keep anything.

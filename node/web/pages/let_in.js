@@ -5,13 +5,11 @@ import { grant, provision } from '../js/ledger.js';
 import { get, getAccesses, nowS } from '../js/node.js';
 import { words } from '../words/words.js';
 import { codeField } from './codes.js';
-import { hasRead, namedKinds } from './names.js';
+import { hasRead, namedKinds, USUAL } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
-// The sections of the International Patient Summary. Alerts are documents, and its social history is among the notes.
-export const USUAL = ['condition', 'medication', 'allergy', 'laboratory', 'vital-signs', 'procedure', 'immunization', 'device', 'note', 'document'];
 const DAY_S = 86_400;
 const isTeam = (who) => who.length === 54 && who.startsWith(`${LETTERS.team}-`);
 export const SPANS = [['letIn.week', 7], ['letIn.month', 30], ['letIn.quarter', 90], ['letIn.year', 365]];

@@ -91,9 +91,10 @@ export function coverageOf(names, { logs, withheld }, { isOpen = false, state = 
   const membersIn = (wanted) => [...new Set(logs.filter((each) => each.state === wanted).map(({ member }) => member))];
   const [covered, silent] = [membersIn('listed'), membersIn('no-answer')];
   const shown = logs.filter((each) => each.state !== 'no-number' || each.logs.length || !covered.includes(each.member));
-  const total = new Set(logs.map(({ member }) => member)).size;
+  const lacking = [...new Set(logs.map(({ member }) => member))].filter((member) => !covered.includes(member));
   const title = silent.length ? words('logs.silent', { hospitals: names.hospitals(silent) })
-    : words(`logs.title.${covered.length ? state || 'listed' : 'none'}`, { listed: covered.length, count: total });
+    : [covered.length && words(`logs.title.${state || 'listed'}`, { hospitals: names.hospitals(covered) }),
+      lacking.length && words('logs.title.none', { hospitals: names.hospitals(lacking) })].filter(Boolean).join('. ');
   function sentences(about) {
     const places = { hospital: names.hospital(about.member), since: day(about.since), until: time(about.until) };
     const lacksNames = about.state === 'listed' && about.names !== 'name';

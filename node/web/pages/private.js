@@ -45,7 +45,7 @@ export async function show(here) {
     </div>
     <section class="card tight part" id="limits">
       <h2>${words('private.limits')}</h2>
-      ${limits(['guessed', 'ownSystem', 'helpers', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []])}
+      ${limits(['guessed', 'documents', 'ownSystem', 'helpers', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []])}
       <details><summary>${words('private.moreLimits')}</summary>${limits(['others', 'visible', 'earlier'])}</details>
     </section>
     <p class="part"><a href="#allowed">${words('private.back')}</a></p>`;

@@ -36,7 +36,7 @@ export async function show(given) {
   const page = new ActivityPage(Object.assign(Object.create(given), { looks: history.looks, consents, delegates }), history, cases);
   await page.begin();
   return html`<h1>${words('page.seen')}</h1>${page.place}
-    ${offers('mail') ? html`<p class="soft no-print part" id="no-proof">${words('seen.noMessage')} <a href="#mail">${words('page.mail')}</a></p>` : omitted}`;
+    ${offers('mail') ? html`<p class="soft no-print part" id="no-proof"><a href="#mail">${words('page.mail')}</a></p>` : omitted}`;
 }
 
 class ActivityPage {

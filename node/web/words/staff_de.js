@@ -1,6 +1,6 @@
 // German, for the pages of operators and privacy officers.
 export default {
-  'page.judge': 'Notfälle beurteilen',
+  'page.judge': 'Notfallzugriffe prüfen',
   'page.log': 'Wer hat was gelesen?',
   'nav.judge': 'Notfälle',
   'nav.network': 'Netz',
@@ -80,7 +80,7 @@ export default {
   'nav.log': 'Protokoll',
   'page.breach': 'Datenschutzverletzung',
   'page.reviews': 'Signierte Prüfungen',
-  'page.deliveries': 'Lieferungen des Protokolls',
+  'page.deliveries': 'Protokollquellen',
   'signedFor.identity.register_patient': 'Für {who}: die Registrierung einer Person.',
   'signedFor.identity.appoint_guardian': 'Für {who}: den Zugang eines Elternteils zur Akte eines Kindes.',
   'signedFor.identity.finish_recovery': 'Für {who}: den neuen Schlüssel einer Person.',

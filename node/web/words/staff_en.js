@@ -1,12 +1,12 @@
 // English, for the pages of operators and privacy officers.
 export default {
-  'page.judge': 'Emergencies to judge',
+  'page.judge': 'Break-the-glass review',
   'page.log': 'Who read what',
   'nav.judge': 'Emergencies',
   'nav.network': 'Network',
   'page.blocks': 'All blocks',
-  'page.desk': 'Desk',
-  'nav.desk': 'Desk',
+  'page.desk': 'Registration',
+  'nav.desk': 'Registration',
 
   'page.vouch': 'Confirm a colleague\'s emergency',
   'nav.vouch': 'Confirm a colleague\'s emergency',
@@ -63,7 +63,7 @@ export default {
   'judge.others': 'Judged by other hospitals',
   'judge.by': '{hospitals}, by {day}',
 
-  'complaints.onlyOurs': 'This patient is not registered here. The list has only the readings that concern this hospital. The patient\'s own hospital has all of them.',
+  'complaints.onlyOurs': 'This patient is not registered here. The list has only the accesses that concern this hospital. The patient\'s own hospital has all of them.',
   'table.when': 'When',
   'table.who': 'Who',
   'table.what': 'What',
@@ -75,12 +75,12 @@ export default {
 
   'nav.inbox': 'Inbox',
   'page.inbox': 'Inbox',
-  'trouble.selection.empty': 'Choose at least one look. Nothing was signed.',
+  'trouble.selection.empty': 'Choose at least one access. Nothing was signed.',
 
   'nav.log': 'Access log',
   'page.breach': 'Data breach',
   'page.reviews': 'Signed reviews',
-  'page.deliveries': 'Deliveries of the log',
+  'page.deliveries': 'Log feeds',
   'signedFor.identity.register_patient': 'For {who}: the registration of a patient.',
   'signedFor.identity.appoint_guardian': 'For {who}: a parent’s access to a child’s file.',
   'signedFor.identity.finish_recovery': 'For {who}: a patient\'s new key.',

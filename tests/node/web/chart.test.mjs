@@ -27,11 +27,11 @@ const order = (more) => ({ resourceType: 'MedicationRequest', status: 'active', 
 const result = (more) => ({ resourceType: 'Observation', status: 'final', code: { text: 'Urea' }, effectiveDateTime: '2026-12-01', valueQuantity: { value: 5, unit: 'mmol/L' }, ...more });
 
 test('each dose of warfarin has its days', () => {
-  bothSay(otto, 'Warfarin', '5 mg, 1 × a day, on Monday, Wednesday, and Friday; 2.5 mg, 1 × a day, on Tuesday, Thursday, Saturday, and Sunday');
+  bothSay(otto, 'Warfarin', '5 mg, once daily, on Monday, Wednesday, and Friday; 2.5 mg, once daily, on Tuesday, Thursday, Saturday, and Sunday');
 });
 
 test('a tapered medicine has the dose of today first, with its end', () => {
-  bothSay(otto, 'Prednisolone', '20 mg, 1 × a day, from 20 Dec 2026 until 31 Dec 2026; ended: 40 mg, 1 × a day, from 15 Dec 2026 until 19 Dec 2026');
+  bothSay(otto, 'Prednisolone', '20 mg, once daily, from 20 Dec 2026 until 31 Dec 2026; ended: 40 mg, once daily, from 15 Dec 2026 until 19 Dec 2026');
 });
 
 test('a medicine that is taken as needed has its maximum', () => {
@@ -51,7 +51,7 @@ test('an infusion of last week and an old blood group are in sight', () => {
 });
 
 test('list and summary agree on what is proposed, on hold, preliminary or critical', () => {
-  assert.match(otto.row('Apixaban'), /5 mg, 2 × a dayonly planned or proposed/);
+  assert.match(otto.row('Apixaban'), /5 mg, twice dailyonly planned or proposed/);
   assert.match(otto.summary.all('[data-group=planned] .entry')[0].wording, /^Apixaban.*only planned or proposed/);
   bothSay(otto, 'Metformin', 'on hold');
   assert.match(otto.line('Hemoglobin'), /6\.9 g\/dL.*preliminary/);
@@ -77,7 +77,7 @@ test('a range that is written as text is compared, unless it can be read in two 
     '4.000-10.000': unsure, '10-50 mg/dL': unsure, '6-9 (fasting), 1-4 otherwise': unsure,
   };
   for (const [text, flag] of Object.entries(cases)) bothSay(await pageOf([result({ referenceRange: [{ text }] })]), 'Urea', flag);
-  assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.all('[data-group=usual]')[0].wording, /In the usual range \(1\).* Urea 5/);
+  assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.all('[data-group=usual]')[0].wording, /In the reference range \(1\).* Urea 5/);
 });
 
 test('a line names each element that may change its meaning and that the page does not know', async () => {
@@ -161,8 +161,8 @@ test('a germ in a culture or a positive test is marked although the hospital has
 });
 
 test('units and micrograms of a dose are written in full', async () => {
-  bothSay(otto, 'Insulin glargine', '24 units, 1 × a day');
-  bothSay(otto, 'Levothyroxine 100', '100 micrograms, 1 × a day');
+  bothSay(otto, 'Insulin glargine', '24 units, once daily');
+  bothSay(otto, 'Levothyroxine 100', '100 micrograms, once daily');
   const cases = { '[iU]': 'international units', 'I.E.': 'international units', 'µg/kg': 'micrograms/kg', MCG: 'micrograms', 'U/h': 'units/h', mg: 'mg', uL: 'uL', Ugurol: 'Ugurol' };
   for (const [unit, text] of Object.entries(cases)) {
     bothSay(await pageOf([order({ dosageInstruction: [{ doseAndRate: [{ doseQuantity: { value: 2, unit } }] }] })]), 'Digoxin', `2 ${text}`);
@@ -170,7 +170,7 @@ test('units and micrograms of a dose are written in full', async () => {
 });
 
 test('a second current order of a substance has its own dose and notes', async () => {
-  assert.match(otto.line('Morphine 30 mg'), /release tablet 30 mg, 2 × a day.*also current: Morphine 10 mg/);
+  assert.match(otto.line('Morphine 30 mg'), /release tablet 30 mg, twice daily.*also current: Morphine 10 mg/);
   const page = await pageOf([order({ dosageInstruction: [{ text: 'one' }] }), order({ authoredOn: '2026-11-30', dosageInstruction: [{ text: 'two' }], note: [{ text: 'at night' }] })]);
   assert.match(page.summary.wording, /Digoxin one.*Digoxin two 30 Nov 2026 North at night also current in another dose/);
 });
@@ -232,7 +232,7 @@ test('a search finds all its words in any spelling, also in letters, and says wh
 
   assert.match(searched(page, 'AMOXI').found.join('|'), /^Amoxicillin · ruled out[^|]*\|[^|]*had a rash after Amoxicillin\.$/);
   assert.deepEqual(['mueller rash', 'muller', '6,8', 'rash urea', '(', 'resourceType'].map((query) => searched(page, query).found.length), [1, 1, 1, 0, 0, 0]);
-  assert.match(searched(page, 'nothing').told, /No match.*6 records are not opened.*cannot read 1 file/s);
+  assert.match(searched(page, 'nothing').told, /No match.*6 older records were not searched.*cannot read 1 file/s);
 });
 
 test('the timeline has a lane for each hospital, and leaves out only what never happened', () => {
@@ -276,7 +276,7 @@ test('a result is compared with a therapeutic range, and with several ranges if 
 
 test('a result that nobody has judged does not look usual', async () => {
   const { summary } = await pageOf([result({ interpretation: [{ coding: [] }] })]);
-  assert.doesNotMatch(summary.textContent, /in the usual range/i);
+  assert.doesNotMatch(summary.textContent, /in the reference range/i);
   assert.match(otto.line('INR'), /7\.9 none given/);
 });
 

@@ -33,7 +33,7 @@ async function assertSeen(records, lines, options) {
 test('a usual sodium in urine does not replace a critical one in blood', async () => {
   const shown = await seen([result(coded('Sodium', '2951-2'), 117, 0.2, 'LL', [135, 145]), result(coded('Sodium', '2955-3'), 62, 0.1, '', [20, 220])].map(south));
   assert.deepEqual([...shown], ['Danger Sodium 117 mmol/L critically low 135–145 26 Dec 2026 South']);
-  assert.match(shown.paper, /In the usual range \(1\).* Sodium, urine 62 mmol\/L 20–220/);
+  assert.match(shown.paper, /In the reference range \(1\).* Sodium, urine 62 mmol\/L 20–220/);
 });
 
 test('arterial and venous oxygen stay apart, and so do one code from two specimens and two codes of one name', async () => {

@@ -76,7 +76,7 @@ test('each condition of a consent or an exclusion is in its sentences', async ()
     [{ ...DENY, provisions: [permit] }, 'consent', /^Everybody who works at West Hospital may read all/],
     [{ ...DENY, provisions: [permit, permit] }, 'consent', /rules that this page cannot describe/],
     [{ ...DENY, provisions: [permit] }, 'exclusion', /may not read your records.*Except: Everybody who works at West Hospital/],
-    [{ actions: ['share'] }, 'exclusion', /This does not stop reading.Until you take it backTake/],
+    [{ actions: ['share'] }, 'exclusion', /This does not stop reading.Until you end itRemove/],
     [{ purposes: ['HRESCH'], categories: ['note'] }, 'exclusion', /not read for certain purposes.Purpose: ResearchOnly notes/],
     [{ categories: ['laboratory'], tags: ['ab'], labels: ['HIV'] }, 'exclusion', /a part of your records.*Only laboratory results.*labels: HIV/],
   ]) assert.match(await said({ effect: kind === 'consent' ? 'permit' : 'deny', ...provision }, kind, more), expected);
@@ -102,7 +102,7 @@ test('a person who is left out or excluded is not said to be let in, unless anot
     ...nobody, ...own, '/v1/status': status, '/v1/consents': { consents }, ...listing(LINE),
     [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei', role: 'physician', member: 'north' },
   }, { argument }).then((drawing) => drawing.textContent);
-  assert.match(await shown('allowed', [without]), /may read all your records.Except: Dr Ben OseiUntil you take it backTake/);
+  assert.match(await shown('allowed', [without]), /may read all your records.Except: Dr Ben OseiUntil you end itStop/);
   assert.match(await shown('allowed', [without, other]), /Dr Ben Osei may still read, because of another permission/);
   assert.match(await shown('allowed', [other], BEN), /Or stop only this person/);
   assert.match(await shown('allowed', [other, exclusion]), /Your exclusions are stronger/);
@@ -170,7 +170,7 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.match((await seen({ kind: 'exclusion' }, refused)).join(), /^0,0,.*You have excluded this person/);
   assert.match((await seen(null, { emergency: true }))[2], /In an emergency, without asking you/);
   const hiding = (members) => ({ kind: 'exclusion', provision: { ...DENY, members, tags: ['ab'] } });
-  assert.match((await seen(hiding([]), refused))[2], /Letting them in does not open what you keep private/);
+  assert.match((await seen(hiding([]), refused))[2], /Approving does not open what you keep private/);
   assert.doesNotMatch((await seen(hiding(['west']), refused))[2], /does not open/);
   const later = { time: '2026-05-02T10:00:00Z' };
   assert.match((await seen(later, refused))[2], /You have let them in since/);
@@ -460,7 +460,7 @@ test('a patient who wants to stop somebody sees what lets them read, and nothing
   const drawing = await page('allowed', answers, { argument: BEN });
   assert.deepEqual(drawing.all('article').map((card) => card.dataset.consent), ['c-team', 'c-hospital']);
   const without = (more) => page('allowed', { ...answers, '/v1/consents': { consents: [consents[1]] }, ...more }, { argument: BEN });
-  assert.match((await without({})).textContent, /A physician at North Hospital may no longer read/);
+  assert.match((await without({})).textContent, /A physician at North Hospital no longer has access/);
   const helped = await without({ [`/v1/people/${PIA}`]: { delegates: [{ delegate: BEN, scopes: ['read'] }] } });
   assert.match(helped.textContent, /can act for you, and may read all your records/);
   assert.doesNotMatch(helped.textContent, /no longer|Nothing that you allow/);

@@ -25,7 +25,7 @@ test('a prescription opens in words, and only the fold has the names of FHIR', a
   const dialog = await opened(ORDER);
 
   assert.deepEqual(factsIn(dialog), {
-    Medicine: 'Apixaban 5 mg', Dose: 'twice a day', Status: 'stopped', 'Reason for the status': 'Bleeding ulcer', 'Meant as': 'order', 'Ordered on': '1 Dec 2026', By: 'Dr Ito',
+    Medicine: 'Apixaban 5 mg', Dose: 'twice a day', Status: 'stopped', 'Reason for the status': 'Bleeding ulcer', 'Request type': 'prescription or order', 'Ordered on': '1 Dec 2026', By: 'Dr Ito',
   });
   assert.doesNotMatch(sightOf(dialog).text, /resourceType|medicationCodeableConcept|urn:uuid|more detail/);
   assert.match(dialog.all('.source-fold')[0].textContent, /medicationCodeableConcept.*urn:uuid:0f3a/);
@@ -38,7 +38,7 @@ test('a result has its value, flag and range, and each reaction of an allergy it
   };
   const reaction = [{ manifestation: [{ text: 'Rash' }], severity: 'mild' }, { manifestation: [{ text: 'Anaphylaxis' }], severity: 'severe' }];
 
-  assert.deepEqual(factsIn(await opened(sodium)), { Name: 'Sodium', Result: '117 mmol/L', Assessment: 'critically low', Range: '135–145', Status: 'final' });
+  assert.deepEqual(factsIn(await opened(sodium)), { Name: 'Sodium', Result: '117 mmol/L', Interpretation: 'critically low', 'Reference range': '135–145', Status: 'final' });
   assert.match((await opened({ resourceType: 'AllergyIntolerance', code: { text: 'Penicillin' }, reaction })).all('.record-facts')[0].textContent, /Rash.*mild.*Anaphylaxis.*severe/);
 });
 

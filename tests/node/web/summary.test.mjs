@@ -135,8 +135,8 @@ test('the page names the hospital that did not answer, the one that refused, and
 
   assert.match(text, /incomplete\.South.* did not answer\. Not opened: 1 allergy\..*Not opened from East.*: 1 diagnosis/);
   assert.match(text, /Allergies incomplete: South.* does not answerAlerts.*Medicines.*Apixaban.*Problems incomplete: some of East.* are missing/s);
-  assert.match(text, /Made from 1 record of North.* Not opened: .*Laboratory results \(900\)/);
-  assert.doesNotMatch(text, /Nothing current/);
+  assert.match(text, /Made from 1 record of North.* Not loaded: .*Laboratory results \(900\)/);
+  assert.doesNotMatch(text, /None active/);
 });
 
 /** The text of a summary of records that are already open, each `[category, content]`. */

@@ -70,7 +70,7 @@ export const markOf = (mark, isPlain = false) =>
   (mark ? html`<span class="mark">${words(isPlain && mark === 'danger' ? 'plain.danger' : MARKS[mark])}</span> ` : omitted);
 
 /**
- * A short text is never split, so that "2 × a day" cannot lose its number, nor a date its month.
+ * A short text is never split, so that "3 times daily" cannot lose its number, nor a date its month.
  * @param {string} text
  */
 export const unbroken = (text) => (text.trim() && text.length <= CLAUSE_MAX ? html`<span class="whole">${text}</span>` : text);

@@ -9,7 +9,7 @@ import { askNode, facts, field, kindWords, patientWords } from './officer.js';
 /**
  * @typedef {{ id: string, kind: string, patient: any, author: string, time: string, due: string, words: string, about: string,
  *   look_time: string, reference: string, record: string | null, category: string | null, corrected_by: string | null,
- *   erasure: string | null, outcome: string | null, ended: string | null, answer: string, answered_by: string }} Request
+ *   erasure: string | null, retained_by?: string[], outcome: string | null, ended: string | null, answer: string, answered_by: string }} Request
  */
 
 /** @param {Request} request */
@@ -30,7 +30,7 @@ export async function show(here) {
       <div class="stack">
         <section class="card stack" id="asked-for">
           ${request.words ? html`<blockquote>${request.words}</blockquote>` : html`<p class="soft">${words('asked.noWords')}</p>`}
-          ${facts(factsOf(request))}
+          ${facts(factsOf(here.names, request))}
           <p><a href="#log/${encodeURIComponent(patient)}">${words('asked.toList')}</a></p>
         </section>
         ${others.length ? html`<section class="card tight"><h2>${words('asked.others')}</h2><ul class="lines">${others.map((each) => html`
@@ -41,8 +41,8 @@ export async function show(here) {
   </div>`;
 }
 
-/** @param {Request} request */
-function factsOf({ kind, patient, author, time: sent, due, outcome, about, look_time: looked, reference, record, category, corrected_by: corrected, erasure }) {
+/** @type {(names: any, request: Request) => unknown[][]} */
+function factsOf(names, { kind, patient, author, time: sent, due, outcome, about, look_time: looked, reference, record, category, corrected_by: corrected, erasure, retained_by: keepers }) {
   return [
     [words('asked.sent'), author === patient.did ? time(sent) : words('asked.byOther', { time: time(sent), end: author.slice(-6) })],
     [words('inbox.due'), !outcome && day(due)],
@@ -50,7 +50,7 @@ function factsOf({ kind, patient, author, time: sent, due, outcome, about, look_
     [words('asked.reference'), reference],
     [words('asked.record'), record && html`${kindWords([category])} <span class="code">${record}</span>`],
     [words('asked.state'), kind === 'correction' ? record && words(corrected ? 'asked.corrected' : 'asked.notCorrected')
-      : erasure && words(`asked.erasure.${erasure}`)],
+      : erasure === 'complete' && keepers?.length ? words('asked.retained', { hospitals: names.hospitals(keepers) }) : erasure && words(`asked.erasure.${erasure}`)],
   ];
 }
 

@@ -56,6 +56,7 @@ function frequencyWords(repeat) {
   const { amount, unit, span } = spanOf(repeat, 'period');
   if (!times) return span && words('dose.interval', { span });
   if (!span) return words('dose.times', { times });
+  if (amount === '1' && unit === 'd' && /^[1-4]$/.test(times)) return words(`dose.daily.${times}`);
   return amount === '1' ? words(`dose.per.${unit}`, { amount: words('dose.times', { times }) }) : words('dose.every', { times, span });
 }
 
