@@ -388,6 +388,27 @@ def seal_data_key(data_key: bytes, release: Release) -> bytes:
     return _seal(release.sealing_key, data_key, b"CARETRACE/release/1" + encode(release))
 
 
+def seal_disclosed_keys(sealing_key: bytes, data_keys: Sequence[bytes], transaction: bytes) -> bytes:
+    """Wrap the data keys of a disclosure together. The transaction's id binds network, reader, records and purpose.
+
+    Raises:
+        SealError: the encryption key is not a valid X25519 key.
+    """
+    return _seal(sealing_key, b"".join(data_keys), b"CARETRACE/disclosed-keys/1" + transaction)
+
+
+def open_disclosed_keys(sealing_secret: bytes, sealed: bytes, transaction: bytes, count: int) -> list[bytes]:
+    """Unwrap the ``count`` data keys of a disclosure with the reader's X25519 secret.
+
+    Raises:
+        SealError: they were encrypted to another key or for another transaction, or their number differs.
+    """
+    keys = _open(sealing_secret, sealed, b"CARETRACE/disclosed-keys/1" + transaction)
+    if len(keys) != count * DATA_KEY_BYTES:
+        raise SealError(f"the message does not have {count} data keys")
+    return [keys[at : at + DATA_KEY_BYTES] for at in range(0, len(keys), DATA_KEY_BYTES)]
+
+
 def open_data_key(sealing_secret: bytes, sealed: bytes, release: Release) -> bytes:
     """Unwrap a data key with the reader's X25519 secret.
 

@@ -54,6 +54,7 @@ from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
 from node.hospital.records.copies import RecordCopyService
+from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.erasure import ErasureWorker, RetentionPolicy
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.fetcher import RecordFetcher
@@ -252,6 +253,7 @@ class NodeComponents(ReplicaComponents):
             self.patient_logs,
             self.copies,
             self.gatekeeper,
+            self.disclosures,
             self.guardian_limits,
             self.catalogue,
             self.wholes,
@@ -313,7 +315,8 @@ class NodeComponents(ReplicaComponents):
         self.deposits = UploadService(self.context, vault, data_keys, self.labels)
         self.known = RecordFactStore(name, ledger, data_keys, self.held, self.deposits)
         self.misfiled = ClassificationReviewer(self.custodian, ledger, self.held, data_keys, wall_ms)
-        self.reader = RecordFetcher(self.context, self.gatekeeper)
+        self.disclosures = DisclosureService(self.context, self.gatekeeper, self._foreseen)
+        self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
         self.wholes = PartLinkService(self.context, data_keys)
         self.deposits.registrations.on_new_ids = partial(copy_metadata_to_new_ids, self.known, self.wholes)
         self.copies = RecordCopyService(self.context, self.gatekeeper, vault, data_keys, self.wholes)

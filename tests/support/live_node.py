@@ -52,6 +52,7 @@ from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
 from node.hospital.records.copies import RecordCopyService
+from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
@@ -277,7 +278,8 @@ class MemberNode:
         kept, clock = chain.kept, chain.wall_ms
         names, notes = self._make_names()
         self.misfiled = ClassificationReviewer(self.custodian, kept, self.held, self.data_keys, clock)
-        self.reader = RecordFetcher(self.context, self.gatekeeper)
+        self.disclosures = DisclosureService(self.context, self.gatekeeper, chain.foreseen)
+        self.reader = RecordFetcher(self.context, self.gatekeeper, self.disclosures)
         self.listings = ListingLogger(self.context)
         self.linked = LinkedChartFinder(context)
         self.gaps, self.turns = GapExchange(context, self.data_keys), PatientLocks()

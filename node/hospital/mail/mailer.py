@@ -23,8 +23,8 @@ from typing_extensions import override
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.operations.mail import Language
-from caretrace.protocol.access import AccessServed, ReadsServed
-from caretrace.protocol.block import OUTCOME, Event
+from caretrace.protocol.access import AccessServed, ReadsServed, RecordsDisclosed
+from caretrace.protocol.block import OUTCOME, Event, Outcome, single_outcomes
 from caretrace.protocol.consent import ConsentRequested, ExclusionEnded
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
@@ -52,6 +52,7 @@ from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, acts_for
 from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
 from node.ledger.views.delegates import excluded_delegate
+from node.ledger.views.disclosure import StateWithDisclosures
 from node.metrics import Metrics
 from storage.database import HistoryIncompleteError
 from storage.ledger import Ledger
@@ -319,7 +320,7 @@ def _is_new_reader(file: sqlite3.Connection, note: QueuedNotification) -> bool:
 
 
 _NEWS_EVENTS = (
-    *(EmergencyOpened, ConsentRequested, AccessServed, ReadsServed),
+    *(EmergencyOpened, ConsentRequested, AccessServed, ReadsServed, RecordsDisclosed),
     *(KeyRotated, RecoveryStarted, DelegationMade, GuardianAppointed, ExclusionEnded),
 )
 # Most outcomes have none of these tags, and need not be decoded.
@@ -341,8 +342,14 @@ def _news_in(ledger: Ledger, heights: range) -> list[tuple[int, int, NotifiableE
         (height, ledger.header(height).time_ms, news)
         for height in heights
         for outcome in filter(_TAGS.search, ledger.outcomes(height))
-        for news in filter(None, map(_news_of, OUTCOME.decode(outcome).events))
+        for news in filter(None, map(_news_of, _events_of(OUTCOME.decode(outcome))))
     ]
+
+
+def _events_of(outcome: Outcome) -> tuple[Event, ...]:
+    """Return an outcome's events. A disclosure is one piece of news, so its first read stands for it."""
+    is_disclosure = any(isinstance(event, RecordsDisclosed) for event in outcome.events)
+    return single_outcomes(outcome)[0].events if is_disclosure else outcome.events
 
 
 def _news_of(event: Event) -> NotifiableEvent | None:
@@ -574,10 +581,11 @@ class MailSubscriptions:
     async def _search(self, heights: range, progress: BlockScanProgress) -> None:
         notes, now_ms = [], self._context.wall_ms()
         entries: dict[bytes, Subscriber] = {}
+        state = StateWithDisclosures(self._context.ledger)
         for start in range(0, len(heights), BLOCKS_AT_ONCE):
             found = await in_thread(_news_in, self._context.ledger, heights[start : start + BLOCKS_AT_ONCE])
             for height, time_ms, news in found:
-                for person in (self._people or set()) & set(_audience(self._context.state, news, now_ms // 1000)):
+                for person in (self._people or set()) & set(_audience(state, news, now_ms // 1000)):
                     entry = entries[person] = entries.get(person) or await self.show(person)
                     if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
                         notes.append(
@@ -592,7 +600,7 @@ class MailSubscriptions:
 
     async def _is_closed(self, person: bytes, news: NotifiableEvent) -> bool:
         """Tell whether news is about the read of a record that is closed to this person, as a guardian."""
-        access = ACCESSES.get(self._context.state, news.access) if news.kind == "read" else None
+        access = ACCESSES.get(StateWithDisclosures(self._context.ledger), news.access) if news.kind == "read" else None
         return access is not None and access.record in (await self._limits.hidden_from(person, news.patient)).records
 
     async def _keep(self, person: bytes, entry: Subscriber, notes: list[QueuedNotification]) -> Subscriber:

@@ -29,14 +29,17 @@ class ContentKind(NamedTuple):
     title: str
 
 
-def detect_blob_kind(data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int) -> ContentKind:
+def detect_blob_kind(
+    data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int, *, with_title: bool = True
+) -> ContentKind:
     """Return the type and title of a record from the first chunk of its ciphertext, which has ``size_bytes`` in all.
 
     Raises:
         BlobError: the chunk is damaged, or does not match the commitment on the ledger.
     """
     if len(beginning) == size_bytes:
-        return detect_content_kind(b"".join(decrypt_stream(data_key, [beginning], commitment)))
+        content = b"".join(decrypt_stream(data_key, [beginning], commitment))
+        return detect_content_kind(content) if with_title else ContentKind(_media_type(content), "")
     return ContentKind(_media_type(BlobOpener(data_key, commitment).update(beginning)), "")
 
 

@@ -10,7 +10,7 @@ from node.hospital.member.context import MemberContext
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, AccessEntry, Practitioner
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.registry import execute_rule
-from node.ledger.contracts.rule import ContractError, ExecutionContext, StateOverlay
+from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay
 from node.ledger.execution.includable import AdmissionError, admit_transaction, check_method, check_payer
 
 
@@ -50,6 +50,17 @@ def predict_permits(context: MemberContext, state: StateReader, envelope: bytes)
 
 
 def _state_after(context: MemberContext, state: StateReader, request: Transaction) -> StateReader:
+    draft = StateOverlay(state)
+    draft.apply(simulate_transaction(context, state, request).writes)
+    return draft
+
+
+def simulate_transaction(context: MemberContext, state: StateReader, request: Transaction) -> StateChanges:
+    """Return what a read request or a disclosure would change in the next block.
+
+    Raises:
+        ContractError: the ledger would refuse it.
+    """
     header, body = context.ledger.head.header, request.body
     call = ExecutionContext(
         tx_id=request.id,
@@ -64,6 +75,4 @@ def _state_after(context: MemberContext, state: StateReader, request: Transactio
         chain_id=context.custodian.chain_id,
         version=version_in_force(state),
     )
-    draft = StateOverlay(state)
-    draft.apply(execute_rule(call, state).writes)
-    return draft
+    return execute_rule(call, state)

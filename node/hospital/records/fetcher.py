@@ -9,17 +9,21 @@ from typing import Protocol, TypeVar
 import trio
 from msgspec.structs import replace as replace_fields
 
+from caretrace.protocol.access import disclosed_access_id
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.study import EXPORT_SINCE
+from caretrace.protocol.transaction import transaction_id
 from node.hospital.member.batching import RequestBatcher, run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, WithheldError
 from node.hospital.member.peer_service import PeerService
+from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.key_release import KeyReleaseService, view_only_error
 from node.hospital.records.read_messages import (
     ANNOUNCE_GROUP_SERVICE,
     ANNOUNCE_SERVICE,
     CONTENT_SERVICE,
+    DISCLOSE_SERVICE,
     GROUP_MAX,
     GROUP_SERVICE,
     GROUPED_READS_MAX,
@@ -27,6 +31,8 @@ from node.hospital.records.read_messages import (
     KEYS_SERVICE,
     AnnouncedRead,
     ContentRequest,
+    DisclosureRequest,
+    DisclosureResponse,
     KeyRequest,
     KeysRequest,
     ReleasedKey,
@@ -36,10 +42,11 @@ from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.access_decisions import releasing_members
 from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, acts_for, current_member_name
 from node.ledger.contracts.protocol import version_in_force
+from node.ledger.views.disclosure import Disclosure, StateWithDisclosures, load_disclosure
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
-R = TypeVar("R", KeyRequest, KeysRequest, ContentRequest)
+R = TypeVar("R")
 
 GROUPS_AT_ONCE = 2
 GROUP_WAIT_S = 0.5
@@ -49,7 +56,8 @@ GROUP_WAIT_S = 0.5
 CHUNK_ATTEMPTS = 3
 CHUNK_PAUSE_S = 0.5
 
-_ASK_ANOTHER = frozenset({"record.not_held", "record.damaged", "vault.unreachable"})
+ASK_ANOTHER = frozenset({"record.not_held", "record.damaged", "vault.unreachable"})
+"""After these refusals, another holder may still have the record."""
 
 
 class _ServedRead(Protocol):
@@ -83,12 +91,57 @@ _KeysAnswer = ReleasedKeys | PeerRefusal | CustodianUnreachableError
 class RecordFetcher:
     """Fetches ciphertext and keys for this member's readers from the custodian, which may be this member itself."""
 
-    def __init__(self, context: MemberContext, own: KeyReleaseService) -> None:
-        """Ask ``own`` for records that this member keeps itself, and other members for the rest."""
+    def __init__(self, context: MemberContext, own: KeyReleaseService, disclosures: DisclosureService) -> None:
+        """Ask ``own`` and ``disclosures`` for records that this member keeps, and other members for the rest."""
         self._context = context
         self._own = own
+        self._disclosures = disclosures
+        self._with_disclosures = StateWithDisclosures(context.ledger)
         self._silent_since_ms: dict[str, int] = {}
         self._groups = RequestBatcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
+        self._disclosure_groups = RequestBatcher[DisclosureRequest, DisclosureResponse | PeerRefusal](
+            GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S
+        )
+
+    async def disclose(
+        self, holder: str, request: DisclosureRequest, records: Sequence[bytes]
+    ) -> tuple[DisclosureResponse, Disclosure | None]:
+        """Have a holder disclose ``records``. Return its response, and the disclosure on this node's ledger, if any.
+
+        Raises:
+            WithheldError, CustodianUnreachableError: as for ``fetch_key``.
+        """
+        response: DisclosureResponse | PeerRefusal
+        if holder == self._context.member:
+            response = await self._disclosures.disclose(holder, request)
+        elif len(records) > GROUPED_READS_MAX:
+            response = (await self._send_disclosures(holder, [request]))[request]
+        else:
+            response = await self._disclosure_groups.ask(holder, request, partial(self._send_disclosures, holder))
+        if isinstance(response, PeerRefusal):
+            raise WithheldError(response.code, response.detail)
+        answered = {each.record for each in response.contents} | {each.record for each in response.withheld}
+        if not answered or not answered <= {*records} or (response.height is not None and answered != {*records}):
+            raise self._unreachable(holder, "its response is about other records")
+        if not response.contents:
+            return response, None
+        first = disclosed_access_id(tx_id := transaction_id(request.body), 0)
+        await self._require_block(holder, response.height or 0, first)
+        if (committed := load_disclosure(self._context.ledger, tx_id)) is None:
+            raise self._without_trace(holder, first)
+        return response, committed
+
+    async def _send_disclosures(
+        self, holder: str, requests: Sequence[DisclosureRequest]
+    ) -> dict[DisclosureRequest, DisclosureResponse | PeerRefusal]:
+        responses = await self._ask(holder, DISCLOSE_SERVICE, tuple(requests), attempts=1)
+        if len(responses) != len(requests):
+            raise self._unreachable(holder, "it has not answered each request")
+        return dict(zip(requests, responses, strict=True))
+
+    def reachable_first(self, members: Iterable[str]) -> list[str]:
+        """Return record holders in the order in which to ask them: those that were silent before come last."""
+        return sorted(members, key=self._silent_since_ms.__contains__)
 
     async def announce(self, custodian: str, envelope: bytes, *, is_group: bool = False) -> None:
         """Show a custodian a signed request, so that it can serve early. The caller then fetches the keys as usual.
@@ -217,7 +270,7 @@ class RecordFetcher:
             return await self._keys(member, request)
 
         answer = await self._from_any(members, ask)
-        lost = tuple(each.access for each in answer.withheld if each.code in _ASK_ANOTHER)
+        lost = tuple(each.access for each in answer.withheld if each.code in ASK_ANOTHER)
         others = [member for member in members if member not in asked]
         if lost and others:
             with suppress(WithheldError, CustodianUnreachableError):
@@ -280,22 +333,22 @@ class RecordFetcher:
         return answer
 
     async def _from_any(self, members: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> T:
-        """Ask the custodian and then the other holders until one answers. Ask those that were silent before last."""
+        """Ask the custodian and then the other holders until one answers."""
         error: WithheldError | CustodianUnreachableError | None = None
-        for member in sorted(members, key=lambda member: member in self._silent_since_ms):
+        for member in self.reachable_first(members):
             try:
                 return await ask(member)
             except CustodianUnreachableError as silent:
                 error = silent
             except WithheldError as withheld:
-                if withheld.code not in _ASK_ANOTHER:
+                if withheld.code not in ASK_ANOTHER:
                     raise
                 error = error or withheld
         assert error is not None, "a permitted record has a holder"
         raise error
 
     def _permit(self, access_id: bytes) -> tuple[AccessEntry, tuple[str, ...]]:
-        access = ACCESSES.get(self._context.state, access_id)
+        access = ACCESSES.get(self._with_disclosures, access_id)
         if access is None:
             raise WithheldError("access.not_found", "the ledger of this node has no such permit")
         if not acts_for(self._context.member, access.member, self._context.state):

@@ -9,14 +9,16 @@ again at the moment of release.
 """
 
 import logging
+import math
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Sized
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 
 import trio
+from msgspec.structs import replace as replace_fields
 
 from caretrace.keys.encryption import (
     RECORD_VERSION,
@@ -32,7 +34,7 @@ from caretrace.keys.encryption import (
 from caretrace.protocol.access import READS_MAX, AccessServed, ReadsServed, ServeAccess, ServeReads
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import Value
-from caretrace.protocol.declaring import DECLARED, StateReader
+from caretrace.protocol.declaring import DECLARED, StateReader, Writes
 from caretrace.protocol.record import ReleaseLabels
 from caretrace.protocol.treatment import BY_CLAIM
 from node.hospital.member.batching import SubmissionBarrier, run_both, run_concurrently
@@ -69,6 +71,7 @@ from node.hospital.records.read_messages import (
     ReleasedKeys,
     WithheldRead,
 )
+from node.hospital.records.release_classes import refusal_by_class
 from node.hospital.records.release_policy import DENIED, RecordReleasePolicy, ReleasePolicy, refusal_message
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, VaultError, VaultUnreachableError
@@ -78,8 +81,11 @@ from node.ledger.contracts.access import max_permits_per_transaction
 from node.ledger.contracts.access_decisions import permit_refusal_code
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, RecordEntry, acts_for
 from node.ledger.contracts.record import must_destroy_copy
+from node.ledger.contracts.record_classes import DecisionsByClass
 from node.ledger.contracts.record_state import load_holders, serving_members
+from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.study_export import may_get_identified_record
+from node.ledger.views.disclosure import StateWithDisclosures, find_disclosure_of
 from storage.database import HistoryIncompleteError
 
 T = TypeVar("T")
@@ -156,6 +162,18 @@ class _OpenedEarly(NamedTuple):
     writes: int
 
 
+class OpenedRecords(NamedTuple):
+    """By permit: what this member would release, and why not the rest. ``writes`` is the store's count before."""
+
+    ready: dict[bytes, _OpenedRecord]
+    withheld: dict[bytes, WithheldError]
+    writes: int
+
+
+_Classes = dict[tuple[bytes, bytes], DecisionsByClass[str]]
+"""The refusal codes of one request on one state, by reader and patient."""
+
+
 class KeyReleaseService:
     """Releases this member's records to readers at all members, including its own."""
 
@@ -184,6 +202,7 @@ class KeyReleaseService:
         """Gets each record that a reader may have, and that is missing or damaged here. Any thread calls it."""
         self.waiting = DelayedReleases(context, data_keys)
         self._note_repeats = note_repeats
+        self._with_disclosures = StateWithDisclosures(context.ledger)
         self._served_in = BoundedCache[bytes, bytes](SERVINGS_KEPT)
         self._serving: dict[bytes, trio.Lock] = {}
         # The permits that this node is serving, or has served without releasing the key, with their ends. After a
@@ -359,7 +378,7 @@ class KeyReleaseService:
                 in the response.
         """
         await self.wait_until_ready(request.height)
-        permits = [permit for access in request.accesses if (permit := ACCESSES.get(self._context.state, access))]
+        permits = [permit for access in request.accesses if (permit := ACCESSES.get(self._with_disclosures, access))]
         # Attack: a member asks for records of two readers at once. One of them would get the descriptions of all.
         if len({permit.requester for permit in permits}) > 1:
             raise WithheldError(
@@ -391,6 +410,40 @@ class KeyReleaseService:
                 return self._release_all(peer, others, withheld | dict.fromkeys(unlogged, _not_logged()), seals)
             return released
 
+    async def open_records(
+        self, peer: str, accesses: Iterable[bytes], draft: StateReader, room_bytes: int
+    ) -> OpenedRecords:
+        """Check and open the records of the permits that a disclosure would give, which ``draft`` has."""
+        writes = self._data_keys.store.writes
+        records, withheld = await self._wanted_records(peer, accesses, draft)
+        ready, failed = _fitting(await self._open_all(peer, records, draft, {}, with_titles=False), room_bytes)
+        return OpenedRecords(ready, withheld | failed, writes)
+
+    async def check_again(self, peer: str, opened: OpenedRecords, permits: Writes) -> OpenedRecords:
+        """Return what may still be released under the committed ``permits``. Release it without another wait."""
+
+        def foreseen() -> StateReader:
+            state = StateOverlay(self._foreseen())
+            state.apply(permits)
+            return state
+
+        found: dict[bytes, _OpenedRecord | WithheldError] = {**opened.ready}
+        # Any write since they were opened may be a freeze or an objection.
+        if (writes := self._data_keys.store.writes) != opened.writes:
+            records = {access: each.held.access.record for access, each in opened.ready.items()}
+            found = await self._open_all(peer, records, foreseen(), opened.ready)
+        checked, state, classes = OpenedRecords({}, {}, writes), foreseen(), _classes_for(found)
+        for access, each in found.items():
+            if isinstance(each, WithheldError):
+                checked.withheld[access] = each
+                continue
+            try:
+                self._permitted(peer, access, state, each.place, classes)
+                checked.ready[access] = each
+            except WithheldError as error:
+                checked.withheld[access] = error
+        return checked
+
     async def _serve_all(self, accesses: Collection[bytes]) -> dict[bytes, WithheldError]:
         """Wait until the ledger says that some permits are served. Return why it does not say so of the others."""
         for serving in {*filter(None, map(self._early_servings.get, accesses))}:
@@ -409,7 +462,7 @@ class KeyReleaseService:
 
     async def _log_repeats(self, accesses: Sequence[bytes]) -> list[bytes]:
         """Write an access log entry for each key that was released before. Return the permits not logged."""
-        again, state = list[RepeatedRead](), self._context.state
+        again, state = list[RepeatedRead](), self._with_disclosures
         for access in accesses:
             if self._unreleased.pop(access, None) is None:
                 permit = ACCESSES.get(state, access)
@@ -450,7 +503,13 @@ class KeyReleaseService:
         return records, withheld
 
     async def _open_all(
-        self, peer: str, records: Mapping[bytes, bytes], state: StateReader, early: Mapping[bytes, _OpenedRecord]
+        self,
+        peer: str,
+        records: Mapping[bytes, bytes],
+        state: StateReader,
+        early: Mapping[bytes, _OpenedRecord],
+        *,
+        with_titles: bool = True,
     ) -> dict[bytes, _OpenedRecord | WithheldError]:
         """Open the records of some permits, in their order. Those in ``early`` only need a new policy check."""
         if not records:
@@ -459,13 +518,16 @@ class KeyReleaseService:
         waiting, done, find = iter(records.items()), trio.Event(), self._finder()
 
         def open_next() -> None:
+            classes = _classes_for(records)
             with self._data_keys.store.cached_reads():
                 for access, record in waiting:
                     try:
                         place = find(record)
-                        held = self._permitted(peer, access, state, place)
+                        held = self._permitted(peer, access, state, place, classes)
                         found[access] = (
-                            replace(early[access], place=place) if access in early else self._open(place, held)
+                            replace(early[access], place=place)
+                            if access in early
+                            else self._open(place, held, with_title=with_titles)
                         )
                     except WithheldError as error:
                         found[access] = error
@@ -485,7 +547,7 @@ class KeyReleaseService:
         async with trio.open_nursery() as nursery, self._opening if len(records) > GROUPED_READS_MAX else nullcontext():
             # Add threads only if the first one is slow. With a fast disk they would only delay each other, but an
             # object store may take half a second for each record.
-            for _ in range(min(OPENED_AT_ONCE, len(records))):
+            for _ in range(min(OPENED_AT_ONCE * math.ceil(len(records) / READS_MAX), len(records))):
                 nursery.start_soon(open_some)
                 if await ends_quickly():
                     break
@@ -507,14 +569,16 @@ class KeyReleaseService:
         earlier = self._early_servings.items()
         self._early_servings = {access: call for access, call in earlier if access in self._unreleased} | servings
 
-    def _open(self, place: FoundRecord, held: _HeldRecord) -> _OpenedRecord:
+    def _open(self, place: FoundRecord, held: _HeldRecord, *, with_title: bool) -> _OpenedRecord:
         """Open a record that this member would release. This blocks on the vault."""
         data_key = self._read(held, self._data_keys.get, held.access.record)
         beginning = self._read(held, self._vault.read, held.location.blob, 0)
         if len(beginning) != held.size_bytes:
             self._require_length(held)
         try:
-            kind = detect_blob_kind(data_key.key, held.record.commitment, beginning, held.size_bytes)
+            kind = detect_blob_kind(
+                data_key.key, held.record.commitment, beginning, held.size_bytes, with_title=with_title
+            )
         except BlobError as error:
             raise self._damaged(held, str(error)) from None
         return _OpenedRecord(place, held, data_key, kind, beginning if len(beginning) == held.size_bytes else None)
@@ -524,9 +588,10 @@ class KeyReleaseService:
     ) -> ReleasedKeys:
         """Wrap the keys of all records that were served and are still permitted."""
         state, reads, descriptions, height, reader = self._foreseen(), list[OpenedRead](), list[Description](), 0, b""
+        classes = _classes_for(opened)
         for access, each in opened.items():
             try:
-                held = self._permitted(peer, access, state, each.place)
+                held = self._permitted(peer, access, state, each.place, classes)
             except WithheldError as error:
                 withheld[access] = error
                 continue
@@ -596,7 +661,7 @@ class KeyReleaseService:
         return access
 
     def _found(self, peer: str, access_id: bytes, state: StateReader) -> tuple[AccessEntry, RecordEntry]:
-        access = ACCESSES.get(state, access_id)
+        access = ACCESSES.get(state, access_id) or ACCESSES.get(self._with_disclosures, access_id)
         # Answer the same for missing permits and for those of other members, so that nobody can find out about them.
         if access is None or not acts_for(peer, access.member, state):
             raise WithheldError("access.not_found", "the ledger has no such permit for a reader of this member")
@@ -613,13 +678,32 @@ class KeyReleaseService:
         return access, record
 
     def _permitted(
-        self, peer: str, access_id: bytes, state: StateReader, place: FoundRecord, *, is_view: bool = False
+        self,
+        peer: str,
+        access_id: bytes,
+        state: StateReader,
+        place: FoundRecord,
+        classes: _Classes | None = None,
+        *,
+        is_view: bool = False,
     ) -> _HeldRecord:
         access, record = self._found(peer, access_id, state)
         now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
-        if code := permit_refusal_code(state, access, record, now_ms):
+
+        def refusal() -> str:
+            return permit_refusal_code(state, access, record, now_ms) or place.clearance.for_permit(
+                state, access, now_ms
+            )
+
+        if classes is None or access.study:
+            code = refusal()
+        else:
+            if (pair := (access.requester, record.patient)) not in classes:
+                classes[pair] = DecisionsByClass(state, *pair, now_ms // 1000, is_holder=True)
+            code = refusal_by_class(classes[pair], place.clearance, refusal, replace_fields(access, record=b""))
+        if code and permit_refusal_code(state, access, record, now_ms):
             raise WithheldError(code, "the permit is no longer valid")
-        if code := place.clearance.for_permit(state, access, now_ms):
+        if code:
             raise WithheldError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
         known = place.clearance.known
         if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, known):
@@ -691,15 +775,20 @@ class KeyReleaseService:
 
     async def _serve(self, call: Value) -> None:
         """Record on the ledger that something is served. The contract checks the permit again."""
-        (answer,) = await self._context.submit((self._signed(call),))
-        if not isinstance(answer, bytes):
-            raise WithheldError(answer.code, f"the custodian could not send the access to the ledger: {answer.detail}")
-        outcome = await self._outcome(answer)
+        outcome = await self.commit_envelope(self._signed(call))
         # "Already served" is fine: this node served it before, but stopped before it saw the commit.
         if outcome.code not in ("ok", "access.already_served"):
             raise WithheldError(outcome.code, "the ledger refused to serve this access")
 
-    async def _outcome(self, tx_id: bytes) -> Outcome:
+    async def commit_envelope(self, envelope: bytes) -> Outcome:
+        """Submit a transaction that records a release, and return its outcome.
+
+        Raises:
+            WithheldError: it was not accepted, or not committed in time.
+        """
+        (tx_id,) = await self._context.submit((envelope,))
+        if not isinstance(tx_id, bytes):
+            raise WithheldError(tx_id.code, f"the custodian could not send the access to the ledger: {tx_id.detail}")
         outcome = await wait_for_outcome(self._context.ledger, self._context.commits, tx_id, SERVED_TIMEOUT_S)
         if outcome is None:
             code = self._context.commits.why_dropped(tx_id)
@@ -732,6 +821,10 @@ class KeyReleaseService:
         """Return the transaction that has served a permit. It is looked up once for all permits of that transaction."""
         if known := self._served_in.get(access_id):
             return known
+        if disclosure := find_disclosure_of(self._context.ledger, access_id):
+            for other in disclosure.accesses:
+                self._served_in.put(other, disclosure.transaction)
+            return disclosure.transaction
         try:
             places = self._context.ledger.trail(access_id, from_height=height, limit=TRAIL_LENGTH_MAX)
         except HistoryIncompleteError as error:
@@ -743,6 +836,11 @@ class KeyReleaseService:
         for other in event.accesses if isinstance(event := serving.events[0], ReadsServed) else ():
             self._served_in.put(other, serving.id)
         return serving.id
+
+
+def _classes_for(records: Sized) -> _Classes | None:
+    """Return an empty cache of decisions; None for a single record, which is decided faster without one."""
+    return {} if len(records) > 1 else None
 
 
 def _fitting(

@@ -4,8 +4,9 @@ from typing import Annotated
 
 import msgspec
 
-from caretrace.protocol.access import READS_MAX
-from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.access import DISCLOSED_MAX, READS_MAX
+from caretrace.protocol.codec import Bytes32, Bytes64, Form, Uint, Value
+from caretrace.protocol.transaction import BODY_BYTES_MAX
 from node.hospital.member.custodian import (
     CHUNK_BYTES_MAX,
     Ciphertext,
@@ -112,6 +113,53 @@ GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | PeerRef
     Form(tuple[ReleasedKeys | PeerRefusal, ...], CONTENTS_BYTES_MAX + GROUP_MAX * GROUPED_READS_MAX * 2048),
     KEY_TIMEOUT_S,
 )
+
+
+class DisclosureRequest(Value, frozen=True):
+    """The body of an ``access.disclose`` with the reader's signature. The reader's node has ``height``."""
+
+    body: Annotated[bytes, msgspec.Meta(max_length=BODY_BYTES_MAX)]
+    signature: Bytes64
+    height: Uint
+
+
+class DisclosedContent(Value, frozen=True):
+    """A record whose key is released, and its whole ciphertext if there was room for it."""
+
+    record: Bytes32
+    data: Ciphertext | None
+
+
+class WithheldRecord(Value, frozen=True):
+    """A record that is not disclosed, and the reason."""
+
+    record: Bytes32
+    code: ErrorCode
+    detail: Detail
+
+
+class DisclosureResponse(Value, frozen=True, tag="disclosed"):
+    """The keys of ``contents``, in their order and wrapped together, after the block at ``height`` has disclosed them.
+
+    Without a height nothing is disclosed, and the reader may ask again without the ``withheld`` records.
+    """
+
+    height: Uint | None
+    sealed_keys: Annotated[bytes, msgspec.Meta(max_length=DISCLOSED_MAX * 32 + 64)]
+    contents: Annotated[tuple[DisclosedContent, ...], msgspec.Meta(max_length=DISCLOSED_MAX)]
+    withheld: Annotated[tuple[WithheldRecord, ...], msgspec.Meta(max_length=DISCLOSED_MAX)]
+
+
+DisclosureGroup = Annotated[tuple[DisclosureRequest, ...], msgspec.Meta(min_length=1, max_length=GROUP_MAX)]
+DISCLOSE_SERVICE: PeerService[tuple[DisclosureRequest, ...], tuple[DisclosureResponse | PeerRefusal, ...]] = (
+    PeerService(
+        "custody.disclose",
+        Form(DisclosureGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 512)),
+        Form(tuple[DisclosureResponse | PeerRefusal, ...], 5 * CONTENTS_BYTES_MAX),
+        KEY_TIMEOUT_S,
+    )
+)
+"""Takes one full page, or the small requests of several readers."""
 
 
 class AnnouncedRead(Value, frozen=True):

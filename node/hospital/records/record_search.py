@@ -39,6 +39,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import HeldRecords
+from node.hospital.records.release_classes import refusal_by_class
 from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, ReleasePolicy
 from node.hospital.records.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -58,6 +59,7 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_classes import DecisionsByClass
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
 from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.views.access import PractitionerAccess
@@ -437,6 +439,7 @@ class RecordSearchService:
         reader = PEOPLE.get(state, request.reader)
         if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
             return lambda _record, _known: DENIED
+        classes = DecisionsByClass[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
         treatment, clear = (
             PractitionerAccess(state, request.reader, reader, request.patient, now_ms),
             self._clearance.for_request(),
@@ -448,7 +451,9 @@ class RecordSearchService:
             is_current = has_all_versions or load_versions(state, record)[-1] == record
             if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
                 return DENIED
-            code = clear(record, known(record)).for_search(state, request.reader, treatment, now_ms // 1000)
+            policy = clear(record, known(record))
+            decide_alone = partial(policy.for_search, state, request.reader, treatment, now_ms // 1000)
+            code = refusal_by_class(classes, policy, decide_alone)
             # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
             return "" if code == MISFILED and has_all_versions else code
 

@@ -1,7 +1,7 @@
-"""Reads records for people who are logged in: requests permits and keys, and confirms what they received."""
+"""Reads records for people who are logged in: by a disclosure, or with permits, keys and confirmations."""
 
 import logging
-from collections import OrderedDict, defaultdict, deque
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
@@ -13,7 +13,14 @@ from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import RECORD_VERSION, BlobError, Release, SealError, decrypt_stream, open_data_key
-from caretrace.protocol.access import READS_MAX, ReadsDecided, ReceiveReads, RequestReads
+from caretrace.protocol.access import (
+    DISCLOSURES_SINCE,
+    READS_MAX,
+    ReadsDecided,
+    ReceiveReads,
+    RequestReads,
+    disclosed_access_id,
+)
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
@@ -33,7 +40,9 @@ from node.hospital.records.key_release import NOT_LOGGED
 from node.hospital.records.read_messages import OpenedRead
 from node.hospital.records.record_search import RecordMatch, SearchRequest, SearchSelection
 from node.hospital.services import NodeServices, add_custodian_fields
+from node.hospital.sso.disclosures import DisclosedRecord, DisclosureRead, ReadError
 from node.hospital.sso.emergency import BreakGlassService
+from node.hospital.sso.read_alarm import ExcessiveReadingAlarm
 from node.hospital.sso.schemas import (
     SOON_S,
     USUAL_HINT,
@@ -75,6 +84,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_kinds, load_versions
 from node.ledger.execution.quotas import RecordRequester, room_for_refusals
 from node.ledger.views.access import PractitionerAccess, find_refused_reads
+from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import format_time_ms
 from node.metrics import Metrics
@@ -101,6 +111,9 @@ _REFUSALS = {"record.not_found": FailureKind.NOT_FOUND, "record.erased": Failure
 """What the ledger's refusals mean. All others say that the read is not permitted."""
 _WITHHELD = {
     "access.not_found": FailureKind.NOT_FOUND,
+    "access.not_served": FailureKind.UNAVAILABLE,
+    "mempool.full": FailureKind.BUSY,
+    SealError.code: FailureKind.BAD_CUSTODIAN,
     "custodian.no_trace": FailureKind.BAD_CUSTODIAN,
     "record.damaged": FailureKind.DAMAGED,
     "record.not_held": FailureKind.NOT_FOUND,
@@ -117,10 +130,14 @@ class ReleasedRecord(NamedTuple):
 
 
 class PermitDecisions(NamedTuple):
-    """The permits and the refusals for the requested records."""
+    """The permits and the refusals for the requested records, and by record the results of disclosures."""
 
     permits: tuple[Permit, ...]
     refused: tuple[FailedRead, ...]
+    disclosed: Mapping[str, "_Disclosed"]
+
+
+_Disclosed = tuple[Permit, ReleasedRecord] | SsoRequestError
 
 
 class _PermitKey(NamedTuple):
@@ -141,16 +158,15 @@ class _ExpectedDecision(NamedTuple):
 
 
 class _PendingRequest(NamedTuple):
-    """The transaction that requested a record, the record's position in it, and the token's expiry."""
+    """The transaction that requested a record, the id of the permit that it may give, and the token's expiry.
+
+    A holder may never submit a disclosure. So a repeated request waits until it is ``answered``, not for its block.
+    """
 
     sent: SentTransaction
-    place: int
+    access: bytes
     token_ends_s: int
-
-    @property
-    def access(self) -> bytes:
-        """The id of the permit, if the ledger gives one."""
-        return derived_id(self.sent.tx_id, self.place)
+    answered: trio.Event | None = None
 
     @property
     def until_s(self) -> int:
@@ -193,15 +209,14 @@ class PermitService:
         metrics: Metrics,
         reads_per_hour: int,
     ) -> None:
-        """Raise an alarm if somebody reads more than ``reads_per_hour`` records in an hour."""
+        """Raise an alarm if somebody reads the records of more than ``reads_per_hour`` patients in an hour."""
         self._services = services
         self._ledger = services.ledger
         self._calls = calls
         self._journal = journal
         self._emergencies = emergencies
-        self._metrics = metrics
-        self._reads_per_hour = reads_per_hour
-        self._read_s: defaultdict[bytes, deque[float]] = defaultdict(deque)
+        self._alarm = ExcessiveReadingAlarm(metrics, reads_per_hour)
+        self._with_disclosures = StateWithDisclosures(services.ledger)
         self._asked = OrderedDict[_PermitKey, _PendingRequest]()
         # By token and permit: this login's permit for the same read. It differs if the permit is an earlier login's.
         self._of_logins = OrderedDict[tuple[str, bytes], _Usable]()
@@ -210,7 +225,13 @@ class PermitService:
         self._gathering = SubmissionBarrier()
 
     async def request_permits(
-        self, who: UserWithKeys, request: PermitRequest, *, traces_refusals: bool = True, is_announced: bool = False
+        self,
+        who: UserWithKeys,
+        request: PermitRequest,
+        *,
+        traces_refusals: bool = True,
+        is_announced: bool = False,
+        discloses: bool = False,
     ) -> PermitDecisions:
         """Ask the ledger for permits to read records. Valid permits of the same login are reused.
 
@@ -218,6 +239,7 @@ class PermitService:
         the attempt. Before protocol version 3, that stops before the refusals would block permitted reads.
 
         A request ``is_announced`` if its keys are fetched at once: the custodian then serves it as early as it can.
+        One that ``discloses`` gets permitted records with their keys, instead of new permits.
 
         Raises:
             ScopeError: the token is for other purposes.
@@ -229,7 +251,7 @@ class PermitService:
             wanted = _PermitKey(
                 who.did, who.login.token_id, parse_id_field(IdKind.RECORD, text, "records"), purpose, request.case
             )
-            await self._calls.settle(self._asked[wanted].sent if wanted in self._asked else None)
+            await self._settle(self._asked.get(wanted))
             record = RECORDS.get(self._ledger.state, wanted.record)
             if record is None:
                 refused.append(_refused(text, "record.not_found"))
@@ -245,18 +267,91 @@ class PermitService:
         for wanted, (case, code) in foreseen.items():
             together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
         # Refusals have transactions of their own, and come last, so that they cannot fail what is permitted.
-        send = partial(self._send, who, is_announced=is_announced)
-        sendings = [partial(send, common, some) for (is_shut, common), some in together.items() if not is_shut]
-        for each in await run_concurrently(sendings):
-            await self._collect_decisions(who, each, permits, refused)
+        allowed = [(common, some) for (is_shut, common), some in together.items() if not is_shut]
+        disclosed = dict[str, _Disclosed]()
+        if discloses:
+            for results in await run_concurrently([partial(self._disclose, who, *each) for each in allowed]):
+                disclosed |= results
+        else:
+            send = partial(self._send, who, is_announced=is_announced)
+            sendings = [partial(send, common, part) for common, some in allowed for part in _in_groups(some)]
+            for each in await run_concurrently(sendings):
+                await self._collect_decisions(who, each, permits, refused)
         with trio.move_on_after(PATIENCE_S):
             for (is_shut, common), some in together.items():
                 if is_shut and traces_refusals:
                     await self._trace(who, common, some, permits, refused)
-        answered = {each.record for each in permits} | {each.record for each in refused}
+        answered = {each.record for each in permits} | {each.record for each in refused} | disclosed.keys()
         left = {IdKind.RECORD.id(wanted.record): each.code for wanted, each in foreseen.items()}
         refused += (_refused(record, code) for record, code in left.items() if record not in answered)
-        return PermitDecisions(permits=tuple(permits), refused=tuple(refused))
+        return PermitDecisions(permits=tuple(permits), refused=tuple(refused), disclosed=disclosed)
+
+    async def _disclose(
+        self, who: UserWithKeys, common: _BatchKey, wanted: Sequence[_PermitKey]
+    ) -> dict[str, _Disclosed]:
+        """Have records of one patient and one custodian disclosed. This login can use their permits again."""
+        keys, answered, began_s = {each.record: each for each in wanted}, trio.Event(), trio.current_time()
+
+        def on_signed(sent: SentTransaction, records: Sequence[bytes]) -> None:
+            for place, record in enumerate(records):
+                pending = _PendingRequest(sent, disclosed_access_id(sent.tx_id, place), who.login.expires_s, answered)
+                for key in (keys[record], _of_session(who, keys[record])):
+                    self._assign(key, pending)
+
+        read = DisclosureRead(
+            services=self._services,
+            who=who,
+            patient=common.patient,
+            purpose=wanted[0].purpose if common.case is None else EMERGENCY_PURPOSE,
+            case=common.case,
+            login=await self._log_request(who, common.patient),
+            on_signed=on_signed,
+        )
+
+        def is_progressing() -> bool:
+            # A permit and its serving each get ``PATIENCE_S``. This does the work of both.
+            is_early = trio.current_time() < began_s + 2 * PATIENCE_S and not self._services.why_not_ready()
+            return is_early or any(map(self._services.context.peers.is_answering, read.asked_holders))
+
+        try:
+            async with trio.open_nursery() as watching:
+                watching.start_soon(_cancel_when_stalled, watching.cancel_scope, is_progressing)
+                await read.run(tuple(keys))
+                watching.cancel_scope.cancel()
+        finally:
+            self._keep_pending(who, common.patient, [each for each in wanted if each.record not in read.results])
+            answered.set()
+        return {IdKind.RECORD.id(each): self._to_disclosed(read.results.get(each), began_s) for each in keys}
+
+    def _keep_pending(self, who: UserWithKeys, patient: bytes, unanswered: Sequence[_PermitKey]) -> None:
+        """Make a repeated request wait for the block of an unanswered disclosure, if another would spend a use."""
+        if unanswered:
+            rights = PractitionerAccess(self._ledger.state, who.did, who.person, patient, self._services.wall_ms())
+            for key in (key for each in unanswered for key in (each, _of_session(who, each))):
+                if key in self._asked and rights.is_counted(key.record):
+                    self._asked[key] = self._asked[key]._replace(answered=None)
+
+    def _to_disclosed(self, result: DisclosedRecord | ReadError | None, began_s: float) -> _Disclosed:
+        if isinstance(result, DisclosedRecord):
+            permit = self._to_permit(result.access, result.permit, self._record(result.permit))
+            return replace(permit, is_new=True), ReleasedRecord(result.key.hex(), result.data)
+        if result is not None:
+            return not_served_error(result)
+        if reasons := "; ".join(self._services.why_not_ready()):
+            return SsoRequestError(FailureKind.UNAVAILABLE, "node.not_ready", reasons, retry_after_s=SOON_S)
+        return _slow_custodian_error(began_s)
+
+    async def _settle(self, asked: _PendingRequest | None) -> None:
+        """Wait for an earlier request for the same read. Clients repeat a slow request."""
+        if asked is not None:
+            await (self._calls.settle(asked.sent) if asked.answered is None else asked.answered.wait())
+
+    async def _log_request(self, who: UserWithKeys, patient: bytes) -> bytes:
+        """Count a request for the alarm, and return the digest of its login once the journal has that."""
+        self._alarm.count_request(who.did, patient, trio.current_time())
+        if stored := self._journal.stored_digest(who.login):
+            return stored
+        return await in_thread(self._journal.record_login, who.login, self._now_s)
 
     async def _trace(
         self,
@@ -269,7 +364,7 @@ class PermitService:
         """Request records that will be refused, so that the patient's trail shows it. Add the ledger's decisions."""
         try:
             async with self._counting_refusals:
-                some = wanted[: max(0, self._room(who, common))]
+                some = wanted[: max(0, min(READS_MAX, self._room(who, common)))]
                 if not some:
                     return
                 sent = await self._send(who, common, some)
@@ -324,22 +419,17 @@ class PermitService:
         common: _BatchKey,
         wanted: Sequence[_PermitKey],
         *,
-        is_new: bool = True,
         is_announced: bool = False,
     ) -> _SentBatch:
-        """Submit one transaction for records of one patient at one custodian. Count them if the request ``is_new``."""
-        if is_new:
-            self._count(who.did, len(wanted))
-        login = self._journal.stored_digest(who.login) or await in_thread(
-            self._journal.record_login, who.login, self._now_s
-        )
+        """Submit one transaction for records of one patient at one custodian."""
+        login = await self._log_request(who, common.patient)
         purpose = wanted[0].purpose if common.case is None else EMERGENCY_PURPOSE
         call = RequestReads(tuple(each.record for each in wanted), purpose, common.case, login)
         announce, is_group = partial(self._services.reader.announce, common.custodian), len(wanted) > 1
         sent = await self._calls.send(call, [who.keys.signing], announce if is_announced and not is_group else None)
         for place, each in enumerate(wanted):
             for key in (each, _of_session(who, each)):
-                self._assign(key, _PendingRequest(sent, place, who.login.expires_s))
+                self._assign(key, _PendingRequest(sent, derived_id(sent.tx_id, place), who.login.expires_s))
         if is_announced and is_group:
             await announce(sent.envelope, is_group=True)
         return _SentBatch(sent, common, wanted)
@@ -361,7 +451,7 @@ class PermitService:
         # A token that does not end later renews nothing: it is of another login in the same second.
         if asked is None or who.login.logged_in_s is None or who.login.expires_s <= asked.token_ends_s:
             return None
-        await self._calls.settle(asked.sent)
+        await self._settle(asked)
         known = self._valid_permit(session, record)
         if known is None or known[0] != asked.access or known[1].consent is None:
             return None
@@ -380,9 +470,7 @@ class PermitService:
         if outcome.code == "access.too_many" and len(asked.wanted) > 1:
             half = len(asked.wanted) // 2
             for some in (asked.wanted[:half], asked.wanted[half:]):
-                await self._collect_decisions(
-                    who, await self._send(who, asked.common, some, is_new=False), permits, refused
-                )
+                await self._collect_decisions(who, await self._send(who, asked.common, some), permits, refused)
             return
         decided = next((event for event in outcome.events if isinstance(event, ReadsDecided)), None)
         if decided is None:
@@ -408,7 +496,7 @@ class PermitService:
         asked = self._asked.get(wanted)
         if asked is None or (wanted.token_id, asked.access) not in self._of_logins:
             return None
-        entry = ACCESSES.get(self._ledger.state, asked.access)
+        entry = ACCESSES.get(self._with_disclosures, asked.access)
         now_ms = self._services.wall_ms() + MARGIN_MS
         if entry is None or permit_refusal_code(self._ledger.state, entry, record, now_ms):
             return None
@@ -424,24 +512,6 @@ class PermitService:
             is_new=entry.served_height is None,
             case=None if entry.case is None else IdKind.CASE.id(entry.case),
         )
-
-    def _count(self, did: bytes, reads: int) -> None:
-        """Raise an alarm if somebody reads too much. They are not stopped, because a patient may need them to read.
-
-        Attack: somebody with a stolen token, or the whole gateway, reads all that a person may.
-        """
-        now_s, read_s = trio.current_time(), self._read_s[did]
-        while read_s and read_s[0] <= now_s - HOUR_S:
-            read_s.popleft()
-        read_s.extend([now_s] * reads)
-        over = len(read_s) - self._reads_per_hour
-        if over > 0:
-            self._metrics.reads_over_limit.inc(min(over, reads))
-        if 0 < over <= reads:
-            log.warning(
-                "%s has requested more than %d records in an hour (reads_per_hour)",
-                *(encode_did(did), self._reads_per_hour),
-            )
 
     @property
     def _now_s(self) -> int:
@@ -536,8 +606,11 @@ class PermitService:
                 for read in answer.reads:
                     found[read.access] = self._unwrap_key(who, read, some[read.access])
 
+        def is_receiving() -> bool:
+            return self._services.reader.is_receiving(permits.keys() - found.keys())
+
         async with trio.open_nursery() as watching:
-            watching.start_soon(self._cancel_when_stalled, watching.cancel_scope, lambda: permits.keys() - found.keys())
+            watching.start_soon(_cancel_when_stalled, watching.cancel_scope, is_receiving)
             async with trio.open_nursery() as nursery:
                 # Ask each custodian separately, so that one that is offline does not fail the others' records.
                 for custodian in {self._record(permit).custodian for permit in permits.values()}:
@@ -547,23 +620,14 @@ class PermitService:
                     for some in self._served_together(its):
                         nursery.start_soon(fetch, some)
             watching.cancel_scope.cancel()
-        detail = f"the custodian has not served the record within {trio.current_time() - began_s:.0f} s"
-        slow = SsoRequestError(FailureKind.TIMED_OUT, "custodian.slow", detail, retry_after_s=SOON_S)
+        slow = _slow_custodian_error(began_s)
         return {IdKind.ACCESS.id(access): each for access, each in (dict.fromkeys(permits, slow) | found).items()}
-
-    async def _cancel_when_stalled(self, scope: trio.CancelScope, missing: Callable[[], Iterable[bytes]]) -> None:
-        """Give up on custodians that send nothing. Keys come with up to 1 MiB of contents, which a slow link delays."""
-        for _ in range(TRANSFER_PATIENCE):
-            await trio.sleep(PATIENCE_S)
-            if not self._services.reader.is_receiving(missing()):
-                break
-        scope.cancel()
 
     def _own(self, who: UserWithKeys, accesses: Iterable[str]) -> dict[bytes, AccessEntry]:
         """Return this person's permits by their ids."""
         permits = {}
         for access in dict.fromkeys(parse_id_field(IdKind.ACCESS, text, "accesses") for text in accesses):
-            entry = ACCESSES.get(self._ledger.state, access)
+            entry = ACCESSES.get(self._with_disclosures, access)
             if entry is None or entry.requester != who.did:
                 # Do not reveal whether another person has this permit.
                 code = "access.not_found"
@@ -576,7 +640,7 @@ class PermitService:
         groups = defaultdict[tuple[bytes, str, bytes | None], dict[bytes, AccessEntry]](dict)
         for access, permit in permits.items():
             groups[self._record(permit).patient, permit.purpose, permit.case][access] = permit
-        return groups.values()
+        return [dict(part) for group in groups.values() for part in _in_groups([*group.items()])]
 
     def _record(self, permit: AccessEntry) -> RecordEntry:
         record = RECORDS.get(self._ledger.state, permit.record)
@@ -606,7 +670,7 @@ class PermitService:
         """Check a small content against its commitment, and confirm it soon. That saves the reader a request."""
         access = IdKind.ACCESS.parse(read.permit.access)
         # A permit that is not new may have been served for a request that failed afterwards.
-        is_due = self._own(who, [read.permit.access])[access].received_height is None
+        is_due = self._needs_confirmation(access)
         if read.content is None or len(read.content) > CHECKED_BYTES_MAX or not is_due:
             return read
         try:
@@ -615,6 +679,11 @@ class PermitService:
             return read  # The reader finds the damage too, and reports it.
         self._calls.owed.add(access, who.keys.signing)
         return replace(read, is_confirmed=True)
+
+    def _needs_confirmation(self, access: bytes) -> bool:
+        """Tell whether the state has an unconfirmed permit. A disclosure leaves none, and takes no confirmation."""
+        permit = ACCESSES.get(self._ledger.state, access)
+        return permit is not None and permit.received_height is None
 
     async def confirm_receipt(self, who: UserWithKeys, accesses: Sequence[str], *, waits: bool = True) -> None:
         """Confirm on the ledger that the reader has received records. Earlier confirmations are not repeated.
@@ -628,7 +697,7 @@ class PermitService:
         used = self._own(
             who, (IdKind.ACCESS.id(usable.access if usable else access) for access, usable in named.items())
         )
-        new = {access: permit for access, permit in used.items() if permit.received_height is None}
+        new = {access: permit for access, permit in used.items() if self._needs_confirmation(access)}
         if not waits and all(permit.served_height is not None for permit in new.values()):
             for access in new:
                 self._calls.owed.add(access, who.keys.signing)
@@ -637,6 +706,25 @@ class PermitService:
             outcome = await self._calls.commit(ReceiveReads(tuple(some)), [who.keys.signing])
             if outcome.code != "access.already_received":
                 require_accepted(outcome)
+
+
+def _in_groups(reads: Sequence[K]) -> list[Sequence[K]]:
+    """Split reads into groups that fit into one request, serving or confirmation."""
+    return [reads[at : at + READS_MAX] for at in range(0, len(reads), READS_MAX)]
+
+
+async def _cancel_when_stalled(scope: trio.CancelScope, is_progressing: Callable[[], bool]) -> None:
+    """Give up on custodians that send nothing. Keys come with megabytes of contents, which a slow link delays."""
+    for _ in range(TRANSFER_PATIENCE):
+        await trio.sleep(PATIENCE_S)
+        if not is_progressing():
+            break
+    scope.cancel()
+
+
+def _slow_custodian_error(began_s: float) -> SsoRequestError:
+    detail = f"the custodian has not served the record within {trio.current_time() - began_s:.0f} s"
+    return SsoRequestError(FailureKind.TIMED_OUT, "custodian.slow", detail, retry_after_s=SOON_S)
 
 
 def _purpose_of(who: UserWithKeys, asked: str) -> str:
@@ -678,7 +766,7 @@ def not_served_error(error: WithheldError | CustodianUnreachableError) -> SsoReq
 # --- Reading in one step ----------------------------------------------------------------------------------------------
 # This requests permits from the ledger, then keys and contents from the custodians, and stores nothing. The custodian
 # checks each permit again for every read. Refusals appear in the patient's trail, except in searches, where nobody has
-# asked for that record.
+# asked for that record. From protocol version 6 on, a disclosure takes the place of new permits.
 
 _Found = ReadRecord | FailedRead
 
@@ -738,7 +826,10 @@ class BatchReader:
             [each for each in found.values() if isinstance(each, ReadRecord)],
         )
         return BatchReadResult(
-            read=tuple(self._reads.confirm_if_intact(who, each) if confirms else each for each in read),
+            read=tuple(
+                self._reads.confirm_if_intact(who, each) if confirms and not each.is_confirmed else each
+                for each in read
+            ),
             refused=tuple(each._replace(record=text) for text, each in refused.items()),
             patients=patients,
             versions={text: name for text, name in versions.items() if text not in refused},
@@ -792,8 +883,8 @@ class BatchReader:
         try:
             withheld = await self._read(who, left, purpose, found, traces=not is_search)
             # A permit relies on one consent. The patient may have ended it since, and granted another.
-            if left := [record for record, permit in withheld.items() if not permit.is_new]:
-                withheld = {record: each for record, each in withheld.items() if each.is_new}
+            if left := [record for record, is_new in withheld.items() if not is_new]:
+                withheld = {record: is_new for record, is_new in withheld.items() if is_new}
                 withheld |= await self._read(who, left, purpose, found, traces=not is_search)
             # The ledger knows less than the custodian. A consent that only seemed to fit must not block an emergency.
             for case, _ in self._emergencies.active_emergencies(who.did, patient) if withheld else ():
@@ -813,15 +904,28 @@ class BatchReader:
         case: str = "",
         *,
         traces: bool,
-    ) -> dict[str, Permit]:
-        """Read records of one patient into ``found``. Return the permits that the custodian has refused, by record."""
+        may_disclose: bool = True,
+    ) -> dict[str, bool]:
+        """Read records of one patient into ``found``. Return for each withheld one whether its request was new."""
         wanted = PermitRequest(records=tuple(records), purpose=purpose, case=case)
         # Concurrent single reads share blocks anyway, and each announcement costs a request.
         is_announced = self._reading == 1 or len(records) > 1
-        permitted = await self._reads.request_permits(who, wanted, traces_refusals=traces, is_announced=is_announced)
+        discloses = may_disclose and version_in_force(self._services.ledger.state) >= DISCLOSURES_SINCE
+        permitted = await self._reads.request_permits(
+            who, wanted, traces_refusals=traces, is_announced=is_announced, discloses=discloses
+        )
         # A record outside the emergency keeps its first refusal.
         found |= {} if case else {each.record: each for each in permitted.refused}
-        permits, withheld = {each.access: each for each in permitted.permits}, dict[str, Permit]()
+        permits, withheld = {each.access: each for each in permitted.permits}, dict[str, bool]()
+        for record, result in permitted.disclosed.items():
+            if isinstance(result, SsoRequestError):
+                found[record] = FailedRead(record, result)
+                withheld |= {record: True} if result.failure is FailureKind.NOT_PERMITTED else {}
+            else:
+                found[record] = replace(self._shown(*result), is_confirmed=True)
+        if withheld and traces:
+            # The holder has signed nothing about these. A request of the reader alone shows the attempt in the trail.
+            withheld = await self._read(who, [*withheld], purpose, found, case, traces=True, may_disclose=False)
         for access, each in (await self._reads.fetch_records(who, tuple(permits), with_contents=True)).items():
             permit = permits[access]
             if isinstance(each, ReleasedRecord):
@@ -829,7 +933,7 @@ class BatchReader:
                 continue
             found[permit.record] = FailedRead(permit.record, each)
             if each.failure is FailureKind.NOT_PERMITTED:
-                withheld[permit.record] = permit
+                withheld[permit.record] = permit.is_new
         return withheld
 
     def _shown(self, permit: Permit, opened: ReleasedRecord) -> ReadRecord:

@@ -17,7 +17,7 @@ import msgspec
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.answers.record import Record
 from caretrace.keys.did import DidError, parse_did
-from caretrace.protocol.access import READS_MAX
+from caretrace.protocol.access import DISCLOSED_MAX, DISCLOSURES_SINCE, READS_MAX
 from caretrace.protocol.codec import Code, DecodeError, Uint
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import CATEGORIES_MAX
@@ -140,6 +140,11 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     record_bytes_max: int = 0
     classifies: bool = False
     pages: PagesSettings | None = None
+
+    @property
+    def reads_together(self) -> int:
+        """How many records the ledger's protocol version lets one transaction read."""
+        return DISCLOSED_MAX if self.protocol_version >= DISCLOSURES_SINCE else READS_MAX
 
     @property
     def registers_together(self) -> bool:
@@ -304,7 +309,7 @@ class ReadingRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     ``is_search``: then a search has chosen the records, not the person.
     """
 
-    records: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
+    records: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=DISCLOSED_MAX)]
     purpose: str = ""
     newest: bool = False
     is_search: bool = False

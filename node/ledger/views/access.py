@@ -6,7 +6,7 @@ lists.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
-from functools import cached_property
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from msgspec import UNSET
@@ -66,6 +66,7 @@ from node.ledger.contracts.policy import (
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_classes import DecisionsByClass
 from node.ledger.contracts.record_state import (
     is_blocked_by_erasure,
     legal_claim_ends_s,
@@ -252,9 +253,18 @@ def find_refused_reads(
     patient from somebody who was refused too often, not even permitted ones. ``case`` is an emergency to cite.
     """
     draft, refused = StateOverlay(state), dict[bytes, str]()
+    classes = dict[bytes, DecisionsByClass[_ExplainedDecision | str]]()
     for record in records:
-        facts = known(record) if RECORDS.get(state, record) else None
-        found = _decide(draft, requester, record, purpose, time_ms, facts, case=case)
+        if (entry := RECORDS.get(state, record)) is None:
+            found = _decide(draft, requester, record, purpose, time_ms, None)
+        else:
+            if entry.patient not in classes:
+                classes[entry.patient] = DecisionsByClass(
+                    state, requester, entry.patient, time_ms // 1000, is_holder=True
+                )
+            facts = known(record)
+            decide_alone = partial(_decide, draft, requester, record, purpose, time_ms, facts, case=case)
+            found = classes[entry.patient].decide(record, entry, decide_alone, known=facts)
         if isinstance(found, str) or not found.decision.is_permitted:
             refused[record] = found if isinstance(found, str) else found.decision.code
         else:

@@ -21,7 +21,7 @@ from caretrace.answers.access import (
 )
 from caretrace.answers.consent import RefusedRead
 from caretrace.operations import access as operations
-from caretrace.protocol.access import ReadsDecided
+from caretrace.protocol.access import DISCLOSURES_SINCE, ReadsDecided
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
@@ -31,8 +31,10 @@ from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.read_messages import OpenedRead, ReleasedKeys
 from node.hospital.services import NodeServices, find_creating_transaction
 from node.ledger.contracts.entries import CUSTODIANS, RECORDS, current_member_name
+from node.ledger.contracts.protocol import version_in_force
 from node.ledger.views.access import SAME, show_access
 from node.ledger.views.access import AccessHistory as Lines
+from node.ledger.views.disclosure import StateWithDisclosures, find_disclosure_of
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.ledger.views.trail import audit_trail_for_viewer
 from node.servers.api import authorization
@@ -153,13 +155,16 @@ class AccessListRoutes:
         ):
             raise withheld_error()
         raw, time_ms = parse_id_param(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
-        shown = show_access(self._ledger.state, raw, time_ms, self._unreachable())
+        shown = show_access(StateWithDisclosures(self._ledger), raw, time_ms, self._unreachable())
         if shown is None:
+            if version_in_force(self._ledger.state) >= DISCLOSURES_SINCE:
+                self._ledger.check_history()  # A pruned block may have disclosed it.
             raise not_found_error("permit", "access.not_found")
-        shown.actor, shown.transaction = (
-            shown.requester,
-            await find_creating_transaction(self._services, raw, shown.height),
-        )
+        shown.actor = shown.requester
+        if disclosure := find_disclosure_of(self._ledger, raw):
+            shown.transaction = disclosure.transaction.hex()
+        else:
+            shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
         return add_actor_names(self._services, shown, shown.requester, shown.member)
 
     def _unreachable(self) -> dict[str, str]:

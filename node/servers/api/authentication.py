@@ -12,6 +12,7 @@ from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
 from node.hospital.access_log.officer import OfficerIdentity
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Practitioner
+from node.ledger.views.disclosure import StateWithDisclosures
 from node.servers.api.authorization import (
     AuthorizationContext,
     Caller,
@@ -89,7 +90,7 @@ class OperatorAuthenticator(NodeAuthenticator):
             operator = OfficerIdentity(f"operator as {office}", "operator", logged_in=False)
             request.scope["who"], request.scope["office"] = {"user": operator.name}, StaffRoleUser(office, operator)
         if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
-            limit_to_member(route.view, request, viewer, self._services.ledger.state)
+            limit_to_member(route.view, request, viewer, StateWithDisclosures(self._services.ledger))
         yield
 
 

@@ -47,6 +47,7 @@ from node.ledger.contracts.record_state import legal_claim_ends_s
 from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner, may_act_for_patient
 from node.ledger.contracts.study import OPEN_STUDIES
 from node.ledger.views.access import PractitionerAccess
+from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.responses import (
     ProblemError,
@@ -303,13 +304,17 @@ def parties_of_team(asked: AuthorizationContext) -> bool:
 
 def reader_of_access(asked: AuthorizationContext) -> bool:
     """Only the reader who has this permit."""
-    access = ACCESSES.get(asked.state, parse_id_param(IdKind.ACCESS, asked.path["access"], "access"))
+    access = ACCESSES.get(
+        StateWithDisclosures(asked.ledger), parse_id_param(IdKind.ACCESS, asked.path["access"], "access")
+    )
     return access is None or access.requester == asked.caller.did
 
 
 def parties_of_access(asked: AuthorizationContext) -> bool:
     """The reader, the record's patient, and delegates who read for them."""
-    access = ACCESSES.get(asked.state, parse_id_param(IdKind.ACCESS, asked.path["access"], "access"))
+    access = ACCESSES.get(
+        StateWithDisclosures(asked.ledger), parse_id_param(IdKind.ACCESS, asked.path["access"], "access")
+    )
     record = None if access is None else RECORDS.get(asked.state, access.record)
     return reader_of_access(asked) or (record is not None and asked.acts_for_patient(record.patient))
 
@@ -628,7 +633,7 @@ def viewer_may_see_id(request: Request, ledger: Ledger, text: str) -> bool:
     thing = kind_of_id(text)
     if thing is None:
         return is_transaction_visible(request, ledger, bytes.fromhex(text))
-    return thing.parameter not in _PARAMETERS or _is_own(viewer, ledger.state, thing.parameter, text)
+    return thing.parameter not in _PARAMETERS or _is_own(viewer, StateWithDisclosures(ledger), thing.parameter, text)
 
 
 def is_transaction_visible(request: Request, ledger: Ledger, tx_id: bytes) -> bool:

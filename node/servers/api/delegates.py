@@ -14,6 +14,7 @@ from node.hospital.records.guardian_limits import NOTHING_CLOSED
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
 from node.ledger.views.delegates import DelegateViewer, ExcludedDelegate, excluded_delegate
+from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.rendering import EntryFilter, walk_linked_list
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authorization import caller_did, viewer_of, visibility_filter
@@ -137,7 +138,7 @@ async def _is_outcome_hidden(request: Request, services: NodeServices, line: Out
 
 async def is_object_hidden(request: Request, services: NodeServices, thing: IdKind, raw: bytes) -> bool:
     """Tell whether a record, a permit or a consent that exists is hidden from the caller."""
-    state = services.ledger.state
+    state = StateWithDisclosures(services.ledger)
     if thing is IdKind.ACCESS and (access := ACCESSES.get(state, raw)) and access.requester != caller_did(request):
         record = RECORDS.get(state, access.record)
         is_research = access.study and record and excluded_caller(request, services, record.patient)

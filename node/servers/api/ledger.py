@@ -22,7 +22,7 @@ from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.consent import EndExclusion, Revoke
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.erasure_certificate import HOLDERS
-from caretrace.protocol.ids import kind_of_id
+from caretrace.protocol.ids import IdKind, kind_of_id
 from caretrace.protocol.receipt import RECEIPT, verify_receipt
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.refusals import explain
@@ -49,6 +49,7 @@ from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.signers import load_key_owner
 from node.ledger.execution.includable import TransactionRejection
+from node.ledger.views.disclosure import disclosed_accesses_matching
 from node.ledger.views.rendering import format_id, format_time_ms, show_events
 from node.ledger.views.trail import LedgerViewer, show_transaction
 from node.servers.api import authorization
@@ -366,7 +367,9 @@ class LedgerLookupRoutes:
         """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
         if (thing := kind_of_id(text)) in GUARDED_TABLES:
             subjects = self._ledger.subjects_matching(text.removeprefix(thing.prefix), MATCHES_MAX)
-            found = (raw for raw in subjects if id_exists(self._ledger.state, thing, raw))
+            found = [raw for raw in subjects if id_exists(self._ledger.state, thing, raw)]
+            if thing is IdKind.ACCESS:
+                found = sorted(found + disclosed_accesses_matching(self._ledger, text))[:MATCHES_MAX]
             # Attack: a delegate tries all short prefixes, to find the records that their lists leave out.
             seen = [raw for raw in found if not await is_object_hidden(request, self._services, thing, raw)]
             return self._matches(request, [thing.id(raw) for raw in seen])

@@ -19,7 +19,6 @@ import trio
 from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobError, decrypt_stream
-from caretrace.protocol.access import READS_MAX
 from node.formats.analysis.unsearchable import ALL_KINDS, unsearchable_types
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import is_markup, read_file_as_resource
@@ -272,7 +271,8 @@ class FhirRecordReader:
         """Give the content of each record to ``take``, and return why others could not be read."""
         problems, purpose = dict[str, ProblemError](), asked.headers.get(PURPOSE_HEADER, "")
         request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
-        groups = [request(records=tuple(records[at : at + READS_MAX])) for at in range(0, len(records), READS_MAX)]
+        size = asked.about.reads_together
+        groups = [request(records=tuple(records[at : at + size])) for at in range(0, len(records), size)]
         opening = trio.Lock()
 
         async def open_group(group: ReadingRequest) -> None:

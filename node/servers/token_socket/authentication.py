@@ -21,6 +21,7 @@ from node.hospital.sso.users import (
     UserEnrolment,
     why_no_role,
 )
+from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authentication import NodeAuthenticator, operator_only_error
 from node.servers.api.authorization import Caller, limit_to_member
@@ -113,7 +114,10 @@ class TokenAuthenticator(NodeAuthenticator):
             return
         if route and route not in self._own:
             limit_to_member(
-                route.view, request, LedgerViewer(self._services.custodian.member), self._services.ledger.state
+                route.view,
+                request,
+                LedgerViewer(self._services.custodian.member),
+                StateWithDisclosures(self._services.ledger),
             )
 
     def _holder(self, office: str, route: Route | None, login: Login | ServiceClientLogin) -> StaffRoleUser:

@@ -527,16 +527,16 @@ async def test_reading_many_records_raises_an_alarm_and_stops_no_consent_and_no_
     records, (of_pat,) = await hospital.records(3), await hospital.records(1, PAT)
     hospital.grant()
     ito, wanted = hospital.as_("ito"), {"patient": encode_did(PAT.key), "reason": "OVRER", "words": "no pulse"}
-    async with hospital.client(reads_per_hour=2) as client:
+    async with hospital.client(reads_per_hour=1) as client:
         found = [await read(client, ito, *records[:2]), await read(client, hospital.as_("ana"), records[2])]
-        quiet = hospital.metrics.render()
         found.append(await read(client, ito, *records))
+        quiet = hospital.metrics.render()
         await client.post(EMERGENCIES, json=wanted, headers=ito)
         found.append(await read(client, ito, of_pat))
 
     assert [len(each.read) for each in found] == [2, 1, 3, 1]
     assert b"caretrace_reads_over_limit_total 0.0" in quiet
-    assert b"caretrace_reads_over_limit_total 2.0" in hospital.metrics.render()
+    assert b"caretrace_reads_over_limit_total 1.0" in hospital.metrics.render()
     assert sum("reads_per_hour" in line for line in caplog.messages) == 1
 
 

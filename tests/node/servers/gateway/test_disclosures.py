@@ -1,0 +1,216 @@
+"""Under protocol version 6, the gateway reads with one transaction for a page, and no key leaves without it."""
+
+import json
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import httpx
+import pytest
+import trio
+from msgspec.structs import replace
+
+from caretrace.protocol.access import DiscloseRecords
+from caretrace.protocol.consent import Grant, Revoke
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import RegisterPatient
+from node.hospital.member.batching import run_both
+from node.hospital.member.custodian import PeerUnreachableError, WithheldError
+from node.hospital.records.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
+from node.hospital.records.release_policy import RecordReleasePolicy
+from node.hospital.vault.vault import blob_row_name
+from tests.node.servers.gateway.test_read_and_ingest_cost import OF_SOUTH, SEARCH, blocks_after, file, login, until
+from tests.support.fhir_gateways import LABORATORY, PIA, code_of, observation
+from tests.support.json_views import audit
+from tests.support.live_node import LiveChain
+from tests.support.small_ledger import Actor, service
+
+pytestmark = pytest.mark.parametrize("chain", [6], indirect=True)
+
+
+@pytest.fixture
+async def names(north) -> list[str]:
+    """The addresses of three results of pia at north."""
+    return await file(north, await north.create_patient("N-1"), range(3))
+
+
+def record_of(name: str) -> bytes:
+    return IdKind.RECORD.parse(name.rpartition("/")[2])
+
+
+def reads_in(chain: LiveChain) -> list[dict[str, Any]]:
+    return [each for each in audit(chain.kept, PIA.key, chain.kept.head.height) if each["action"] == "read"]
+
+
+def served_in(chain: LiveChain) -> list[str]:
+    return sorted(f"Observation/{each['record']}" for each in reads_in(chain) if each["served"])
+
+
+def matches_in(page: httpx.Response) -> list[str]:
+    found = (each["resource"] for each in page.json().get("entry", ()) if each["search"]["mode"] == "match")
+    return sorted(f"Observation/{each['id']}" for each in found)
+
+
+async def while_pending(chain: LiveChain, read: Callable[[], Awaitable[Any]], act: Callable[[], object]) -> Any:
+    """Return what a read gets if something happens after its disclosure is submitted, and before its block."""
+
+    async def interfere() -> None:
+        await until(lambda: chain.held)
+        pending, chain.held, chain.is_holding = chain.held, [], False
+        act()
+        chain.order(*pending)
+
+    chain.is_holding = True
+    return (await run_both(read, interfere))[0]
+
+
+async def test_a_page_takes_one_transaction_and_one_decision_before_and_after_it(
+    north, south, chain, monkeypatch
+) -> None:
+    names = await file(north, await north.create_patient("N-1"), range(70))
+    chain.grant(PIA, OF_SOUTH)
+    get, decided, decide = await login(south), [], RecordReleasePolicy.for_permit
+    monkeypatch.setattr(RecordReleasePolicy, "for_permit", lambda *given: decided.append(1) or decide(*given))
+    monkeypatch.setattr("node.hospital.records.key_release.SLOW_STORE_RECORDS", 0)
+    height = chain.kept.head.height
+
+    page = await get(f"{SEARCH}&_count=200")
+    decisions, again = len(decided), await get(f"{SEARCH}&_count=200")
+
+    assert matches_in(page) == matches_in(again) == served_in(chain) == sorted(names)
+    assert (blocks_after(chain, height), decisions) == ([["access.disclose"]], 2)
+
+
+async def test_a_damaged_record_is_named_as_a_gap_and_does_not_count_as_read(names, south, chain, nodes) -> None:
+    chain.grant(PIA, OF_SOUTH)
+    get, node = await login(south), nodes["north"]
+    node.store.change({blob_row_name(node.held.kept(record_of(names[0])).location.blob): b"other bytes"})
+
+    page = await get(SEARCH)
+
+    assert matches_in(page) == served_in(chain) == sorted(names[1:])
+    assert "damaged" in page.text
+
+
+async def test_the_trail_shows_a_read_that_the_ledger_or_the_holder_refuses(names, south, chain, nodes) -> None:
+    async def refuse(*_: object) -> None:
+        raise WithheldError("registration.objected", "the patient has objected")
+
+    get = await login(south)
+    denied = await get(names[0])
+    chain.grant(PIA, OF_SOUTH)
+    nodes["north"].clearance.permit_checks.append(refuse)
+    withheld = await get(names[0])
+
+    assert [code_of(each.json()) for each in (denied, withheld)] == ["consent.denied", "registration.objected"]
+    assert [(each["code"], each["served"]) for each in reads_in(chain)] == [("consent.denied", None), ("ok", False)]
+
+
+@pytest.mark.parametrize("change", ["revocation before the block", "pending revocation", "wrong chart"])
+async def test_no_key_leaves_after_a_change_during_the_commit(names, south, chain, nodes, monkeypatch, change) -> None:
+    consent, get, north = chain.grant(PIA, OF_SOUTH), await login(south), nodes["north"]
+
+    def mark_as_misfiled() -> None:
+        monkeypatch.setattr(north.closures, "is_misfiled", lambda _: True)
+        north.store.change({blob_row_name(bytes(16)): b"any write"})
+
+    act = {
+        "revocation before the block": partial(chain.revoke, PIA, consent),
+        "pending revocation": lambda: chain.held.append(chain.sign("consent.revoke", Revoke(consent), [PIA])),
+        "wrong chart": mark_as_misfiled,
+    }[change]
+
+    page = await while_pending(chain, partial(get, SEARCH), act)
+
+    assert (matches_in(page), page.status_code < 500) == ([], True)
+    assert bool(served_in(chain)) is (change != "revocation before the block")
+
+
+async def test_break_glass_access_is_disclosed_and_marked(names, south, chain) -> None:
+    said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "no pulse on arrival"}]
+    path = f"/Patient/{await south.create_patient('S-1')}/$break-the-glass"
+    await south.ask("ito", "POST", path, 201, json={"resourceType": "Parameters", "parameter": said})
+
+    page = await south.send("ito", "GET", SEARCH)
+
+    assert matches_in(page) == served_in(chain) == sorted(names)
+    assert page.text.count("ETREAT") == 3
+    assert {(each["emergency"], each["transaction"] == each["served_transaction"]) for each in reads_in(chain)} == {
+        (True, True)
+    }
+
+
+async def test_a_lost_response_does_not_cost_the_only_read_of_a_consent(
+    names, south, chain, nodes, monkeypatch
+) -> None:
+    chain.do("consent.grant", Grant(OF_SOUTH, 1), [PIA])
+    get, request = await login(south), nodes["south"].peers.request
+
+    async def lose_disclosures(member: str, name: str, *rest: Any) -> bytes:
+        response = await request(member, name, *rest)
+        if name == "custody.disclose":
+            raise PeerUnreachableError("connection reset")
+        return response
+
+    monkeypatch.setattr(nodes["south"].peers, "request", lose_disclosures)
+
+    statuses = [(await get(name)).status_code for name in (names[0], names[0], names[1])]
+
+    assert (statuses, served_in(chain)) == ([503, 200, 403], names[:1])
+
+
+async def test_a_large_record_is_downloaded_under_its_disclosure_until_a_revocation(north, south, chain, nodes) -> None:
+    large = observation(await north.create_patient("N-1"), note=[{"text": "0" * 600_000}] * 2)
+    record = (await north.send(LABORATORY, "POST", "/Observation", json=large)).json()["id"]
+    consent, get = chain.grant(PIA, OF_SOUTH), await login(south)
+    height = chain.kept.head.height
+
+    read = await get(f"Binary/{record}")
+
+    assert json.loads(read.content)["note"] == large["note"]
+    assert blocks_after(chain, height) == [["access.disclose"]]
+    chain.revoke(PIA, consent)
+    with pytest.raises(WithheldError, match="no longer valid"):
+        await nodes["south"].reader.fetch_chunk(IdKind.ACCESS.parse(reads_in(chain)[0]["access"]), 0)
+
+
+async def test_a_holder_signs_only_a_fresh_disclosure_that_its_reader_has_signed(names, chain, nodes) -> None:
+    ben, call = Actor("ben"), DiscloseRecords((record_of(names[0]),), "north", "TREAT")
+    chain.enrol(ben)
+    chain.grant(PIA, OF_SOUTH)
+    height = chain.kept.head.height
+
+    def signed(method: str, arguments: Any, payer: str) -> DisclosureRequest:
+        transaction = chain.sign(method, arguments, [ben, service("north")], payer)
+        return DisclosureRequest(transaction.body_bytes, transaction.signatures[0], height)
+
+    async def refusal(peer: str, request: DisclosureRequest) -> str:
+        with pytest.raises(WithheldError) as raised:
+            await nodes["north"].disclosures.disclose(peer, request)
+        return raised.value.code
+
+    right, other = signed("access.disclose", call, "south"), RegisterPatient(ben.sealing_key)
+    assert await refusal("east", right) == "access.other_member"
+    assert await refusal("east", signed("access.disclose", call, "east")) == "access.other_payer"
+    assert await refusal("south", signed("identity.register_patient", other, "south")) == "request.invalid"
+    assert await refusal("south", replace(right, signature=bytes(64))) == "signature.invalid"
+    assert await refusal("south", replace(right, body=b"\xc1")) == "bytes.malformed"
+    assert (await nodes["north"].disclosures.disclose("south", right)).contents
+    assert await refusal("south", right) == "tx.replayed"
+    assert blocks_after(chain, height) == [["access.disclose"]]
+
+
+async def test_a_reader_takes_no_key_whose_disclosure_is_not_on_the_ledger(
+    names, south, chain, nodes, monkeypatch
+) -> None:
+    async def skip_the_ledger(*_: object) -> DisclosureResponse:
+        await trio.lowlevel.checkpoint()
+        return DisclosureResponse(chain.kept.head.height, bytes(80), (DisclosedContent(record_of(names[0]), b""),), ())
+
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    monkeypatch.setattr(nodes["north"].disclosures, "disclose", skip_the_ledger)
+
+    codes = [code_of((await get(name)).json()) for name in names[:2]]
+
+    assert codes == ["custodian.no_trace", "custodian.unreachable"]
