@@ -3,7 +3,7 @@ import { askFor } from '../js/requests.js';
 import { nowS } from '../js/node.js';
 import { words } from '../words/words.js';
 import { SPANS, whatChoices } from './let_in.js';
-import { USUAL } from './names.js';
+import { USUAL } from './scope.js';
 import { choice, doing, h, lead, say } from './view.js';
 
 const DAY_S = 86_400;

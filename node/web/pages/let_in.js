@@ -5,9 +5,10 @@ import { grant, provision } from '../js/ledger.js';
 import { get, getAccesses, nowS } from '../js/node.js';
 import { words } from '../words/words.js';
 import { codeField } from './codes.js';
-import { hasRead, namedKinds, USUAL } from './names.js';
+import { hasRead, namedKinds } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
+import { USUAL } from './scope.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 const DAY_S = 86_400;

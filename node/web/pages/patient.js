@@ -10,9 +10,10 @@ import { Chart } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
 import { arrivingRecords } from './gaps.js';
 import { live } from './live.js';
-import { namedKinds, USUAL } from './names.js';
+import { namedKinds } from './names.js';
 import { naming } from './naming.js';
 import { RecordFile } from './record_list.js';
+import { USUAL } from './scope.js';
 import { searchForm } from './search.js';
 import { doing, h, icon, lead, nothing, present, printOnEachSheet, troubleWords } from './view.js';
 

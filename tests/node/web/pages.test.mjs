@@ -108,7 +108,7 @@ test('a person who is left out or excluded is not said to be let in, unless anot
   assert.match(await shown('allowed', [other, exclusion]), /Your exclusions are stronger/);
   for (const consents of [[without], [other, exclusion]]) {
     assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei may no longer read/);
-    assert.doesNotMatch(await shown('seen', consents), /Stop this/);
+    assert.doesNotMatch(await shown('seen', consents), /Stop sharing/);
   }
 });
 
@@ -173,7 +173,7 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.match((await seen(hiding([]), refused))[2], /Approving does not open what you keep private/);
   assert.doesNotMatch((await seen(hiding(['west']), refused))[2], /does not open/);
   const later = { time: '2026-05-02T10:00:00Z' };
-  assert.match((await seen(later, refused))[2], /You have let them in since/);
+  assert.match((await seen(later, refused))[2], /You have given them access since/);
   // These consents do not let them read what was refused.
   for (const other of [{ time: '2026-04-01T10:00:00Z' }, { ...later, provision: { ...PROVISION, categories: ['imaging'] } }]) {
     assert.deepEqual((await seen(other, refused)).slice(0, 2), [0, 1]);
@@ -380,7 +380,7 @@ test('no file is saved if no record could be opened', async () => {
   const record = { record: 'r-1', newest: 'r-1', category: 'laboratory', custodian: 'north', servable: true };
   const answers = { '/v1/records': { records: [record] }, [`/v1/people/${PIA}`]: { present_member: 'north' } };
   const drawing = await page('take', answers, { opened: new Map(), hospitals: { member: 'south' } });
-  await drawing.all('#take')[0].happens('click');
+  await drawing.all('[id=take]')[0].happens('click');
   assert.doesNotMatch(drawing.textContent, /Saved/);
   assert.match(document.getElementById('heard').textContent, /only on the pages of North Hospital/);
 });
