@@ -35,7 +35,7 @@ class Metrics:
         self.height = gauge("height", "Height of the newest committed block.")
         self.implants_recalled = gauge("implants_recalled", "Recalled devices in patients whom this member follows.")
         self.reads_over_limit = counter(
-            "reads_over_limit", "Records that somebody who logged in requested beyond reads_per_hour."
+            "reads_over_limit", "Patients whose records one person requested beyond reads_per_hour."
         )
         self.new_people_refused = counter(
             "new_people_refused", "First logins beyond new_people_per_day. Despite the name, none is refused."

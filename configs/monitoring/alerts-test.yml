@@ -164,7 +164,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: south}
             exp_annotations:
-              summary: "Somebody who logged in at south has read more than reads_per_hour records in an hour."
+              summary: "Somebody who logged in at south has read the charts of more than reads_per_hour patients in an hour."
               action: "The node does not stop them. Its log shows who. Ask them; if it was not them, end their sessions at the OpenID provider."
       - {eval_time: 80m, alertname: CareTraceReadsTooMuch, exp_alerts: []}
   - name: an office that has reached its limit raises an alarm

@@ -176,7 +176,7 @@ groups:
         expr: increase(caretrace_reads_over_limit_total[1h]) > 0
         labels: {severity: page}
         annotations:
-          summary: "Somebody who logged in at {{ $labels.instance }} has read more than reads_per_hour records in an hour."
+          summary: "Somebody who logged in at {{ $labels.instance }} has read the charts of more than reads_per_hour patients in an hour."
           action: "The node does not stop them. Its log shows who. Ask them; if it was not them, end their sessions at the OpenID provider."
       - alert: CareTraceTooManyNewPeople
         expr: increase(caretrace_new_people_refused_total[1h]) > 0

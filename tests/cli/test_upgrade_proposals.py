@@ -109,6 +109,12 @@ def test_a_draft_counts_until_it_is_released_and_the_hint_names_its_setting(monk
     assert (supported_version("0.4.0", 3), "draft_protocol" in how_to_support(3)) == (3, True)
 
 
+def test_voters_on_version_6_learn_what_older_programs_cannot_verify() -> None:
+    status = status_with(name="north", peers=[], protocol={"version": 5, "newest": 6})
+
+    assert "0.5.0 can no longer prove or export" in UpgradePlanner(status).warning(6)
+
+
 def test_the_warning_before_an_upgrade_counts_the_older_programs() -> None:
     status = {"name": "north", "peers": [], "protocol": {"version": 2, "newest": 3}}
 

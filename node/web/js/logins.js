@@ -26,7 +26,7 @@ async function readGroup(me, records, each) {
   const accesses = [];
   for (const one of read) {
     const [opened, error] = await open(me, one).then((found) => [found, null], (failure) => [null, failure]);
-    if (opened) accesses.push(one.permit.access);
+    if (opened && !one.is_confirmed) accesses.push(one.permit.access);
     each(one.permit.record, opened, error);
   }
   for (const { record, code, detail } of refused) each(record, null, new Trouble(code, detail));

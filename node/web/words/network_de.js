@@ -43,6 +43,7 @@ export default {
   'calls.otherRefused': { one: 'Abgelehnter Versuch: {what}', other: '{count} abgelehnte Versuche: {what}' },
   'calls.access.request': { one: 'Ein Zugriff aus {hospital} wurde erlaubt', other: '{count} Zugriffe aus {hospital} wurden erlaubt' },
   'calls.access.request.refused': { one: 'Ein Zugriff aus {hospital} wurde abgelehnt', other: '{count} Zugriffe aus {hospital} wurden abgelehnt' },
+  'calls.access.disclose': { one: 'Ein Eintrag wurde an {hospital} herausgegeben', other: '{count} Einträge wurden an {hospital} herausgegeben' },
   'calls.access.served': { one: '{hospital} hat einen Eintrag herausgegeben', other: '{hospital} hat {count} Einträge herausgegeben' },
   'calls.access.received': { one: 'Ein Eintrag ist angekommen', other: '{count} Einträge sind angekommen' },
   'calls.record.register': { one: '{hospital} hat einen Eintrag angelegt', other: '{hospital} hat {count} Einträge angelegt' },

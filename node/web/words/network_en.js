@@ -43,6 +43,7 @@ export default {
   'calls.otherRefused': { one: 'Refused attempt: {what}', other: '{count} refused attempts: {what}' },
   'calls.access.request': { one: 'A read by {hospital} was permitted', other: '{count} reads by {hospital} were permitted' },
   'calls.access.request.refused': { one: 'A read by {hospital} was refused', other: '{count} reads by {hospital} were refused' },
+  'calls.access.disclose': { one: 'A record was handed over to {hospital}', other: '{count} records were handed over to {hospital}' },
   'calls.access.served': { one: '{hospital} handed over a record', other: '{hospital} handed over {count} records' },
   'calls.access.received': { one: 'One delivery confirmed', other: '{count} deliveries confirmed' },
   'calls.record.register': { one: '{hospital} registered a record', other: '{hospital} registered {count} records' },

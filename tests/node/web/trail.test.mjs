@@ -14,7 +14,7 @@ const { hex, unhex } = await load('js/bytes.js');
 const { pack, unpack } = await load('js/msgpack.js');
 const { getOpen } = await load('js/node.js');
 const { readGenesis, verifyState } = await load('js/receipt.js');
-const { DETAILS, EVENTS, fileOf, KINDS, linesOf, verifyTrail, withOlder } = await load('js/trail.js');
+const { DETAILS, EVENTS, fileOf, KINDS, linesOf, misstated, verifyTrail, withOlder } = await load('js/trail.js');
 const { hasWords, loadWords, loadWordsOf } = await load('words/words.js');
 const { Names } = await load('pages/names.js');
 const { summarized } = await load('pages/activity/visits.js');
@@ -279,6 +279,13 @@ test('an event that the page does not know is a line, also beside a known one', 
   const lines = linesOf(trail);
   assert.deepEqual(lines.filter(({ action }) => action === 'unknown').map(({ kind }) => kind), ['record.teleported', 'consent.dreamed']);
   assert.match(history(new Names(null, []), trail.patient, lines).wording, /cannot describe \(record.teleported\)/);
+});
+
+test('a disclosure proves each of its records as read, and exposes a hospital that lists only some', async () => {
+  const { accesses } = samples.disclosed;
+  const reads = linesOf(await trailOf(samples.disclosed)).filter(({ action }) => action === 'read');
+  assert.deepEqual(reads.map(({ category, state }) => [category, state]), [['laboratory', 'served'], ['imaging', 'served']]);
+  assert.deepEqual([misstated(reads, accesses), misstated(reads, accesses.slice(1))], [[], reads.slice(0, 1)]);
 });
 
 test('a page that is older than an event says that it cannot describe it, and shows all else', async () => {

@@ -1,9 +1,17 @@
 """What a node answers about pia's trail on real ledgers, for ``trail.test.mjs`` and ``measure_trail``."""
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any, get_args
 
-from caretrace.protocol.access import NoteListing, ReceiveReads, RequestAccess, RequestReads, ServeReads
+from caretrace.protocol.access import (
+    DiscloseRecords,
+    NoteListing,
+    ReceiveReads,
+    RequestAccess,
+    RequestReads,
+    ServeReads,
+)
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Revoke
@@ -94,6 +102,16 @@ def upgraded(story: Council) -> dict[str, Any]:
     return samples | {"upgraded": answers_of(story)}
 
 
+def disclosed(folder: Path) -> dict[str, Any]:
+    """Let north disclose two records to ben under version 6."""
+    story = Story(path=folder, version=6)
+    with closing(story.ledger):
+        story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
+        call = DiscloseRecords((story.record, story.add_record("imaging")), "north", "TREAT")
+        story.do("access.disclose", call, [story.ben, service("north")], "south")
+        return {"disclosed": answers_of(story)}
+
+
 def events_of_patients(union: Any = Event) -> dict[str, str]:
     """Describe each event that can be in a patient's trail, in the form of ``EVENTS`` in ``trail.js``."""
     if kinds := get_args(union):
@@ -108,7 +126,7 @@ def trail_samples(folder: Path) -> dict[str, Any]:
     """Return the answers at several moments of two networks."""
     new, old = Glass(path=folder / "new", version=3), Council(path=folder / "old", version=2)
     try:
-        return busy_week(new) | upgraded(old) | {"events": events_of_patients()}
+        return busy_week(new) | upgraded(old) | disclosed(folder / "disclosed") | {"events": events_of_patients()}
     finally:
         new.ledger.close()
         old.ledger.close()
