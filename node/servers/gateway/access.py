@@ -154,7 +154,7 @@ EMERGENCY = {"system": "http://terminology.hl7.org/CodeSystem/v3-ActReason", "co
 AT_ONCE = 2
 """How many groups of one person's reads may run at once."""
 GROUPS_AT_ONCE = 4
-"""So many groups of a search share their blocks, and their round trips to the custodian. A page has no more."""
+"""So many groups of a search share their blocks, and their round trips to the custodian."""
 # The first bytes of other file types that hospitals store.
 _BEGINNINGS = {
     b"%PDF-": "application/pdf",

@@ -21,6 +21,8 @@ FHIR_VERSION = "4.0.1"
 RECORD_TYPES = tuple(kind for kind in TOKENS if kind not in PEOPLE_AND_PLACES | {"Consent"})
 """The types that can be records: those for which R4 defines the element that names the patient."""
 PAGE_LENGTH, PAGE_LENGTH_MAX = 50, 200
+RECORDS_PAGE_LENGTH_MAX = 1000
+"""Each page of records waits for a block, so a client may ask for a long chart in one."""
 # They control the form of the response. FHIR has them for every type.
 _OF_EVERY_SEARCH = frozenset({"_count", "_format", "_pretty", "_summary", "_total", PAGE})
 OF_EVERY_READ = frozenset({"_format", "_pretty"})

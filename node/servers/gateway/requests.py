@@ -39,7 +39,14 @@ from node.formats.fhir.file_formats import as_utf8
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import Configuration, Who
 from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, message_for_code
-from node.servers.gateway.capabilities import OF_EVERY_READ, PAGE_LENGTH, PAGE_LENGTH_MAX, SUPPORTED
+from node.servers.gateway.capabilities import (
+    OF_EVERY_READ,
+    PAGE_LENGTH,
+    PAGE_LENGTH_MAX,
+    RECORD_TYPES,
+    RECORDS_PAGE_LENGTH_MAX,
+    SUPPORTED,
+)
 from node.servers.gateway.large_records import LargeRecordSpool
 from node.servers.gateway.token_socket import NodeResponse, Sink, TokenSocketClient, response_to_problem
 
@@ -330,7 +337,8 @@ class FhirSearch:
     @property
     def length(self) -> int:
         """Number of results on a page; 0 if the client wants only the total."""
-        return min(int(self.get("_count") or PAGE_LENGTH), PAGE_LENGTH_MAX)
+        most = RECORDS_PAGE_LENGTH_MAX if self.kind in RECORD_TYPES else PAGE_LENGTH_MAX
+        return min(int(self.get("_count") or PAGE_LENGTH), most)
 
     @property
     def page(self) -> str:
