@@ -115,8 +115,10 @@ def build_local_routes(home: Home, node: NodeClient) -> LocalRoutes:
     def doctor() -> Json:
         # Imported late: the gateway does not need it.
         from cli.commands.doctor import diagnose_node
+        from node.hospital.backup.sets import read_backup_status
 
-        return {"findings": list(diagnose_node(home, lambda: node.get(STATUS.path(), Json)))}
+        findings = list(diagnose_node(home, lambda: node.get(STATUS.path(), Json)))
+        return {"findings": findings, "backup_ms": read_backup_status(home).made_ms}
 
     return {"/doctor": doctor}
 

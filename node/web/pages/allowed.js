@@ -6,7 +6,8 @@ import { left } from '../js/outbox.js';
 import { answerRequest, requestsOf, wordsOfRequest } from '../js/requests.js';
 import { day, listed, time, words, wordsWith } from '../words/words.js';
 import { closing } from './close_file.js';
-import { actorsOf, endOf, isStanding, isToRead, namedKinds } from './names.js';
+import { actorsOf, endOf, isStanding, isToRead } from './names.js';
+import { formatScope } from './scope.js';
 import { naming } from './naming.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
@@ -244,7 +245,7 @@ async function requestCard(here, request) {
     say(words(isGranted ? 'ask.granted' : 'ask.declined'));
   });
   const { categories, until } = request;
-  const places = { who: h('strong', {}, person.name), what: namedKinds(categories), day: day(until) };
+  const places = { who: h('strong', {}, person.name), what: formatScope(categories), day: day(until) };
   return h('article', { class: 'card stack request', 'data-request': request.request },
     h('div', { class: 'tight' }, h('p', {}, wordsWith(categories.length ? 'ask.some' : 'ask.all', places)),
       h('p', { class: 'soft' }, person.about), h('p', {}, purposeWords([request.purpose])),

@@ -2,6 +2,7 @@
 import { LETTERS, encodeDid, hex, typedId } from '../js/bytes.js';
 import { day, hasWords, listed, stated, words, wordsWith } from '../words/words.js';
 import { actorsOf, isOnlyAboutPeople, isStanding, isToRead, isUnlimited, namedKinds } from './names.js';
+import { formatScope } from './scope.js';
 import { topicsOf } from './topics.js';
 import { h } from './view.js';
 
@@ -92,7 +93,7 @@ export function sentence(here, consent) {
   return wordsWith(isStanding(consent) ? `allowed.${key}` : `past.${key}`, {
     // Languages change the verb with the number.
     who: h('strong', {}, all.length ? listed(all) : words('who.anybody')), count: Math.max(1, all.length),
-    what: categories.length ? namedKinds(categories) : words('count.record', { count: records.length }),
+    what: categories.length ? formatScope(categories) : words('count.record', { count: records.length }),
   });
 }
 

@@ -147,6 +147,8 @@ export default {
   'network.noEvidence': 'Kein Mitglied hat widersprüchlich abgestimmt.',
   'network.twoVotes': '{hospital} hat zu Block {height} zwei verschiedene Stimmen abgegeben. {reporter} hat es am {time} bewiesen.',
   'network.askOperator': 'Fragen Sie den Betreiber von {hospital}, ob der Schlüssel des Knotens auf zwei Computern benutzt wird. Den Beweis zeigt:',
+  'network.lastBackup': 'Letzte Sicherung: {time}',
+  'network.noBackup': 'Dieser Knoten hat noch keine Sicherung.',
   'change.admit': '{name} in das Netz aufnehmen',
   'change.join.validator': '{name} in das Netz aufnehmen. Das Mitglied darf über Blöcke abstimmen und behandelt Menschen',
   'change.join.validator.end': '{name} in das Netz aufnehmen. Das Mitglied darf über Blöcke abstimmen und behandelt niemanden',

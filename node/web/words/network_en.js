@@ -147,6 +147,8 @@ export default {
   'network.noEvidence': 'No member has signed contradicting votes.',
   'network.twoVotes': '{hospital} signed two different votes for block {height}. {reporter} proved it on {time}.',
   'network.askOperator': 'Ask the operator of {hospital} whether the node\'s key is in use on two machines. To see the proof, run:',
+  'network.lastBackup': 'Last backup: {time}',
+  'network.noBackup': 'This node has no backup yet.',
   'change.admit': 'Admit {name} to the network',
   'change.join.validator': 'Admit {name} to the network. It may vote on blocks, and treats patients',
   'change.join.validator.end': 'Admit {name} to the network. It may vote on blocks, and treats no patients',

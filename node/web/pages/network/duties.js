@@ -8,7 +8,7 @@ import { troubleWords } from '../view.js';
 /** @typedef {import('./members.js').Status} Status */
 /** @typedef {import('./map.js').HospitalNames} HospitalNames */
 /** @typedef {{ state: string, subject: string, detail: string, try_this?: string }} Finding */
-/** @typedef {{ findings?: Finding[], error?: unknown }} Examination neither, while it runs */
+/** @typedef {{ findings?: Finding[], backup_ms?: number | null, error?: unknown }} Examination neither, while it runs */
 /** @typedef {{ status: Status, members: any[], proposals: any[], evidence: any[] }} Lists */
 
 const EVERY_MS = 5000;
@@ -25,13 +25,14 @@ export const withLinks = (advice) => advice.split(/((?<![\w/])docs\/[\w/-]+\.md(
 });
 
 /** @param {Examination} examination */
-function problems({ findings, error }) {
+function problems({ findings, error, backup_ms: backupMs }) {
   if (error) return html`<p class="net-refused">${troubleWords(error)}</p>`;
   if (!findings) return html`<p class="soft">${words('network.looking')}</p>`;
   const found = findings.filter(({ state }) => state !== 'good');
   const passed = findings.filter(({ state }) => state === 'good');
   const list = html`<details id="passed"><summary>${words('network.noProblems', { count: passed.length })}</summary><ul class="lines">${
-    passed.map(({ subject, detail }) => html`<li><p lang="en">✓ <strong>${subject}</strong>: ${detail}</p></li>`)}</ul></details>`;
+    passed.map(({ subject, detail }) => html`<li><p lang="en">✓ <strong>${subject}</strong>: ${detail}</p></li>`)}</ul></details>
+    <p class="soft" id="last-backup">${backupMs ? words('network.lastBackup', { time: time(backupMs) }) : words('network.noBackup')}</p>`;
   if (!found.length) return list;
   return html`<ul class="lines">${found.map((each) => html`<li data-state=${each.state}><div>
     <p lang="en"><strong>${each.subject}</strong>: ${withLinks(each.detail)}</p>
