@@ -188,7 +188,7 @@ async def test_memory_does_not_grow_with_an_attachment(large) -> None:
     try:
         found = await large.open(KEY, sealer.commitment, fetch)
         assert isinstance(found, LargeRecord)
-        response = await large.completed(Response(found.outline, media_type="application/fhir+json"))
+        response = await large.expand_placeholders(Response(found.outline, media_type="application/fhir+json"))
         peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
