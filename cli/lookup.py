@@ -177,13 +177,17 @@ def with_remaining_delegations(session: Session, done: CommandResult, key: Key, 
         command = _ending(session, _end_delegation(session, key, each.delegate), signer)
         delegates.append(msgspec.to_builtins(each) | {"end_with": command})
         rows.append(_Right(shown(each.delegate), f"act for you ({', '.join(each.scopes)}) until {each.until}", command))
-    if chosen:
+    if chosen and (chosen.parties or chosen.desk or chosen.under_way):
         # While a recovery is pending, the people cannot be changed.
         verb = "object" if chosen.under_way else "set --party WHO --party WHO"
         command = _ending(session, f"patient recover {verb}", signer)
         recovery = msgspec.to_builtins(chosen) | {"end_with": command}
         what = "finish a recovery of your key" if chosen.under_way else "recover your key, two of them together"
-        rows.append(_Right(", ".join(map(shown, chosen.parties)), what, command))
+        if chosen.parties:
+            rows.append(_Right(", ".join(map(shown, chosen.parties)), what, command))
+        if chosen.desk:
+            command = command if chosen.under_way else _ending(session, "patient recover set --nobody", signer)
+            rows.append(_Right(f"the desk of {chosen.desk}", "recover your key after an identity check", command))
     granted = [each for each in _in_force(session, encode_did(did), signer) if each.rule.delegate]
     acting = {"delegates": delegates, "recovery": recovery, "consents": [each.fields for each in granted]}
     listed = _with_endings("MAY STILL", rows + _rows_of_consents(session, granted))

@@ -173,6 +173,7 @@ class PatientFile(Struct, kw_only=True):
     checks: list[IdentityCheckNote]
     pages: str | None = None
     """The address of the pages on which patients claim a chart."""
+    desk_recovery: Omittable[bool] = UNSET
     no_new_files: str | None = None
     """The code with which this member refuses every new chart without a key, such as that of this patient's child."""
     private_from_age: int | None = None

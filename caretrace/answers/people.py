@@ -1,5 +1,7 @@
 """Responses about patients and practitioners: who they are, who acts for them, and their keys."""
 
+from typing import Literal
+
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
@@ -15,21 +17,26 @@ class Delegation(Struct, kw_only=True):
 
 
 class PendingRecovery(Struct, kw_only=True):
-    """A new key that waits to replace a patient's lost one."""
+    """A new key that waits to replace a patient's lost one. ``desk`` is the hospital, if its desk has named it."""
 
     new_key: Hex
     started_by: Did
     confirmed_by: Did | None
     finishes: Time | None
     ends: Time
+    desk: Omittable[str] = UNSET
 
 
 class Recovery(Struct, kw_only=True):
-    """Who may recover a patient's key. If all are at one ``shared_hospital``, they cannot help."""
+    """Who may recover a patient's key. If all are at one ``shared_hospital``, they cannot help.
+
+    ``desk`` is the hospital whose registration desk may do it after an identity check.
+    """
 
     parties: list[Did]
     shared_hospital: str | None = None
     under_way: list[PendingRecovery]
+    desk: Omittable[str] = UNSET
 
 
 class Succession(Struct, kw_only=True):
@@ -166,13 +173,18 @@ class PatientLinks(Struct, kw_only=True):
 
 
 class RecoveryProgress(Struct, kw_only=True):
-    """How many ``people`` have confirmed a new key, and from when to when it can replace the lost one."""
+    """How many ``people`` have confirmed a new key, and from when to when it can replace the lost one.
+
+    ``ways`` says whom the patient has chosen. It is missing until the network supports recovery at a desk. A desk
+    counts as two people.
+    """
 
     possible: bool
     people: int
     finishes: Time | None
     ends: Time | None
     unclaimed: bool = False
+    ways: Omittable[list[Literal["desk", "people"]]] = UNSET
 
 
 class KeyBackup(Struct, kw_only=True):

@@ -146,10 +146,14 @@ class Hospital(Struct, kw_only=True):
 
 
 class Hospitals(Struct, kw_only=True):
-    """The current members, and the ``member`` whose node answers, with the address of its privacy ``notice``."""
+    """The current members, and the ``member`` whose node answers, with the address of its privacy ``notice``.
+
+    With ``desk_recovery``, patients can let a registration desk replace a lost key.
+    """
 
     network: str
     member: str
     service_key: Hex
     hospitals: list[Hospital]
     notice: str | None = None
+    desk_recovery: Omittable[bool] = UNSET

@@ -117,16 +117,22 @@ class EndDelegation(Value, frozen=True):
     delegate: Bytes32
 
 
+DESK_RECOVERY_SINCE = 6
+
+
 @method("identity.set_recovery", signers="the patient", action="choose-recovery")
 class SetRecovery(Value, frozen=True):
-    """Choose who may recover the patient's key: any two of ``parties`` together, of different members."""
+    """Choose who may recover the patient's key: any two of ``parties`` together, of different members.
+
+    From ``DESK_RECOVERY_SINCE`` on, one party may be a member's organisation key. Its registration desk acts alone.
+    """
 
     parties: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=5)]
 
 
 @method("identity.start_recovery", signers="one of the people chosen by the patient", action="start-recovery")
 class StartRecovery(Value, frozen=True):
-    """Name a new key for a patient who has lost theirs."""
+    """Name a new key for a patient who has lost theirs. For a chosen desk, its member's service key signs."""
 
     patient: Bytes32
     signing_key: Bytes32

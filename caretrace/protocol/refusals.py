@@ -648,6 +648,12 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "ask the people whom the patient has chosen: caretrace patient recover show",
         "refused",
     ),
+    "recovery.desk_not_chosen": Refusal(
+        "the patient has not agreed that this hospital's desk recovers their key",
+        "ask the people or the hospital that the patient has chosen: caretrace patient recover show",
+        "refused",
+    ),
+    "recovery.several_desks": Refusal("only one hospital's desk can recover a patient's key", "choose one of them"),
     "recovery.not_found": Refusal(
         "there is no such key recovery",
         "see what is pending: caretrace patient recover show",
@@ -1320,7 +1326,7 @@ AT_THE_NODE: dict[str, Refusal] = {
         "not_committed",
     ),
     "claim.not_checked": Refusal(
-        "this chart is unclaimed, and nobody at this hospital has checked the person's identity in the last hour",
+        "nobody at this hospital has checked the person's identity in the last hour",
         "check it at the registration desk: caretrace patient claim, or the desk's page",
         "refused",
     ),

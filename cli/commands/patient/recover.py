@@ -7,17 +7,19 @@ import click
 import msgspec
 
 from caretrace.answers.people import Recovery
-from caretrace.client.errors import CareTraceError
+from caretrace.client.errors import CareTraceError, hint_for, usage_error
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import fetch_person, find_did
+from caretrace.client.lookup import fetch_member, fetch_person, find_did
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.people import (
+    DESK_RECOVERY_SINCE,
     ConfirmRecovery,
     FinishRecovery,
+    IdentityEvidence,
     KeyRotated,
     ObjectToRecovery,
     RecoveryChosen,
@@ -29,12 +31,21 @@ from caretrace.protocol.people import (
 )
 from cli.command import CommandGroup, CommandResult
 from cli.commands.key import bind_key_to_patient
+from cli.commands.patient.unclaimed import find_chart, identity_check_options, record_identity_check
 from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names
-from cli.options import reading_command, revoking_command, scoped_to_member, signing_command, writing_command
+from cli.options import (
+    normalise_case,
+    reading_command,
+    revoking_command,
+    scoped_to_member,
+    signing_command,
+    writing_command,
+)
 from cli.summary import StatusMark, format_list
-from cli.writing import ResultFields, submit_payload
+from cli.writing import ResultFields, confirm_cosigning, submit_payload
 
+_PARTIES_MAX = 5
 _new_key = click.option(
     "--new-key", metavar="WHO", required=True, help="The patient's new key: its DID (key show), or its name."
 )
@@ -45,7 +56,7 @@ _party = click.option(
 
 @click.group(cls=CommandGroup)
 def recover() -> None:
-    """Replace a patient's lost key with the help of two people. The patient can object for seven days."""
+    """Replace a patient's lost key with two people, or at a desk. The patient can object for seven days."""
 
 
 @recover.command("set", example="caretrace patient recover set --party dora --party emil --as pia --node north")
@@ -53,15 +64,31 @@ def recover() -> None:
     "--party",
     "parties",
     multiple=True,
-    required=True,
     metavar="WHO",
     help="One of two to five people, from at least two members.",
 )
+@click.option(
+    "--desk", metavar="MEMBER", type=normalise_case, help="A hospital whose desk may do it after an ID check."
+)
+@click.option("--nobody", is_flag=True, help="Withdraw your earlier choice.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
 @writing_command
-def choose_helpers(session: Session, parties: tuple[str, ...], who: str | None) -> CommandResult:
-    """Choose the people who can replace your key if you lose it. Two from different members are needed."""
-    arguments = SetRecovery(tuple(parse_did(find_did(session, party)) for party in parties))
+def choose_helpers(
+    session: Session, parties: tuple[str, ...], desk: str | None, nobody: bool, who: str | None
+) -> CommandResult:
+    """Choose who can replace your key if you lose it: two people from different members, or a hospital's desk.
+
+    This replaces your earlier choice. --desk and --nobody need protocol version 6, which is a draft.
+    """
+    if nobody is bool(parties or desk):
+        raise usage_error("give --party, --desk or both, or else --nobody")
+    if (desk or nobody) and (version := session.status.protocol.version) < DESK_RECOVERY_SINCE:
+        detail = f"--desk and --nobody need protocol version {DESK_RECOVERY_SINCE}, and the network follows {version}"
+        raise usage_error(detail, "name two people with --party")
+    if desk and len(parties) >= _PARTIES_MAX:
+        raise usage_error(f"beside --desk, name at most {_PARTIES_MAX - 1} people")
+    desks = [from_hex(fetch_member(session, desk).organisation_key)] if desk else []
+    arguments = SetRecovery((*(parse_did(find_did(session, party)) for party in parties), *desks))
     return submit_payload(
         session, session.only_key(who), "identity.set_recovery", arguments, _patient_of(RecoveryChosen)
     )
@@ -78,12 +105,12 @@ def show_recovery(session: Session, patient: str) -> CommandResult:
     parties, under_way = (found.parties, found.under_way) if found else ([], [])
     fields = {"patient": did, **(msgspec.to_builtins(found) or {"parties": [], "under_way": []})}
     wallet = wallet_with_display_names(session, parties)
-    people = wallet.named({"patient": did, "parties": parties})
+    people = wallet.named({"patient": did, "parties": parties}) | {"desk": (found and found.desk) or None}
     rows = [
         [
             wallet.shown(encode_did(from_hex(each.new_key))),
-            wallet.shown(each.started_by),
-            each.confirmed_by and wallet.shown(each.confirmed_by),
+            each.desk or wallet.shown(each.started_by),
+            each.desk or (each.confirmed_by and wallet.shown(each.confirmed_by)),
             *(each.finishes, each.ends),
         ]
         for each in under_way
@@ -91,7 +118,8 @@ def show_recovery(session: Session, patient: str) -> CommandResult:
     columns = ["NEW KEY", "STARTED BY", "CONFIRMED BY", "READY AT", "EXPIRES"]
     text = f"{format_fields(people.items())}\n\n{format_table(columns, rows, 'nobody is replacing the key')}"
     sentence = f"{'A' if rows else 'No'} recovery of {wallet.shown(did)}'s key is pending."
-    helpers = f"who may recover it: {format_list([*map(wallet.shown, parties)]) or 'nobody is named'}"
+    desks = [f"the desk of {found.desk}"] if found and found.desk else []
+    helpers = f"who may recover it: {format_list([*map(wallet.shown, parties), *desks]) or 'nobody is named'}"
     return CommandResult(fields, text, format_same_hospital_warning(found)).with_sentence(
         sentence, helpers, body=format_table(columns, rows, ""), mark=StatusMark.WARNING if rows else None
     )
@@ -157,11 +185,39 @@ def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> 
     return submit_payload(session, session.key(who), "identity.confirm_recovery", arguments, _confirmed)
 
 
+@recover.command(
+    "desk", example="caretrace patient recover desk 4712 --new-key did:key:z6Mn... --seen photo-id --checked-by Carla"
+)
+@click.argument("patient", metavar="MRN|DID")
+@_new_key
+@identity_check_options(required=True)
+@writing_command
+def start_at_desk(
+    session: Session, patient: str, new_key: str, seen: IdentityEvidence, checked_by: str, yes: bool
+) -> CommandResult:
+    """Start a recovery as the hospital that the patient has chosen for it, after checking their identity in person."""
+    chart, key = find_chart(session, patient), find_did(session, new_key)
+    if not chart.desk_recovery:
+        code = "recovery.desk_not_chosen"
+        raise CareTraceError(
+            code, f"this patient has not chosen the desk of {session.status.member}", hint=hint_for(code)
+        )
+    if not yes:
+        told = {"name": chart.name, "born": chart.birth_date, "MRN": chart.number, "new key": key}
+        confirm_cosigning(told, "Is this the person in front of you, and the key on their device?")
+    record_identity_check(session, chart, parse_did(key), seen, checked_by, "")
+    arguments = StartRecovery(parse_did(chart.patient), parse_did(key))
+    started = submit_payload(
+        session, None, "identity.start_recovery", arguments, _patient_of(RecoveryStarted), sponsored=True
+    )
+    return replace(started, note=f"after seven days: caretrace patient recover finish {chart.patient} --as NEW-KEY")
+
+
 @recover.command("object", example="caretrace patient recover object --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="The patient, whose key is not lost.  [the only key]")
 @revoking_command
 def object_to_recovery(session: Session, who: str | None) -> CommandResult:
-    """Stop a recovery, as the patient whose key is not lost."""
+    """Stop a recovery, as the patient whose key is not lost. A desk that has started it can start no other."""
     return submit_payload(
         session, session.only_key(who), "identity.object_to_recovery", ObjectToRecovery(), _patient_of(RecoveryEnded)
     )

@@ -47,6 +47,7 @@ CLINICAL_ROLES = EMERGENCY_ROLES | {"dentist", "pharmacist", "psychologist"}
 SIGNED_FOR: Mapping[str, tuple[str, ...]] = {
     "desk": (
         "identity.register_patient",
+        "identity.start_recovery",
         "identity.finish_recovery",
         "identity.choose_member",
         "identity.appoint_guardian",

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from caretrace.protocol.codes import DELEGATED, ROLES
 from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.people import (
+    DESK_RECOVERY_SINCE,
     AppointGuardian,
     ChooseMember,
     ConfirmRecovery,
@@ -85,9 +86,11 @@ from node.ledger.contracts.signers import (
     acting_member,
     acting_patient,
     confirmed_recovery,
+    find_chosen_desk,
     is_recovery_confirmed,
     is_unclaimed,
     load_key_owner,
+    member_of_desk,
     pending_recoveries,
     require_current_key,
     require_patient,
@@ -270,6 +273,8 @@ def _check_keys(signing_key: bytes, sealing_key: bytes, state: StateReader) -> N
 # Two people whom a patient has chosen earlier replace the patient's lost key. They belong to different members, so that
 # no single member can take over a patient. After both have named the new key, a waiting time begins. During this time,
 # the old key can object, and no consent can be granted.
+#
+# A patient may also choose one hospital's registration desk. It names and confirms the new key in one step.
 
 
 RECOVERY_PARTIES_MIN = 2
@@ -281,7 +286,13 @@ def set_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Choose the people who can together replace the signing patient's key. This replaces an earlier choice."""
     arguments: SetRecovery = call.arguments
     did, _ = signing_patient(call, state)
-    _check_parties(arguments.parties, did, state)
+    people = arguments.parties
+    if call.version >= DESK_RECOVERY_SINCE:
+        people = tuple(each for each in people if member_of_desk(state, each) is None)
+        if len(arguments.parties) - len(people) > 1:
+            raise ContractError("recovery.several_desks", "parties")
+    if people or call.version < DESK_RECOVERY_SINCE:
+        _check_parties(people, did, state)
     if pending_recoveries(RECOVERIES.get(state, did), call.time_ms):
         raise ContractError("recovery.under_way")
     return StateChanges(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
@@ -306,16 +317,18 @@ def _check_parties(parties: tuple[bytes, ...], patient: bytes, state: StateReade
 
 @rule(StartRecovery)
 def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
-    """Start a recovery: name a new key for a patient who lost theirs. One of the chosen people signs.
+    """Start a recovery: name a new key for a patient who lost theirs. A chosen person or desk signs.
 
     Attack: one of them keeps naming other keys, so that no recovery can be confirmed. So each person has one pending
     recovery of their own.
     """
     arguments: StartRecovery = call.arguments
-    party, _ = signing_person(call, state)
+    desk = _signing_desk(call, state)
+    party = desk or signing_person(call, state)[0]
     entry = _recovery_by(arguments.patient, party, state)
     cases = pending_recoveries(entry, call.time_ms)
-    if confirmed_recovery(cases) is not None:
+    # A desk may replace its own recovery, because the patient may lose the new key too. The waiting time begins again.
+    if (confirmed := confirmed_recovery(cases)) is not None and confirmed.first != desk:
         raise ContractError("recovery.under_way", "patient")
     if (
         load_key_owner(state, arguments.signing_key) is not None
@@ -325,11 +338,23 @@ def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     case = RecoveryCase(
         signing_key=arguments.signing_key, first=party, started_ms=call.time_ms, second=None, confirmed_ms=None
     )
+    if desk:
+        case, cases = replace(case, second=desk, confirmed_ms=call.time_ms), ()
     event = RecoveryStarted(arguments.patient, party, arguments.signing_key)
     others = (other for other in cases if other.first != party)
     writes = _with_recoveries(arguments.patient, entry, *others, case)
     writes |= AWAITED_KEYS.put(call.time_ms + RECOVERY_LIFETIME_MS, case.signing_key)
     return StateChanges(writes, (event,))
+
+
+def _signing_desk(call: ExecutionContext, state: StateReader) -> bytes | None:
+    """Return the patient's party for the member that has signed; None if a person has signed."""
+    if call.version < DESK_RECOVERY_SINCE or MEMBER_KEYS.get(state, call.signers[0]) is None:
+        return None
+    acting_member(call, state, position=0, count=1)
+    if (desk := find_chosen_desk(state, call.arguments.patient, call.payer)) is None:
+        raise ContractError("recovery.desk_not_chosen", "patient")
+    return desk
 
 
 @rule(ConfirmRecovery)
@@ -357,8 +382,11 @@ def object_to_recovery(call: ExecutionContext, state: StateReader) -> StateChang
     """Stop a pending recovery. The patient's current key signs, so it is not lost."""
     did, _ = signing_patient(call, state)
     entry = RECOVERIES.get(state, did)
-    if entry is None or not pending_recoveries(entry, call.time_ms):
+    if entry is None or not (cases := pending_recoveries(entry, call.time_ms)):
         raise ContractError("recovery.not_found")
+    # Attack: a desk starts again at once, before the patient can withdraw their agreement. So the objection ends it.
+    desks = {case.first for case in cases if member_of_desk(state, case.first)}
+    entry = replace(entry, parties=tuple(each for each in entry.parties if each not in desks))
     return StateChanges(_with_recoveries(did, entry), (RecoveryEnded(did),))
 
 

@@ -8,6 +8,7 @@ from caretrace.protocol.declaring import Key, StateReader, Table
 from caretrace.protocol.members import Officers
 from caretrace.protocol.people import RotateKey
 from node.ledger.contracts.entries import (
+    MEMBER_KEYS,
     MEMBERS,
     PEOPLE,
     MemberEntry,
@@ -436,6 +437,20 @@ AWAITED_KEYS = Table(
 )
 
 
+def member_of_desk(state: StateReader, party: bytes) -> str | None:
+    """Return the member whose registration desk a recovery party stands for, or its successor; None for a person."""
+    owner = None if PEOPLE.get(state, party) else MEMBER_KEYS.get(state, party)
+    if owner is None or load_member(state, owner.member).organisation_key != party:
+        return None
+    return current_member_name(owner.member, state)
+
+
+def find_chosen_desk(state: StateReader, patient: bytes, member: str) -> bytes | None:
+    """Return the party by which a patient lets this member's desk recover their key; None if they do not."""
+    entry = RECOVERIES.get(state, patient)
+    return next((each for each in entry.parties if member_of_desk(state, each) == member), None) if entry else None
+
+
 def is_key_in_recovery(state: StateReader, signing_key: bytes, time_ms: int) -> bool:
     """Tell whether somebody has named this key in a pending recovery."""
     until_ms = AWAITED_KEYS.get(state, signing_key)
@@ -443,7 +458,7 @@ def is_key_in_recovery(state: StateReader, signing_key: bytes, time_ms: int) -> 
 
 
 def is_recovery_confirmed(state: StateReader, patient: bytes, time_ms: int) -> bool:
-    """Tell whether a recovery of a patient's key is confirmed by two people. Then the old key cannot grant anything."""
+    """Tell whether a recovery of a patient's key is confirmed. Then the old key cannot grant anything."""
     entry = RECOVERIES.get(state, patient)
     return entry is not None and confirmed_recovery(pending_recoveries(entry, time_ms)) is not None
 

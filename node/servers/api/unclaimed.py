@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 from fastapi import Request
+from msgspec import UNSET
 
 from caretrace.answers.patient_names import (
     FileRegistration,
@@ -26,7 +27,7 @@ from node.hospital.people.unclaimed import IdentityCheck, RegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.people import CLAIMS, sponsor_and_custodians
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import find_chosen_desk, is_unclaimed
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.patient_index import attribute_change, require_patient_did
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
@@ -81,10 +82,12 @@ class UnclaimedChartRoutes:
         """Whether a chart is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
 
         An unclaimed chart has its patient's name, birth date and MRN, to compare with the person who claims it.
+        So has one with ``desk_recovery``, whose patient lets this hospital's desk replace a lost key.
         """
         did, state = require_patient_did(self._services, patient), self._services.ledger.state
         unclaimed, own = is_unclaimed(state, did), {*member_and_predecessors(self._services.custodian.member, state)}
-        known = await in_thread(self._names.by_did, did) if unclaimed else None
+        may_recover = find_chosen_desk(state, did, self._services.custodian.member) is not None
+        known = await in_thread(self._names.by_did, did) if unclaimed or may_recover else None
         checks = [
             IdentityCheckNote(
                 key=encode_did(each.key),
@@ -107,6 +110,7 @@ class UnclaimedChartRoutes:
             private_from_age=self._services.guardian_limits.topics_age,
             checks=checks,
             pages=self._services.mailer.pages or None,
+            desk_recovery=may_recover or UNSET,
             no_new_files=obstacle.code if obstacle else None,
         )
 
@@ -120,11 +124,13 @@ class UnclaimedChartRoutes:
     async def check(self, request: Request) -> NewIdentityCheck:
         """Log who has verified that a ``key`` is that of an unclaimed ``patient``, or of their guardian, and how.
 
-        For one hour, the member then signs the claim or the appointment with this key.
+        For one hour, the member then signs the claim or the appointment with this key. The same holds for the new key
+        of a patient who has agreed to recovery at this hospital's desk.
         """
         stated = await read_body(request, CheckedIdentity)
         did, key = require_patient_did(self._services, stated.patient), parse_did_param(stated.key, "key")
-        if not is_unclaimed(self._services.ledger.state, did):
+        state = self._services.ledger.state
+        if not (is_unclaimed(state, did) or find_chosen_desk(state, did, self._services.custodian.member)):
             hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
             raise ProblemError(409, "claim.has_key", "this patient already has a key", field="patient", hint=hint)
         check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))

@@ -24,10 +24,12 @@ export async function newKeySteps(here, forDesk) {
     const found = await recoveryOf(me.inception, me.signingPublic);
     return { ...found, isOver: found.finishes !== null && Date.parse(found.finishes) / 1000 <= nowS() };
   };
-  const { possible, people, finishes, ends, isOver } = await look();
+  const { possible, people, finishes, ends, isOver, ways = [] } = await look();
+  const isAtDesk = ways.includes('desk') && people !== 1;
   const steps = !possible ? nobodyChosen(here) : [
-    h('section', { class: 'card stack', id: 'first-step' }, heading(1, 'newKey.confirm', people === 2),
-      people < 2 && [h('p', {}, words(people ? 'newKey.oneMore' : 'newKey.show')), await forHelpers(me)]),
+    h('section', { class: 'card stack', id: 'first-step' }, heading(1, isAtDesk ? 'deskRecovery.step' : 'newKey.confirm', people === 2),
+      people < 2 && [h('p', {}, words(people ? 'newKey.oneMore' : isAtDesk ? 'deskRecovery.show' : 'newKey.show')),
+        isAtDesk && ways.includes('people') && h('p', {}, words('deskRecovery.orPeople')), await forHelpers(me)]),
     h('section', { class: 'card stack', id: 'second-step' }, heading(2, 'newKey.wait', isOver),
       !isOver && h('p', {}, finishes ? words('newKey.until', { time: time(finishes) }) : words('newKey.why'))),
     h('section', { class: 'card stack', id: 'third-step' }, heading(3, 'newKey.desk', false, { hospital: names.hospital(hospitals.member) }),

@@ -7,6 +7,7 @@ import { get, pause } from '../js/node.js';
 import { forgetPasskey, makePasskey } from '../js/passkeys.js';
 import { time, words, wordsWith } from '../words/words.js';
 import { codeField, codeImage, endOfCode } from './codes.js';
+import { deskRecoveryOffer, loadDeskRecoveryWords, saveOfferedAgreement } from './desk_recovery.js';
 import { newKeySteps, nobodyChosen, recoveryOf } from './new_key.js';
 import { doing, h, lead, save, say, summary, sure } from './view.js';
 
@@ -14,7 +15,10 @@ const PASSPHRASE_LENGTH_MIN = 10;
 const NAME_LENGTH_MAX = 40;
 const LOOK_EACH_S = 3;
 
-export const show = (here) => (here.me ? atTheDesk(here) : makingKeys(here));
+export async function show(here) {
+  if (here.hospitals.desk_recovery) await loadDeskRecoveryWords();
+  return here.me ? atTheDesk(here) : makingKeys(here);
+}
 
 /** The fields for a new passphrase. */
 export function passphraseFields() {
@@ -49,11 +53,12 @@ function withPasskey(here, fileForm, inception) {
     });
     const { me, boxes } = await sealFor([passkey, sheet], { ...newSecrets(), inception, name });
     const toPrint = { code: sheet.code, place: boxes[1].place, isCovered: true };
-    const isKept = await here.enter({ ...me, isNew: true, unsent: boxes, sheet: toPrint }, null);
+    const isKept = await here.enter({ ...me, isNew: true, wantsDeskRecovery: form.elements.desk_recovery?.checked, unsent: boxes, sheet: toPrint }, null);
     say(words(isKept ? 'register.madePasskey' : 'register.madePasskeyUnkept'), !isKept);
   });
   return h('div', { class: 'stack' },
-    h('form', { class: 'card stack', id: 'with-passkey', onsubmit: make }, nameField(), h('p', {}, words('register.touch')),
+    h('form', { class: 'card stack', id: 'with-passkey', onsubmit: make }, nameField(),
+      here.hospitals.desk_recovery && deskRecoveryOffer(here), h('p', {}, words('register.touch')),
       h('button', { class: 'main' }, words('register.withPasskey'))),
     instead);
 }
@@ -68,7 +73,8 @@ async function makingKeys(here) {
   }
   // In both cases, the new key is for a DID that exists.
   const hasDid = isClaim || here.argument === 'lost';
-  const [title, about] = isClaim ? ['claim.title', 'claim.lead'] : hasDid ? ['register.lost', 'register.lostHint'] : ['page.register', 'register.lead'];
+  const hasDesks = here.hospitals.desk_recovery;
+  const [title, about] = isClaim ? ['claim.title', 'claim.lead'] : hasDid ? ['register.lost', hasDesks ? 'deskRecovery.lostLead' : 'register.lostHint'] : ['page.register', 'register.lead'];
   const verdict = h('div', {});
   /** The DID's key of the code that was typed; null if nobody can confirm a new key for it. */
   async function recoverable(field) {
@@ -91,12 +97,13 @@ async function makingKeys(here) {
     say(words('register.making'));
     const { me, file } = await newPerson('patient', form.elements.passphrase.value, inception);
     keepFile(file, me);
-    const isKept = await here.enter({ ...me, isNew: true }, file);
+    const isKept = await here.enter({ ...me, isNew: true, wantsDeskRecovery: form.elements.desk_recovery?.checked }, file);
     say(words(isKept ? 'register.made' : 'register.madeUnkept'), !isKept);
   });
   const fileForm = h('form', { class: 'card stack', id: 'register', onsubmit: make, onchange },
     hasDid && !linked && [codeField('old', words(isClaim ? 'claim.code' : 'register.old'), { hint: words(isClaim ? 'claim.codeHint' : 'register.oldHint') }), verdict],
-    h('h2', {}, words('register.choose')), passphraseFields(), h('button', { class: 'main' }, words('register.make')));
+    h('h2', {}, words('register.choose')), passphraseFields(), hasDesks && here.argument !== 'lost' && deskRecoveryOffer(here),
+    h('button', { class: 'main' }, words('register.make')));
   return [
     h('h1', {}, words(title)),
     lead(words(about, { hospital: here.names.hospital(here.hospitals.member) })),
@@ -160,7 +167,7 @@ async function forDesk({ me, network, hospitals }) {
 
 /** Go on as a patient, once the hospital has signed. */
 async function isRegistered(here, isFirst = same(here.me.inception, here.me.signingPublic)) {
-  const { isNew, ...me } = here.me;
+  const { isNew, wantsDeskRecovery, ...me } = here.me;
   let found;
   try {
     found = await get(me, `/v1/people/${me.did}`);
@@ -168,8 +175,12 @@ async function isRegistered(here, isFirst = same(here.me.inception, here.me.sign
     if (error.code === 'signature.unknown_key') return false;
     throw error;
   }
+  const isSaved = !wantsDeskRecovery || await saveOfferedAgreement({ ...here, me: { ...me, member: found.member } });
+  // They may have left the page while that was signed.
+  if (here.me?.did !== me.did) return true;
   await here.enter({ ...me, member: found.member });
-  say(words(isFirst ? 'register.done' : 'newKey.inPlace', { hospital: here.names.hospital(found.member) }));
+  if (!isSaved) say(words('deskRecovery.notSaved'), true);
+  else say(words(isFirst ? 'register.done' : 'newKey.inPlace', { hospital: here.names.hospital(found.member) }));
   return true;
 }
 

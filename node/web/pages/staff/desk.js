@@ -2,6 +2,7 @@
 import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { codeField, codeImage } from '../codes.js';
+import { loadDeskRecoveryWords } from '../desk_recovery.js';
 import { html, omitted } from '../template.js';
 import { doing, h, say } from '../view.js';
 import { checkCard, readScan } from './desk_codes.js';
@@ -12,7 +13,8 @@ import { letter, objectionForm } from './unclaimed.js';
 /** @typedef {import('./desk_people.js').Visitor} Visitor */
 
 /** @param {any} here */
-export function show(here) {
+export async function show(here) {
+  await loadDeskRecoveryWords();
   const desk = new Desk(here);
   return html`<h1 class="no-print">${words('page.desk')}</h1>
     <div class="desk">
@@ -25,9 +27,10 @@ export function show(here) {
     </div>${desk.memory}`;
 }
 
-const lostSteps = () => html`<ol class="steps tight">
-    ${['desk.lostDevice', 'desk.lostHelpers', 'desk.lostWait'].map((key) => html`<li>${words(key)}</li>`)}</ol>
-  <p class="soft">${words('desk.lostAlone')}</p>`;
+/** @param {boolean} hasAgreed Whether the patient lets this desk replace their key. */
+const lostSteps = (hasAgreed) => html`<ol class="steps tight">
+    ${['desk.lostDevice', hasAgreed ? 'deskRecovery.clerkScan' : 'desk.lostHelpers', 'desk.lostWait'].map((key) => html`<li>${words(key)}</li>`)}</ol>
+  ${hasAgreed ? omitted : html`<p class="soft">${words('desk.lostAlone')}</p>`}`;
 
 /** The person at the desk, and the step that the clerk is at. */
 class Desk {
@@ -124,7 +127,9 @@ class Desk {
     }));
     const addChild = () => this.#go(visitor, 'family.add', familySteps(here, visitor));
     const lost = doing(async () => this.#go(visitor, 'desk.lost',
-      [lostSteps(), await codeImage(String(person.patient), words('desk.theirCode'))]));
+      [lostSteps(Boolean(file?.desk_recovery)), await codeImage(String(person.patient), words('desk.theirCode')),
+        file?.desk_recovery ? html`<form class="stack" id="desk" @submit=${read}>${codeField('code', words('desk.code'))}
+          <div class="row"><button class="main">${words('app.next')}</button></div></form>` : omitted]));
     this.memory.elements.scanned.value = '';
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>
         <p>${words(hasAccount ? 'desk.how.account' : file ? 'desk.how.unclaimed' : 'desk.how.none')}</p>

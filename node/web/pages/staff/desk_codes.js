@@ -1,7 +1,8 @@
 // A code from a patient's phone: what it asks of the desk, what the clerk checks, and the hospital's signature.
-import { encodeDid, parseDid, unhex } from '../../js/bytes.js';
-import { readCode } from '../../js/newcomer.js';
-import { get, post } from '../../js/node.js';
+import { encodeDid, parseDid, random, unhex } from '../../js/bytes.js';
+import { bodyOf } from '../../js/ledger.js';
+import { readCode, readHelpersCode } from '../../js/newcomer.js';
+import { get, nowS, post } from '../../js/node.js';
 import { signLast } from '../../js/office.js';
 import { words, wordsWith } from '../../words/words.js';
 import { endOfCode } from '../codes.js';
@@ -18,15 +19,19 @@ import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
  * @typedef {{ did: string, task: Task, key: string, isByDelegate?: boolean, body?: Uint8Array, signatures?: Uint8Array[] }} Code
  */
 
+const RECOVERY_LIFETIME_S = 3600;
+
 /**
- * What a code asks for. It is a call that the patient has signed, or the code of an account that exists.
+ * What a code asks for. It is a call that the patient has signed, the code of an account, or that with a new key.
  * @param {any} here
  * @param {Visitor} visitor
  * @param {string} scanned
  * @returns {Promise<Code>}
  */
 export async function readScan(here, { person, file }, scanned) {
-  const code = scanned.trim().startsWith('did:') ? await accountIn(here, scanned.trim()) : await callIn(here, scanned);
+  const text = scanned.trim();
+  const read = !text.startsWith('did:') ? callIn : /\sdid:/.test(text) ? recoveryIn : accountIn;
+  const code = await read(here, text);
   return { ...code, task: taskFor(person, file, code) };
 }
 
@@ -38,6 +43,21 @@ export async function readScan(here, { person, file }, scanned) {
 async function accountIn(here, scanned) {
   const { patient: did } = await fileOf(here, encodeDid(parseDid(scanned)));
   return { did, key: did, task: 'link' };
+}
+
+/**
+ * @param {any} here
+ * @param {string} scanned
+ * @returns {Promise<Code>}
+ */
+async function recoveryIn({ me, network }, scanned) {
+  const [patient, newKey] = readHelpersCode(scanned);
+  const { member, service_key: key } = await get(me, '/v1/status');
+  const body = bodyOf(network, {
+    nonce: random(16), untilS: nowS() + RECOVERY_LIFETIME_S, payer: member, signers: [unhex(key)],
+    method: 'identity.start_recovery', args: { patient, signing_key: newKey },
+  });
+  return { did: encodeDid(patient), key: encodeDid(newKey), task: 'startRecovery', body };
 }
 
 /**
@@ -65,11 +85,12 @@ async function callIn(here, scanned) {
 export function checkCard(here, { person, file }, code, done) {
   const { me, network } = here;
   const [isClaim, same] = [code.task === 'claim', samePerson()];
+  const isRecovery = code.task === 'startRecovery';
   const unlinked = h('p', { class: 'card alarm', id: 'unlinked', hidden: true }, words('desk.unlinked'));
   let isSigned = !code.body;
   const confirm = doing(async (/** @type {HTMLFormElement} */ form) => {
     if (!isSigned) {
-      if (isClaim) await noteCheck(here, code.did, code.key, form);
+      if (isClaim || isRecovery) await noteCheck(here, code.did, code.key, form);
       say(words('app.signing'));
       await signLast(me, network, code.body, code.signatures ?? []);
       isSigned = true;
@@ -92,6 +113,7 @@ export function checkCard(here, { person, file }, code, done) {
       <li>${wordsWith('desk.compare', { end: endOfCode(code.did) })}</li>
     </ol>
     ${isClaim && file?.objected ? html`<p class="card">${words('unclaimed.stillObjected')}</p>` : omitted}
+    ${isRecovery ? checkFields(here, ['photo-id'], 'deskRecovery.guard') : omitted}
     ${isClaim ? checkFields(here, ['photo-id']) : omitted} ${unlinked} ${same.box}
     <div class="row"><button class="main" id="confirm">${words(isClaim ? 'unclaimed.give' : 'desk.confirm')}</button></div>
   </form>`;

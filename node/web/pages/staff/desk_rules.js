@@ -4,8 +4,8 @@ import { Trouble } from '../../js/errors.js';
 /**
  * @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, address?: string | null }} Person
  * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, private_from_age?: number, pages: string | null,
- *   no_new_files?: string | null }} PatientFile
- * @typedef {'register' | 'move' | 'claim' | 'recover' | 'link'} Task
+ *   no_new_files?: string | null, desk_recovery?: boolean }} PatientFile
+ * @typedef {'register' | 'move' | 'claim' | 'startRecovery' | 'recover' | 'link'} Task
  */
 
 const ADULT_YEARS = 18;
@@ -25,6 +25,7 @@ export function taskFor({ patient }, file, { did, task }) {
   if (patient && task === 'register') throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.has_account', 'the person has a file');
   // A file without a key has a name, so its claim belongs to the person who has that file.
   if (patient !== did && (patient || task === 'claim')) throw new Trouble('visitor.other_person', 'the code is for another file');
+  if (task === 'startRecovery' && !file?.desk_recovery) throw new Trouble('recovery.desk_not_chosen', 'the patient has not agreed');
   return task;
 }
 

@@ -18,7 +18,7 @@ const clerkField = ({ me }) => (me.isByLogin ? omitted : plainField('by', words(
  * @param {any} here
  * @param {string[]} kinds
  */
-export const checkFields = (here, kinds) => html`<p class="card alarm only-guard">${words('unclaimed.onlyGuard')}</p>
+export const checkFields = (here, kinds, warning = 'unclaimed.onlyGuard') => html`<p class="card alarm only-guard">${words(warning)}</p>
   <fieldset><legend>${words('unclaimed.seen')}</legend>
     ${[...kinds, 'known-to-staff', 'other'].map((kind) => choice('evidence', kind, words(`unclaimed.seen.${kind}`)))}</fieldset>
   ${clerkField(here)}`;

@@ -1,0 +1,34 @@
+"""A clerk starts a key recovery after an identity check, and the patient sees it."""
+
+from pathlib import Path
+
+import pytest
+
+from cli.commands.patient import recover
+from tests.cli.test_claiming_charts import CHECKED, Desk
+from tests.support.operated_nodes import operated
+
+
+def test_the_desk_needs_an_agreement_and_a_check_and_leaves_a_provable_trace(tmp_path: Path) -> None:
+    starting = f"patient recover desk 7 --new-key phone {CHECKED} --yes"
+    with operated(tmp_path, version=6) as network:
+        desk = Desk(network)
+        desk.new_key("pia"), desk.new_key("phone")
+        desk("patient register --as pia")
+        desk("patient name 7 --patient pia --given Pia --family Lind --born 3.2.1950")
+        assert desk.refusal(starting, 4) == "recovery.desk_not_chosen"
+        desk("patient recover set --desk North --as pia")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(recover, "record_identity_check", lambda *_: None)
+            assert desk.refusal(starting, 4) == "claim.not_checked"
+
+        desk(starting)
+
+        shown, proved = desk("patient recover show pia"), desk("audit patient pia --prove")
+        (entry,) = (each for each in proved["entries"] if each["action"] == "start-recovery")
+        assert (shown["parties"], shown["desk"], shown["under_way"][0]["desk"]) == ([], "north", "north")
+        assert (proved["complete"], entry["detail"]) == (True, "signed by the hospital north")
+        assert [each["by"] for each in desk("patient checks 7")["checks"]] == ["Carla"]
+        assert desk.refusal("patient recover finish pia --as phone", 4) == "recovery.too_soon"
+        desk("patient recover object --as pia")
+        assert desk.refusal(starting, 4) == "recovery.desk_not_chosen"
