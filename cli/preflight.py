@@ -171,6 +171,7 @@ def find_removal_risks(session: Session, status: Status, member: str) -> Iterato
     if member in status.validators and (left := len(status.validators) - 1):
         spare = left - (majority if status.engine == "raft" else quorum)(left)
         what = f"without {member}, the network has {format_count(left, 'validator')}, and {spare or 'none'} may fail"
+        what += ", but none may be dishonest" * (spare > 0 and left < 4 and status.engine != "raft")
         yield Risk("network.fewer_validators", Severity.NOTICE, what)
     merger = f"a merger keeps them readable (members propose succeed {member} SUCCESSOR)"
     try:

@@ -106,6 +106,6 @@ def test_every_page_is_typed_or_needs_another_system() -> None:
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
     # A fault, a bucket, or a member to remove.
     needing |= {"repair.md", "reopen.md", "storage.md", "members.md"}
-    typed = {*PAGES, "officers.md", "go-live.md", "access-log.md", "source.md", "mail.md"}
+    typed = {*PAGES, "officers.md", "go-live.md", "access-log.md", "source.md", "mail.md", "maintenance.md"}
 
     assert {path.name for path in FOLDER.iterdir()} == typed | needing

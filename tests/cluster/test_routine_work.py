@@ -176,7 +176,7 @@ def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
     for words in (("proposals",), ("vote", proposal, "--key", key_of(network, "south"))):
         told = network.run("members", *words, "--node", "south").stderr
         assert "1 record that only north holds would become unreadable" in told
-        assert "3 validators, and none may fail" in told
+        assert "3 validators, and 1 may fail, but none may be dishonest" in told
         assert "propose succeed north" in told
 
 

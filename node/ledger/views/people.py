@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import TypeVar
 
+from msgspec import UNSET
+
 from caretrace.answers.people import (
     Delegation,
     MovedPractitioner,
@@ -25,6 +27,7 @@ from caretrace.protocol.consent import ConsentRequested
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened
 from caretrace.protocol.members import Succeed
+from caretrace.protocol.people import DESK_RECOVERY_SINCE
 from node.ledger.contracts.entries import (
     ARRIVAL_COUNTS,
     ARRIVALS,
@@ -56,9 +59,11 @@ from node.ledger.contracts.signers import (
     RecoveryCase,
     enrolment_refusal_code,
     is_delegation_suspended,
+    is_removed,
     is_unclaimed,
     load_key_owner,
     may_act_for_patient,
+    member_of_desk,
     pending_recoveries,
 )
 from node.ledger.views.access import PractitionerAccess
@@ -133,14 +138,16 @@ def _recovery(state: StateReader, patient: bytes, time_s: int) -> Recovery | Non
     hospitals = {
         current_member_name(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))
     }
+    desks = filter(None, (member_of_desk(state, party) for party in entry.parties))
     return Recovery(
-        parties=[format_id("party", party) for party in entry.parties],
+        parties=[format_id("party", party) for party in entry.parties if not member_of_desk(state, party)],
         shared_hospital=hospitals.pop() if len(hospitals) == 1 else None,
-        under_way=[_recovery_case(case) for case in pending_recoveries(entry, time_s * 1000)],
+        under_way=[_recovery_case(state, case) for case in pending_recoveries(entry, time_s * 1000)],
+        desk=next((each for each in desks if not is_removed(each, state)), UNSET),
     )
 
 
-def _recovery_case(case: RecoveryCase) -> PendingRecovery:
+def _recovery_case(state: StateReader, case: RecoveryCase) -> PendingRecovery:
     finishes_ms = None if case.confirmed_ms is None else case.confirmed_ms + RECOVERY_WAIT_MS
     return PendingRecovery(
         new_key=case.signing_key.hex(),
@@ -148,17 +155,22 @@ def _recovery_case(case: RecoveryCase) -> PendingRecovery:
         confirmed_by=format_id("party", case.second),
         finishes=None if finishes_ms is None else format_time_ms(finishes_ms),
         ends=format_time_ms(case.started_ms + RECOVERY_LIFETIME_MS),
+        desk=member_of_desk(state, case.first) or UNSET,
     )
 
 
 def show_recovery_progress(state: StateReader, patient: bytes, signing_key: bytes, time_ms: int) -> RecoveryProgress:
     """Show how many people have confirmed a new key of a patient, and when it can replace the lost one."""
-    entry = RECOVERIES.get(state, patient)
-    case = next((case for case in pending_recoveries(entry, time_ms) if case.signing_key == signing_key), None)
-    if case is None:
-        return RecoveryProgress(possible=bool(entry and entry.parties), people=0, finishes=None, ends=None)
-    shown, people = _recovery_case(case), 1 if case.second is None else 2
-    return RecoveryProgress(possible=True, people=people, finishes=shown.finishes, ends=shown.ends)
+    chosen = _recovery(state, patient, time_ms // 1000) or Recovery(parties=[], under_way=[])
+    shown = RecoveryProgress(possible=bool(chosen.parties or chosen.desk), people=0, finishes=None, ends=None)
+    if case := next((each for each in chosen.under_way if each.new_key == signing_key.hex()), None):
+        shown = RecoveryProgress(
+            possible=True, people=2 if case.confirmed_by else 1, finishes=case.finishes, ends=case.ends
+        )
+    if version_in_force(state) >= DESK_RECOVERY_SINCE:
+        shown.ways = ["desk"] if chosen.desk else []
+        shown.ways += ["people"] if chosen.parties else []
+    return shown
 
 
 def list_practitioners(

@@ -35,6 +35,7 @@ from caretrace.protocol.people import (
     PatientMoved,
     PatientRegistered,
     PractitionerFollowed,
+    RecoveryStarted,
 )
 from caretrace.protocol.record import (
     CopyTakenBack,
@@ -313,7 +314,10 @@ def _show_entry(
     # These events have no field for such a signer, and older releases accept no new field in an entry.
     if isinstance(event, ErasureRequested) and (signer := _tried(ledger, line.height, index).actor) != line.actor:
         line.detail = f"signed by the guardian {signer}"
-    elif isinstance(event, ConsentRevoked | ExclusionEnded) and PEOPLE.get(ledger.state, parse_did(line.actor)) is None:
+    elif (
+        isinstance(event, ConsentRevoked | ExclusionEnded | RecoveryStarted)
+        and PEOPLE.get(ledger.state, parse_did(line.actor)) is None
+    ):
         line.detail = f"signed by the hospital {line.member}"
     _add_request(line, outcome.events)
     if not is_ok:

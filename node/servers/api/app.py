@@ -23,11 +23,13 @@ from caretrace.answers.status import (
 )
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
 from caretrace.operations.node import STATUS
+from caretrace.protocol.people import DESK_RECOVERY_SINCE
 from node.hospital.access_log.days import hospital_zone_name
 from node.hospital.records.ingest_planner import IngestError
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import MEMBER_NAMES
+from node.ledger.contracts.protocol import version_in_force
 from node.servers.api import authorization
 from node.servers.api.access import AccessListRoutes, RecordReadRoutes
 from node.servers.api.access_log import AccessHistoryRoutes, AccessLogEntryRoutes, AccessLogIngestRoutes
@@ -204,6 +206,7 @@ class NodeRoutes:
             service_key=custodian.service_key.hex(),
             hospitals=hospitals,
             notice=self._services.patient_notice or None,
+            desk_recovery=version_in_force(self._services.ledger.state) >= DESK_RECOVERY_SINCE or UNSET,
         )
 
     @route("GET /metrics", reveals=Reveals.NETWORK)

@@ -47,7 +47,8 @@ export class Names {
       if (line.actor.startsWith('did:') && line.actor !== line.patient) {
         // A line from a proof has no name.
         const { name, role, member } = this.#people.get(line.actor) ?? {};
-        const told = { name: line.actor_name ?? name, role: line.actor_role ?? role, member: line.member ?? member };
+        const hospital = line.detail === `signed by the hospital ${line.member}` ? this.hospital(line.member) : null;
+        const told = { name: line.actor_name ?? hospital ?? name, role: line.actor_role ?? role, member: line.member ?? member };
         this.#people.set(line.actor, told);
       }
     }
