@@ -1,5 +1,6 @@
 """The addresses of the members' nodes, as a home knows them, and whether anything answers there."""
 
+import errno
 import socket
 from contextlib import suppress
 
@@ -37,17 +38,29 @@ def load_peer_addresses(home: Home, own_name: str) -> dict[str, tuple[str, ...]]
 def find_peer_at(home: Home, own_name: str, address: str) -> str | None:
     """Return the other member whose node has this address, also under another name of its host."""
     host, port = parse_multiaddr(address)
-    hosts = _resolve_host(host)
     for name, addresses in load_peer_addresses(home, own_name).items():
-        if any(at == port and hosts & _resolve_host(other) for other, at in map(parse_multiaddr, addresses)):
+        if any(at == port and _is_same_host(host, other) for other, at in map(parse_multiaddr, addresses)):
             return name
     return None
+
+
+def _is_same_host(first: str, second: str) -> bool:
+    return first.lower() == second.lower() or not _resolve_host(first).isdisjoint(_resolve_host(second))
 
 
 def _resolve_host(host: str) -> set[str]:
     with suppress(OSError, UnicodeError):
         return {str(each[4][0]) for each in socket.getaddrinfo(host, None)}
-    return {host.lower()}
+    return set()
+
+
+def is_port_taken(host: str, port: int) -> bool:
+    """Tell whether a program on this machine keeps a node from listening at an address."""
+    try:
+        socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
 
 
 def is_port_open(host: str, port: int) -> bool:

@@ -18,7 +18,7 @@ from caretrace.client.session import Session
 from caretrace.operations.members import REMOVAL_EFFECT, OneMember
 from caretrace.operations.node import STATUS
 from caretrace.protocol.block import majority, quorum
-from cli.addresses import find_peer_at, is_port_open
+from cli.addresses import find_peer_at, is_port_open, is_port_taken
 from cli.prompts import print_status
 from cli.session import CliNodeLocator, find_running_settings
 from cli.status_phrases import StatusPhrase, find_status_message
@@ -160,7 +160,7 @@ def find_move_risks(home: Home, before: Config, after: Config) -> Iterator[Risk]
             return
     own_ports = {parse_multiaddr(each)[1] for each in before.listen}
     for host, port in map(parse_multiaddr, after.listen):
-        if port not in own_ports and is_port_open(host, port):
+        if port not in own_ports and is_port_taken(host, port):
             what = f"another program listens on port {port}, so the node could not start again"
             yield Risk("address.in_use", Severity.WRONG_RESULT, what, "stop that program, or choose another --port")
             return

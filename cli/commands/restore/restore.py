@@ -3,14 +3,12 @@
 import os
 import shlex
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import click
 from pyrage.x25519 import Identity
 
 from caretrace.client.errors import usage_error
-from caretrace.keys.keyfile import KeyFileError, load_key_file
 from caretrace.keys.private_file import write_private
 from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report
@@ -19,9 +17,8 @@ from cli.commands.vault.vault import SEND_AGAIN
 from cli.home import as_owner, home_option, running_pid
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
-from cli.preflight import find_original_node, force_option
+from cli.preflight import force_option
 from cli.progress import Progress
-from cli.prompts import print_status
 from cli.service import find_stored_passphrase
 from cli.session import home_of
 from node.home import Home, load_config
@@ -93,17 +90,7 @@ def restore(
     restored = _restore_home(backups, chosen, identities, place)
     if owner := find_service_owner(place):
         chown_home(place, owner)
-    _warn_of_original(place)
     return _describe_restored_home(folder, chosen, restored, place)
-
-
-def _warn_of_original(home: Home) -> None:
-    with suppress(KeyFileError):  # The report names a key file that the backup lacks.
-        config = load_config(home, os.environ)
-        if address := find_original_node(config, load_key_file(home.key_file).public["node"]):
-            print_status(
-                f"warning: the node of {config.name} still runs at {address}. Do not start this copy beside it"
-            )
 
 
 def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, place: Home) -> CommandResult:
@@ -117,6 +104,7 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
         "next": next_steps,
     }
     words = (
+        "This copy must not run beside the original node.\n"
         f"Start it: {next_steps['start']}\nIt is non-voting until its organisation appoints new keys: "
         f"{rekey}\nThen restart it."
     )
