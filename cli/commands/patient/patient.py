@@ -166,6 +166,7 @@ def _person_summary(session: Session, person: Person) -> Summary:
         "records at": person.custodians,
         "delegates": [shown(each.delegate) for each in person.delegates or ()],
         "recovery by": recovery and [*map(shown, recovery.parties)],
+        "recovery at": (recovery and recovery.desk) or None,
         "recovery": recovery and recovery.under_way and "under way: caretrace patient recover show",
         "has moved": [f"{shown(each.practitioner)} to {each.member}" for each in person.moved_practitioners or ()],
         "takeover": [f"{each.member} by {each.successor} ({each.status})" for each in person.successions or ()],

@@ -18,7 +18,7 @@ from nacl.utils import random
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityEvidence, RegisterPatient
+from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityEvidence, RegisterPatient, StartRecovery
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from caretrace.protocol.treatment import BY_TREATMENT
@@ -350,18 +350,20 @@ class PatientRegistrar:
             self._names.learn(did, self._numbers.mrns_of(did), person)
 
     async def lacks_identity_check(self, call: Transaction) -> bool:
-        """Tell whether a transaction gives an unclaimed chart to somebody not identified here in the last hour.
+        """Tell whether a transaction gives a chart to somebody not identified here in the last hour.
 
-        That is a claim, or the appointment of a guardian by this hospital alone.
+        That is a claim, a key recovery at the desk, or the appointment of a guardian by this hospital alone.
         """
         arguments, signers = call.arguments, call.body.signers
         if isinstance(arguments, FinishRecovery):
             key = signers[0]
         elif isinstance(arguments, AppointGuardian) and len(signers) == 1:
             key = arguments.delegate
+        elif isinstance(arguments, StartRecovery):
+            key = arguments.signing_key
         else:
             return False
-        if not is_unclaimed(self._context.state, arguments.patient):
+        if not (isinstance(arguments, StartRecovery) or is_unclaimed(self._context.state, arguments.patient)):
             return False
         checks, since_ms = await in_thread(self.checks.of, arguments.patient), self._context.wall_ms() - CHECK_LASTS_MS
         return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)

@@ -23,6 +23,7 @@ from caretrace.protocol.consent import EndExclusion, Revoke
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.ids import IdKind, kind_of_id
+from caretrace.protocol.people import StartRecovery
 from caretrace.protocol.receipt import RECEIPT, verify_receipt
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.refusals import explain
@@ -270,11 +271,14 @@ class TransactionRoutes:
     def _check_sponsored(self, transaction: Transaction) -> None:
         body, custodian = transaction.body, self._services.custodian
         now_s = self._services.wall_ms() // 1000
-        ends_guardians_rule = isinstance(transaction.arguments, Revoke | EndExclusion) and len(body.signers) == 1
+        # People usually sign these. A member signs alone to end a guardian's rule, or to recover a key at its desk.
+        signs_alone = (
+            isinstance(transaction.arguments, Revoke | EndExclusion | StartRecovery) and len(body.signers) == 1
+        )
         for is_wrong, code, field, detail in (
             (body.chain_id != custodian.chain_id, "tx.other_network", "chain_id", "signed for another network"),
             (
-                not (transaction.method.sponsored or ends_guardians_rule),
+                not (transaction.method.sponsored or signs_alone),
                 "sponsor.method",
                 "method",
                 "a member only sponsors transactions about people, reviews, copies and retention",
