@@ -21,5 +21,5 @@ export default {
   'desk.task.startRecovery': 'Diese Person kann sich nicht anmelden und bittet um einen neuen Zugang.',
   'desk.done.startRecovery': 'Die sieben Tage haben begonnen',
   'desk.after.startRecovery': '{name} kommt in 7 bis 30 Tagen mit demselben Gerät und dem Ausweis wieder. Das Gerät zeigt das Datum.',
-  'trouble.recovery.desk_not_chosen': 'Diese Person hat Ihrem Empfang nicht erlaubt, ihren Zugang zu ersetzen. Das können nur die Personen oder das Krankenhaus, die sie gewählt hat.',
+  'trouble.visitor.not_agreed': 'Diese Person hat Ihrem Empfang nicht erlaubt, ihren Zugang zu ersetzen. Das können nur die Personen oder das Krankenhaus, die sie gewählt hat.',
 };

@@ -21,5 +21,5 @@ export default {
   'desk.task.startRecovery': 'This patient cannot sign in, and asks for a new sign-in.',
   'desk.done.startRecovery': 'The seven days have begun',
   'desk.after.startRecovery': '{name} comes back in 7 to 30 days, with the same device and their ID. The device shows the date.',
-  'trouble.recovery.desk_not_chosen': 'This patient has not allowed your desk to replace their sign-in. Only the people or the hospital that they chose can do it.',
+  'trouble.visitor.not_agreed': 'This patient has not allowed your desk to replace their sign-in. Only the people or the hospital that they chose can do it.',
 };

@@ -25,7 +25,7 @@ export function taskFor({ patient }, file, { did, task }) {
   if (patient && task === 'register') throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.has_account', 'the person has a file');
   // A file without a key has a name, so its claim belongs to the person who has that file.
   if (patient !== did && (patient || task === 'claim')) throw new Trouble('visitor.other_person', 'the code is for another file');
-  if (task === 'startRecovery' && !file?.desk_recovery) throw new Trouble('recovery.desk_not_chosen', 'the patient has not agreed');
+  if (task === 'startRecovery' && !file?.desk_recovery) throw new Trouble('visitor.not_agreed', 'the patient has not agreed');
   return task;
 }
 
