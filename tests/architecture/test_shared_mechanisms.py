@@ -36,7 +36,9 @@ BELOW_THE_FEATURES = (
             id="a loop that polls: use a Follower",
         ),
         pytest.param(
-            r"urllib\.request|HTTPS?Connection", {"node/http_client.py"}, id="an HTTP client: use node.outbound"
+            r"urllib\.request|HTTPS?Connection|PoolManager",
+            {"node/http_client.py"},
+            id="an HTTP client: use node.http_client",
         ),
         pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerService"),
         pytest.param(

@@ -1,75 +1,100 @@
-"""Each client of the hospital's own servers has the same guards."""
+"""Requests to a hospital's servers share connections, survive a broken one, and keep their limits."""
 
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from threading import Thread
+import logging
+import threading
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import version
 
 import pytest
 
-from node.hospital.sso.provider import ProviderError, request_provider
-from node.hospital.vault.bucket import BucketAddress, BucketVersions, S3Credentials
-from node.hospital.vault.errors import VaultUnreachableError
+from node import http_client
 from tests.support.patience import PATIENCE_S
 
-NO_VERSIONS = b"<ListVersionsResult/>"
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
+HANG_UP, SILENCE = None, b""
 
 
-@contextmanager
-def server(status, body, **headers):
-    """Yield the address of a server that always gives this answer, and the requests that it gets."""
-    requests = []
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
 
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self):
-            requests.append(self.path)
-            self.send_response(status)
-            for name, value in {"Content_Length": len(body), **headers}.items():
-                self.send_header(name.replace("_", "-"), value)
-            self.end_headers()
-            self.wfile.write(body)
+    def do_GET(self) -> None:
+        self.server.seen.append((self.client_address, self.headers))
+        response = self.server.responses.pop(0) if self.server.responses else OK
+        self.close_connection = response is HANG_UP
+        with suppress(ConnectionError):
+            self.wfile.write(response or b"")
 
-        def log_message(self, *_):
-            pass
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as listening:
-        Thread(target=listening.serve_forever, args=(0.01,)).start()
-        try:
-            yield f"http://127.0.0.1:{listening.server_port}", requests
-        finally:
-            listening.shutdown()
+    do_POST = do_CONNECT = do_GET  # noqa: N815
 
 
-def ask_provider(address):
-    request_provider(f"{address}/keys", "")
+@pytest.fixture
+def server() -> Iterator[ThreadingHTTPServer]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as made:
+        made.seen, made.responses = [], []
+        threading.Thread(target=made.serve_forever, args=(0.01,), daemon=True).start()
+        yield made
+        http_client._pools(None, "").clear()
+        made.shutdown()
 
 
-def remove_versions(address):
-    place = BucketAddress(endpoint=address, bucket="records", prefix="north", region="eu-central-1")
-    BucketVersions(place, lambda: S3Credentials("id", "secret", "token"), PATIENCE_S).remove("one")
+def fetch(server: ThreadingHTTPServer, method: str = "GET", scheme: str = "http", wait_s: float = PATIENCE_S) -> bytes:
+    url = f"{scheme}://127.0.0.1:{server.server_port}/Patient?name=Sommer"
+    with http_client.send(method, url, {}, None, None, wait_s) as response:
+        return http_client.read_body(response, 10, PATIENCE_S)
 
 
-each_client = pytest.mark.parametrize(
-    ("ask", "error"), [(ask_provider, ProviderError), (remove_versions, VaultUnreachableError)]
-)
+def test_requests_share_one_connection_and_name_the_release(server: ThreadingHTTPServer) -> None:
+    server.responses += [OK, CHUNKED, b"HTTP/1.1 302 Found\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n"]
+
+    assert [fetch(server) for _ in range(4)] == [b"ok", b"ok", b"", b"ok"]
+    ((_, agent),) = {(client, headers["User-Agent"]) for client, headers in server.seen}
+    assert agent == f"caretrace/{version('caretrace')}"
 
 
-@each_client
-@pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
-def test_a_redirect_is_an_error_and_its_target_gets_no_request(ask, error, status):
-    with server(200, NO_VERSIONS) as (other, requests), server(status, b"", Location=other) as (address, _):
-        ask(other)
-        with pytest.raises(error, match=str(status)):
-            ask(address)
+def test_only_an_idempotent_request_is_repeated_and_no_url_is_logged(
+    server: ThreadingHTTPServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    server.responses += [HANG_UP, OK, *[HANG_UP] * 4]
 
-    assert len(requests) == 1
-
-
-@each_client
-def test_an_answer_that_is_shorter_than_its_stated_length_is_an_error(ask, error):
-    with server(200, NO_VERSIONS, Content_Length=100) as (address, _), pytest.raises(error, match="does not answer"):
-        ask(address)
+    assert fetch(server) == b"ok"
+    for method, requests in (("POST", 3), ("GET", 6)):
+        with pytest.raises(ConnectionError) as raised:
+            fetch(server, method)
+        assert (len(server.seen), "Sommer" in f"{raised.value}{caplog.text}") == (requests, False)
 
 
-def test_another_page_of_xml_does_not_count_as_an_empty_list_of_versions():
-    with server(200, b"<html/>") as (address, _), pytest.raises(VaultUnreachableError, match="list of versions"):
-        remove_versions(address)
+def test_a_timeout_is_not_repeated(server: ThreadingHTTPServer) -> None:
+    server.responses.append(SILENCE)
+
+    with pytest.raises(TimeoutError):
+        fetch(server, wait_s=0.05)
+
+
+def test_the_rest_of_a_response_that_is_too_large_never_reaches_the_next_request(server: ThreadingHTTPServer) -> None:
+    server.responses.append(b"HTTP/1.1 200 OK\r\nContent-Length: 999\r\n\r\n" + bytes(11))
+
+    with pytest.raises(http_client.ResponseTooLargeError):
+        fetch(server)
+
+    assert (fetch(server), len({client for client, _ in server.seen})) == (b"ok", 2)
+
+
+def test_only_https_goes_through_the_proxy_of_the_environment(
+    server: ThreadingHTTPServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("http_proxy", "https_proxy"):
+        monkeypatch.setenv(name, f"north:p%40ss@127.0.0.1:{server.server_port}")
+    monkeypatch.setenv("no_proxy", "")
+    server.responses += [OK, b"HTTP/1.1 403 Forbidden\r\n\r\n"]
+
+    fetch(server)
+    with pytest.raises(OSError, match="403"):
+        fetch(server, scheme="https")
+
+    logins = [headers["Proxy-Authorization"] for _, headers in server.seen]
+    assert logins == [None, f"Basic {b64encode(b'north:p@ss').decode()}"]

@@ -9,10 +9,8 @@ import ssl
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from email.message import Message
 from email.utils import parsedate_to_datetime
 from functools import cached_property, partial
-from http.client import HTTPException
 from threading import Event, Lock
 from typing import IO, Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode, urljoin, urlsplit
@@ -88,8 +86,13 @@ class EhrResponse(NamedTuple):
     """An HTTP response from the EHR. The body is empty if it was written to a file."""
 
     status: int
-    headers: Message
+    headers: Mapping[str, str]
     body: bytes
+
+    @property
+    def media_type(self) -> str:
+        """The ``Content-Type`` without its parameters."""
+        return self.headers.get("Content-Type", "").partition(";")[0].strip().lower() or "text/plain"
 
 
 class EhrSearchResult(NamedTuple):
@@ -269,8 +272,8 @@ class EhrClient:
         with suppress(ValueError):
             if relative_reference_of(content := as_utf8(reply.body)[0]) == name:
                 return content
-        if name.startswith("Binary/") and reply.headers.get_content_type() != FHIR_JSON:
-            file = {"contentType": reply.headers.get_content_type(), "data": b64encode(reply.body).decode()}
+        if name.startswith("Binary/") and reply.media_type != FHIR_JSON:
+            file = {"contentType": reply.media_type, "data": b64encode(reply.body).decode()}
             return msgspec.json.encode({"resourceType": "Binary", "id": name.partition("/")[2], **file})
         raise EhrRefusedError("the EHR did not return the requested resource in JSON")
 
@@ -493,9 +496,9 @@ def _connection_errors(host: str) -> Iterator[None]:
     except http_client.ResponseTooLargeError as error:
         raise EhrRefusedError(f"the EHR's response has {error}") from None
     except OSError as error:
-        raise EhrDownError(f"{host} does not answer: {getattr(error, 'reason', None) or error}") from None
-    except (HTTPException, ValueError) as error:
-        # Their texts may quote the address.
+        raise EhrDownError(f"{host} does not answer: {error}") from None
+    except ValueError as error:
+        # Its text may quote the address.
         raise EhrDownError(f"the exchange with {host} is not valid HTTP: {type(error).__name__}") from None
 
 
@@ -522,7 +525,7 @@ def _require_success(reply: EhrResponse) -> EhrResponse:
         raise (EhrTransientError if issues & _TRANSIENT else EhrError)(detail)
     if reply.status < 400:
         detail += "; redirects are not followed, so set source.fhir to the final address"
-    is_foreign = reply.headers.get_content_type().startswith("text/") and bool(reply.body)
+    is_foreign = reply.media_type.startswith("text/") and bool(reply.body)
     raise (_ForeignRefusalError if is_foreign else EhrRefusedError)(detail, reply.status, issues)
 
 

@@ -6,7 +6,6 @@ import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from http.client import HTTPException, HTTPResponse
 from math import ceil
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,6 +14,7 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 import trio
 from joserfc.jwk import KeySet
+from urllib3 import BaseHTTPResponse
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from node import http_client
@@ -192,27 +192,30 @@ def request_provider(url: str, ca: str, form: bytes | None = None, headers: Mapp
     Raises:
         ProviderError: it refuses, or does not answer in time.
     """
+    of_form = {} if form is None else {"Content-Type": "application/x-www-form-urlencoded"}
+    headers = of_form | {name.title(): value for name, value in (headers or {}).items()}
     try:
         tls = http_client.tls_context(ca) if url.startswith("https:") else None
-        with http_client.send("GET" if form is None else "POST", url, headers or {}, form, tls, TIMEOUT_S) as answer:
+        with http_client.send("GET" if form is None else "POST", url, headers, form, tls, TIMEOUT_S) as answer:
             if answer.status < 300:
                 return http_client.read_body(answer, ANSWER_BYTES_MAX, TIMEOUT_S)
             kind = ProviderRefusedError if answer.status in (400, 401) else ProviderError
             raise kind(f"{url} answers with status {answer.status}{_reason_in(answer)}")
     except http_client.ResponseTooLargeError as error:
         raise ProviderError(f"{url} answers with {error}") from None
-    except (OSError, HTTPException, ValueError) as error:
-        if isinstance(cause := getattr(error, "reason", None), ssl.SSLCertVerificationError):
-            detail = f"the certificate of {url} is not trusted ({cause.verify_message})"
-            raise ProviderError(f"{detail}; if a private CA has issued it, set gateway.ca") from None
+    except ssl.SSLCertVerificationError as error:
+        detail = f"the certificate of {url} is not trusted ({error.verify_message})"
+        raise ProviderError(f"{detail}; if a private CA has issued it, set gateway.ca") from None
+    except (OSError, ValueError) as error:
         raise ProviderError(f"{url} does not answer: {error}") from None
 
 
-def _reason_in(answer: HTTPResponse) -> str:
+def _reason_in(answer: BaseHTTPResponse) -> str:
     """Return what an error response says about its cause, after a colon; empty if it is no OAuth error."""
     try:
-        reason = format_oauth_error(msgspec.json.decode(answer.read(_ERROR_BYTES_MAX), type=dict[str, Any]))
-    except (OSError, HTTPException, ValueError, msgspec.DecodeError, RecursionError):
+        body = http_client.read_body(answer, _ERROR_BYTES_MAX, TIMEOUT_S)
+        reason = format_oauth_error(msgspec.json.decode(body, type=dict[str, Any]))
+    except (OSError, http_client.ResponseTooLargeError, ValueError, msgspec.DecodeError, RecursionError):
         return ""
     return reason and f": {reason}"
 

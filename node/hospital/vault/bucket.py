@@ -14,10 +14,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from email.message import Message
 from functools import cached_property, partial
 from hashlib import sha256
-from http.client import HTTPException
 from pathlib import Path
 from threading import Lock
 from time import monotonic, sleep  # noqa: TID251 - a thread pauses before it repeats a write
@@ -409,9 +407,7 @@ class BucketVersions:
         self._credentials = credentials
         self._answer_s = answer_s
         self._has_warned = False
-        self._tls = http_client.tls_context("")
-        if place.ca:
-            self._tls.load_verify_locations(cadata=place.ca)
+        self._tls = http_client.tls_context(place.ca, with_system=True)
 
     def remove(self, prefix: str) -> None:
         """Remove all versions of all objects whose names begin with ``prefix``, after the node's own prefix.
@@ -483,7 +479,7 @@ class BucketVersions:
     def _ask(self, method: str, path: str, query: Mapping[str, str]) -> bytes:
         return self._exchange(method, path, query)[1]
 
-    def _exchange(self, method: str, path: str, query: Mapping[str, str]) -> tuple[Message, bytes]:
+    def _exchange(self, method: str, path: str, query: Mapping[str, str]) -> tuple[Mapping[str, str], bytes]:
         base = self._place.endpoint.rstrip("/") or f"https://s3.{self._place.region}.amazonaws.com"
         target = f"/{self._place.bucket}{quote(path)}"
         asked = "&".join(f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in sorted(query.items()))
@@ -494,7 +490,7 @@ class BucketVersions:
                 method, f"{base}{target}?{asked}", headers, None, self._tls, self._answer_s
             ) as answer:
                 body = http_client.read_body(answer, _ANSWER_BYTES_MAX, self._answer_s)
-        except (OSError, HTTPException, http_client.ResponseTooLargeError):
+        except (OSError, http_client.ResponseTooLargeError):
             raise VaultUnreachableError("the object store does not answer") from None
         if answer.status >= 300:
             code = body.decode(errors="replace").partition("<Code>")[2].partition("</Code>")[0][:64]

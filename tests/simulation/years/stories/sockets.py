@@ -6,14 +6,14 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor, Future
 from contextlib import contextmanager
 from functools import partial
-from http.client import HTTPMessage, HTTPResponse
+from http.client import HTTPMessage
 from io import BytesIO
-from types import SimpleNamespace
 from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import pytest
 import trio
+from urllib3 import HTTPResponse
 
 from caretrace.client import many_reads
 from caretrace.client.http import Connection, TcpConnection, UnixConnection
@@ -105,10 +105,8 @@ class Sockets:
         address = urlsplit(url)
         status, fields, content = self.servers[address.port](method, url.partition(address.netloc)[2], headers, body)
         content = content if isinstance(content, bytes) else json.dumps(content).encode()
-        answer = NodeResponse(status, {"content-type": "application/json"} | fields, content)
-        response = HTTPResponse(SimpleNamespace(makefile=lambda _: _on_the_wire(answer)))
-        response.begin()
-        return response
+        fields = {"content-type": "application/json"} | {name.lower(): value for name, value in fields.items()}
+        return HTTPResponse(BytesIO(content), fields, status, preload_content=False)
 
     async def _pass_on(self, path, method: str, target: str, headers, body: bytes = b"", sink=None) -> NodeResponse:
         """Carry a gateway's request to its node."""
