@@ -2,8 +2,10 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
@@ -32,6 +34,8 @@ class Town:
 
     def __init__(self, folder: Path, chain: PresentChain, ehr: MockEhr) -> None:
         self.chain, self.ehr, self.pauses = chain, ehr, list[float]()
+        self.ahead_s = 0
+        """How far the clock of north's sync is ahead of the chain's."""
         self.south = MemberNode("south", folder / "south", chain)
         self.north = MemberNode("north", folder / "north", chain)
 
@@ -46,12 +50,17 @@ class Town:
         self.chain.followers[:] = [each for each in self.chain.followers if each not in gone]
         self.north = north = MemberNode(old.name, old.folder, self.chain, old.custodian)
         north.registrar.is_on = registers
-        source = EhrSettings(**({"fhir": self.ehr.base, "fresh_seconds": 3600} | settings))
+        source = EhrSettings(**({"fhir": self.ehr.base, "fresh_seconds": 1800} | settings))
         config = Config(name=old.name, listen=(), patient_number_system=SYSTEM, source=source)
-        north.source = north.new_source(config, sleep=self.pauses.append)
+        context, filing = (replace(each, wall_ms=self._wall_ms) for each in (north.context, north.filing))
+        with patch.object(north, "context", context), patch.object(MemberNode, "filing", filing):
+            north.source = north.new_source(config, sleep=self.pauses.append)
         self.chain.followers += north.source.followers
         north.peers.nodes = self.south.peers.nodes = {old.name: north, "south": self.south}
         self.south.gaps.on_connected(old.name)
+
+    def _wall_ms(self) -> int:
+        return self.chain.wall_ms() + 1000 * self.ahead_s
 
     async def link(self, who: Actor, number: str) -> None:
         self.chain.register(who)
@@ -83,9 +92,12 @@ class Town:
             await busy[0].step(retries=False)
 
     async def refresh(self) -> None:
-        """Let an hour pass for the source, but not for the tokens of the test."""
+        """Let an hour pass for the source, but not for the tokens of the test, and have all charts read."""
         for file in (await self.source.progress.load()).values():
             file.readings = {kind: type(each)(each.height, 0, each.notices) for kind, each in file.readings.items()}
+        self.source.files.enqueue(
+            *(did for did, each in self.source.progress.files.items() if each.readings or each.notices)
+        )
         self.source.refreshes.rescan()
         await self.settle()
 

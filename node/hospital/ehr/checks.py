@@ -5,11 +5,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from node.formats.analysis.bundles import INLINED_TYPES
-from node.formats.analysis.identity_keys import references_and_urls_in
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.client import NAME, EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
+from node.hospital.ehr.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
 from node.hospital.ehr.demographic_search import search_by_birth_date
 from node.hospital.ehr.patients import EhrPerson
+from node.hospital.ehr.references import referenced_names, type_of
 from node.hospital.ehr.searches import merge_search_results, search_resource_type
 
 
@@ -64,7 +64,7 @@ def check_emergency_search(ehr: EhrClient, patient: dict[str, Any]) -> SearchChe
 
 def _tried(search: str, ask: Callable[[], EhrSearchResult]) -> tuple[SearchCheck, dict[str, bytes]]:
     try:
-        found, doubt = ask()
+        found, doubt, *_ = ask()
     except EhrDownError:
         raise
     except EhrError as error:
@@ -84,10 +84,5 @@ def _read(ehr: EhrClient, name: str) -> EhrSearchResult:
 
 def _referred(ehr: EhrClient, contents: Iterable[bytes]) -> dict[str, str]:
     """Return one Medication, Binary and Encounter that resources refer to, by type."""
-    names = (
-        address.removeprefix(ehr.base).removeprefix("/")
-        for each in contents
-        for address in references_and_urls_in(each)
-    )
-    found = {name.partition("/")[0]: name for name in names if NAME.fullmatch(name)}
-    return {kind: name for kind, name in found.items() if kind in (*INLINED_TYPES, "Encounter")}
+    kinds = (*INLINED_TYPES, "Encounter")
+    return {type_of(name): name for each in contents for name in referenced_names(ehr.base, each, kinds)}

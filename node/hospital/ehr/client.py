@@ -31,6 +31,7 @@ from node.hospital.ehr.outcomes import (
     issues_of,
     may_have_missing_results,
     reports_missing_results,
+    reports_restricted_patient,
 )
 from node.hospital.ehr.presets import EhrSearchPlan
 from node.hospital.ehr.scopes import describe_missing_scope
@@ -41,6 +42,8 @@ ANSWER_S_MAX = 300.0
 SEARCH_BYTES_MAX = 256 << 20
 PAGES_MAX = 10_000
 ATTEMPTS_MAX = 6
+GATEWAY_PAUSES_S = (0.1, 0.4)
+"""The pauses before a request is repeated after a 502 or 503. After a 504, it has taken too long already."""
 PAUSE_S_MAX = 60.0
 """After a longer ``Retry-After``, requests fail at once until that time."""
 RETRY_AFTER_S_MAX = 3600.0
@@ -49,6 +52,9 @@ NAME = re.compile(RESOURCE_NAME)
 """The type and the id of a resource. Some EHRs have longer ids than FHIR allows."""
 GONE = (404, 410)
 DOUBTS_MAX = 6
+PROBE_MRN = "caretrace-check"
+"""Nobody has this MRN. A search for it shows whether the EHR works."""
+_RESTRICTED = {"system": "http://terminology.hl7.org/CodeSystem/v3-Confidentiality", "code": "R"}
 _TRANSIENT = {"transient", "lock-error", "no-store", "timeout", "throttled"}
 _INCOMPLETE = "the EHR says that its answer is incomplete: "
 
@@ -68,7 +74,7 @@ class EhrDownError(EhrError):
 
 
 class EhrTransientError(EhrError):
-    """The EHR has failed, and says that the same request may work later."""
+    """One request got no response, or the EHR says that it may work later."""
 
 
 class EhrRefusedError(EhrError):
@@ -96,10 +102,17 @@ class EhrResponse(NamedTuple):
 
 
 class EhrSearchResult(NamedTuple):
-    """The resources of a search by type and id, as the EHR wrote them. ``doubt`` says why some may be missing."""
+    """The resources of a search by type and id, as the EHR wrote them. ``doubt`` says why some may be missing.
+
+    Attributes:
+        has_failed: one of its requests has failed, so the search should be repeated.
+        is_restricted: the EHR says that it protects the patient.
+    """
 
     resources: dict[str, bytes]
     doubt: str
+    has_failed: bool = False
+    is_restricted: bool = False
 
 
 class _Head(msgspec.Struct, rename="camel"):
@@ -173,7 +186,7 @@ class EhrClient:
     Attributes:
         plan: the searches and scopes to use.
         answered_ms: when it last answered a request.
-        outage: why the last request did not reach it; empty if it did.
+        outage: why it cannot be used at all; empty if it can. One failed request is no outage while a probe works.
     """
 
     def __init__(
@@ -192,6 +205,7 @@ class EhrClient:
         self._finds_bare_ids = False
         self._offered: frozenset[str] | None = None
         self._working_search, self._unauthorised = "", set[str]()
+        self._probe_url = f"{self.base}/metadata"
 
     def search(self, query: str) -> EhrSearchResult:
         """Return all results of a search, such as ``Condition?patient=17``. A missing later page sets ``doubt``.
@@ -201,7 +215,10 @@ class EhrClient:
         """
         kind, found, doubts = query.partition("?")[0], dict[str, bytes](), list[str]()
         url, issues, others, total = f"{self.base}/{query}{self.plan.parameters}", list[dict[str, Any]](), 0, 0
-        for page in self._pages(url, doubts):
+        errors, is_by_mrn = list[EhrError](), query.startswith("Patient?identifier=")
+        if is_by_mrn:
+            self._probe_url = f"{self.base}/{query.partition('%7C')[0]}%7C{PROBE_MRN}{self.plan.parameters}"
+        for page in self._pages(url, errors):
             for content in (bytes(each.resource) for each in page.entry or ()):
                 name = relative_reference_of(content)
                 if NAME.fullmatch(name) and name.startswith(f"{kind}/"):
@@ -215,15 +232,28 @@ class EhrClient:
             if "REDACTED" in values_at(page.meta or {}, "security.code"):
                 doubts.append("the EHR marks its response as redacted")
             total = max(total, page.total or 0)
+        doubts += map(str, errors)
         if total > len(found) + others:
             doubts.append(f"the EHR counts {total} results, but has sent {len(found)}")
         # An unknown warning must not block the sync of a patient whom the EHR has found.
         is_doubt = reports_missing_results if kind == "Patient" and found else may_have_missing_results
         if said := [*dict.fromkeys(issue_message(each) for each in issues if is_doubt(each))]:
             doubts.insert(0, _INCOMPLETE + "; ".join(said[:DOUBTS_MAX]))
-        if kind == "Patient" and "?identifier=" in query:
+        if is_by_mrn:
             self._working_search = url
-        return EhrSearchResult(found, "; ".join(dict.fromkeys(doubts)))
+        is_restricted = any(map(reports_restricted_patient, issues))
+        if is_restricted and kind == "Patient" and "?_id=" not in query:
+            found |= self._label_restricted(found)
+        has_failed = not all(isinstance(each, EhrRefusedError) for each in errors)
+        return EhrSearchResult(found, "; ".join(dict.fromkeys(doubts)), has_failed, is_restricted)
+
+    def _label_restricted(self, patients: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Give the label ``R`` to the restricted ones of a search's patients. Its issue does not say who is meant."""
+        names = [*patients]
+        with suppress(EhrRefusedError):  # In doubt, all are protected.
+            if len(names) > 1:
+                names = [each for each in names if self.search(each.replace("/", "?_id=")).is_restricted] or names
+        return {name: _with_restricted_label(patients[name]) for name in names}
 
     def search_patient(self, kind: str, patient: str, condition: str) -> EhrSearchResult:
         """Return the resources of a type and a patient's id that meet a condition, such as ``category=laboratory``.
@@ -241,16 +271,17 @@ class EhrClient:
             with suppress(EhrRefusedError):
                 found = self.search(f"{kind}?patient=Patient/{rest}")
         doubts = (describe_missing_scope(self._granted, kind, condition), found.doubt)
-        return EhrSearchResult(found.resources, "; ".join(filter(None, doubts)))
+        return found._replace(doubt="; ".join(filter(None, doubts)))
 
     def supported_types(self) -> frozenset[str] | None:
         """Return the types in the EHR's CapabilityStatement; None if it gives none that lists patients.
 
         Raises:
-            EhrDownError: it does not answer.
+            EhrError: it does not answer.
         """
         if self._offered is None:
-            reply = self._send_with_retries(f"{self.base}/metadata", {"Accept": FHIR_JSON})
+            with self._detecting_outage():
+                reply = self._send_with_retries(f"{self.base}/metadata", {"Accept": FHIR_JSON})
             kinds = frozenset(map(str, values_at(_as_json(reply.body), "rest.resource.type")))
             self._offered = kinds if "Patient" in kinds else None
         return self._offered
@@ -286,11 +317,10 @@ class EhrClient:
             EhrError: the request has failed.
         """
         asked = {"Accept": FHIR_JSON, "Prefer": "handling=strict", **(headers or {})}
-        try:
+        with self._detecting_outage():
             reply = self._with_token(url, asked, method, into)
-        except EhrDownError as error:
-            self.outage = str(error)
-            raise
+            if reply.status >= 500:
+                self._require_probe(_describe_status(reply))
         self.outage, self.answered_ms = "", self._wall_ms()
         return reply if into and 300 <= reply.status < 400 else _require_success(reply)
 
@@ -315,8 +345,28 @@ class EhrClient:
             return None
         return min(max(pause_s, 1), RETRY_AFTER_S_MAX)
 
-    def _pages(self, url: str, doubts: list[str]) -> Iterator[_Page]:
-        """Yield the pages of a search. If a later one is missing, add the reason to ``doubts``."""
+    @contextmanager
+    def _detecting_outage(self) -> Iterator[None]:
+        """Record an outage. A request without a response is one only if the probe fails too."""
+        try:
+            try:
+                yield
+            except _NoResponseError as error:
+                self._require_probe(str(error))
+                raise EhrTransientError(str(error)) from None
+        except EhrDownError as error:
+            self.outage = str(error)
+            raise
+
+    def _require_probe(self, failure: str) -> None:
+        with suppress(_NoResponseError):
+            if self._with_token(self._probe_url, {"Accept": FHIR_JSON}, "GET", None).status < 500:
+                self.outage = ""
+                return
+        raise EhrDownError(failure)
+
+    def _pages(self, url: str, errors: list[EhrError]) -> Iterator[_Page]:
+        """Yield the pages of a search. If a later one is missing, add the reason to ``errors``."""
         seen, size_bytes = set[str](), 0
         try:
             while url:
@@ -334,7 +384,7 @@ class EhrClient:
         except EhrError as error:
             if not seen or isinstance(error, EhrDownError):
                 raise
-            doubts.append(f"the pages after page {len(seen)} are missing: {error}")
+            errors.append(type(error)(f"the pages after page {len(seen)} are missing: {error}"))
 
     def _next_page(self, url: str, page: _Page) -> str:
         link = next((each.url for each in page.link or () if each.relation == "next" and each.url), "")
@@ -406,7 +456,7 @@ class EhrClient:
                 refusals.append(reply)
                 if _as_json(reply.body).get("error") not in ("invalid_scope", "access_denied"):
                     break
-        detail = f"the EHR answers with status {refusals[0].status}{_reason_in(refusals[0].body)}"
+        detail = _describe_status(refusals[0])
         if "ES384" in (supported or ()) and not keys.keys() & {*(supported or ())}:
             detail += "; it requires ES384, so run caretrace source key, and register the keys again"
         raise EhrDownError(f"the login as {client} failed: {detail}")
@@ -426,8 +476,8 @@ class EhrClient:
         form: Callable[[], bytes] | None = None,
         into: IO[bytes] | None = None,
     ) -> EhrResponse:
-        """Repeat a request while the EHR says that it is busy. All threads keep the pause."""
-        attempt = 0
+        """Repeat a request if a gateway fails, and while the EHR says that it is busy. All threads keep that pause."""
+        attempt, pauses_s = 0, [] if self.outage else [*GATEWAY_PAUSES_S]
         while True:
             if (pause_s := self._paused_until_s - self._now_s()) > PAUSE_S_MAX:
                 raise EhrDownError(f"the EHR is busy, and asks the node to wait {pause_s:.0f} s")
@@ -436,13 +486,15 @@ class EhrClient:
             reply = self._send(url, headers, method, form() if form else None, into)
             asked_s = self.retry_after_s(reply)
             if reply.status != 429 and not (reply.status == 503 and asked_s):
-                break
+                if reply.status not in (502, 503, 504):
+                    return reply
+                if reply.status == 504 or not pauses_s:
+                    raise _NoResponseError(_describe_status(reply))
+                self._sleep(pauses_s.pop(0))
+                continue
             self._paused_until_s = self._now_s() + (asked_s or 2**attempt)
             if (attempt := attempt + 1) == ATTEMPTS_MAX:
-                break
-        if reply.status in (429, 502, 503, 504):
-            raise EhrDownError(f"the EHR answers with status {reply.status}{_reason_in(reply.body)}")
-        return reply
+                raise EhrDownError(_describe_status(reply))
 
     def _send(
         self, url: str, headers: Mapping[str, str], method: str, body: bytes | None, into: IO[bytes] | None
@@ -478,6 +530,10 @@ def sleep_blocking(seconds: float) -> None:
     Event().wait(seconds)
 
 
+class _NoResponseError(EhrDownError):
+    """A connection or a gateway has failed. That may concern one request, or all."""
+
+
 class _ForeignRefusalError(EhrRefusedError):
     """The refusal is a web page, so it may not be the EHR's."""
 
@@ -496,10 +552,10 @@ def _connection_errors(host: str) -> Iterator[None]:
     except http_client.ResponseTooLargeError as error:
         raise EhrRefusedError(f"the EHR's response has {error}") from None
     except OSError as error:
-        raise EhrDownError(f"{host} does not answer: {error}") from None
+        raise _NoResponseError(f"{host} does not answer: {error}") from None
     except ValueError as error:
         # Its text may quote the address.
-        raise EhrDownError(f"the exchange with {host} is not valid HTTP: {type(error).__name__}") from None
+        raise _NoResponseError(f"the exchange with {host} is not valid HTTP: {type(error).__name__}") from None
 
 
 def _auth_header(token: str) -> dict[str, str]:
@@ -519,7 +575,7 @@ def _token_in(reply: EhrResponse, client: str) -> _Token:
 def _require_success(reply: EhrResponse) -> EhrResponse:
     if reply.status < 300:
         return reply
-    detail = f"the EHR answers with status {reply.status}{_reason_in(reply.body)}"
+    detail = _describe_status(reply)
     issues = frozenset(str(each.get("code")) for each in issues_of(_as_json(reply.body)))
     if reply.status >= 500 or reply.status == 408:
         raise (EhrTransientError if issues & _TRANSIENT else EhrError)(detail)
@@ -527,6 +583,16 @@ def _require_success(reply: EhrResponse) -> EhrResponse:
         detail += "; redirects are not followed, so set source.fhir to the final address"
     is_foreign = reply.media_type.startswith("text/") and bool(reply.body)
     raise (_ForeignRefusalError if is_foreign else EhrRefusedError)(detail, reply.status, issues)
+
+
+def _describe_status(reply: EhrResponse) -> str:
+    return f"the EHR answers with status {reply.status}{_reason_in(reply.body)}"
+
+
+def _with_restricted_label(content: bytes) -> bytes:
+    patient = decode_ehr_response(content, dict[str, Any], "a Patient")
+    meta = patient["meta"] if isinstance(patient.get("meta"), dict) else {}
+    return msgspec.json.encode(patient | {"meta": meta | {"security": [*values_at(meta, "security"), _RESTRICTED]}})
 
 
 def _as_json(body: bytes) -> dict[str, Any]:

@@ -19,14 +19,15 @@ from node.hospital.ehr.gap_messages import (
 )
 from node.hospital.ehr.inventories import ExportReconciler
 from node.hospital.ehr.progress import ChartSyncState, SyncStateStore
-from node.hospital.ehr.refresh import OnReadRefresher
+from node.hospital.ehr.refresh import WAIT_S, OnReadRefresher
 from node.hospital.ehr.sync import ChartSynchroniser
 from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, outdated_types, types_in_categories
 from node.hospital.ehr.workers import FullSyncWorker, PrioritySyncWorker
 from node.hospital.member.context import MemberContext
 
 STALE_PERIODS = 2
-"""After this many periods of ``refresh_minutes`` without a sync, searches report a chart as incomplete."""
+"""After this many periods of ``refresh_minutes`` without a sync, a reader waits for one, or sees a gap."""
+STALE_POLL_S = 0.025
 STUDY_POLL_S = 0.1
 
 
@@ -65,10 +66,11 @@ class CoverageReporter:
             if not self._ehr.outage:
                 await self.rereads.wait(patient)
             progress = await self._progress.of(patient)
-        # A chart whose sync has failed waits for its retry.
-        if self._due(wanted, progress) and not (patient in pulls.failures and patient in self._files.pending):
-            self._files.turns.urgent.add(patient)
-            self._first.enqueue(patient)
+        await self._request_sync(patient, wanted, progress)
+        deadline = trio.current_time() + WAIT_S
+        while self._awaits_refresh(patient, wanted, progress, question) and trio.current_time() < deadline:
+            await trio.sleep(STALE_POLL_S)
+            progress = await self._progress.of(patient)
         old = self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress)
         is_failing = bool(self._ehr.outage) or self.rereads.has_failed(patient)
         return ChartCoverage(
@@ -77,8 +79,35 @@ class CoverageReporter:
                 *gaps_for_types("unreachable" if is_failing else "outdated", old, progress),
             ),
             read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
-            is_rereading=bool(old) and not is_failing and self.rereads.is_worth_waiting(patient),
+            is_rereading=(bool(old) and not is_failing and self.rereads.is_worth_waiting(patient))
+            or self._awaits_refresh(patient, wanted, progress, question),
         )
+
+    async def _request_sync(
+        self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState
+    ) -> None:
+        """Have missing and stale types copied urgently, and a copy older than ``refresh_minutes`` in its turn."""
+        if self._is_interrupted(patient):
+            return
+        if {*self._due(wanted, progress)} - await self._pulls.just_failed_types(patient):
+            self._files.turns.urgent.add(patient)
+            self._first.enqueue(patient)
+        elif {*self._due(wanted, progress, periods=1)} - progress.failed_searches():
+            self._files.enqueue(patient)
+
+    def _is_interrupted(self, patient: bytes) -> bool:
+        """Tell whether a chart waits for its worker's retry."""
+        return patient in self._files.turns.interruptions
+
+    def _awaits_refresh(
+        self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, question: CoverageQuery
+    ) -> bool:
+        """Tell whether a reader needs a type that is due only by its age. That sync is usually quick."""
+        if self._ehr.outage or self._is_interrupted(patient):
+            return False
+        stale = {*self._due(wanted, progress)} - {*outdated_types(self._pulls.kinds, wanted, progress, 0)}
+        is_whole_chart = {*FRESH_KINDS} <= {*question.fresh}
+        return bool(stale if is_whole_chart else stale & {*question.fresh})
 
     async def of_exports(self, patient: bytes, question: CoverageQuery) -> ChartCoverage | None:
         """Return the coverage at a hospital that only imports exports; None before its first import."""
@@ -124,8 +153,8 @@ class CoverageReporter:
                 while patient in self._files.pending and self._is_copying(patient, wanted):  # noqa: ASYNC110
                     await trio.sleep(STUDY_POLL_S)
         # A stale copy is not a gap. Otherwise a study too large for the timeout could never export completely.
-        wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
-        found = {each: self._gaps(each, wanted, files.get(each) or ChartSyncState()) for each in followed}
+        wanted = dict.fromkeys(kinds, ANY_TIME)
+        found = {each: self._gaps(each, wanted, await self._progress.of(each)) for each in followed}
         unfollowed = {each: await self._gaps_of_unsynced(each) for each in patients if each not in found}
         return self._record_gaps({**found, **unfollowed}, kinds)
 
@@ -145,9 +174,11 @@ class CoverageReporter:
     def _gaps(
         self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState
     ) -> list[CoverageGap]:
-        is_failing = bool(self._ehr.outage) or patient in self._pulls.failures
+        due = self._due(wanted, progress)
+        failing = {*due} if self._ehr.outage or self._is_interrupted(patient) else progress.failed_searches()
         return [
-            *gaps_for_types("unreachable" if is_failing else "copying", self._due(wanted, progress), progress),
+            *gaps_for_types("unreachable", [kind for kind in due if kind in failing], progress),
+            *gaps_for_types("copying", [kind for kind in due if kind not in failing], progress),
             *gaps_from_problems(progress.problems),
             *gaps_for_types("not_copied", self._left_out(wanted), ChartSyncState()),
         ]
@@ -158,8 +189,10 @@ class CoverageReporter:
         usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
 
-    def _due(self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState) -> list[str]:
-        return outdated_types(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(STALE_PERIODS))
+    def _due(
+        self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, periods: int = STALE_PERIODS
+    ) -> list[str]:
+        return outdated_types(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(periods))
 
     def _to_reread(
         self, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, kinds: Collection[str]

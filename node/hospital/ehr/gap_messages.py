@@ -77,7 +77,8 @@ def gaps_from_problems(problems: Iterable[SyncProblem]) -> list[CoverageGap]:
     """Return one gap for each cause among a chart's sync problems."""
     kinds = dict[str, dict[str, None]]()
     for problem in problems:
-        if problem.code != STAY_UNREAD:
+        # The types of a failed search stay due, which is a gap already.
+        if problem.code != STAY_UNREAD and not problem.is_failed_search:
             kinds.setdefault(_cause_of(problem), {})[problem.kind] = None
     return [CoverageGap(cause, () if WHOLE_CHART in each else tuple(each)) for cause, each in kinds.items()]
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
@@ -22,7 +22,7 @@ from node.formats.analysis.identity_keys import (
     inherit_classifications,
     medication_name_of,
 )
-from node.formats.fhir.elements import FhirError
+from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from node.hospital.ehr.patients import EhrPerson
@@ -206,7 +206,8 @@ class EhrIngester:
     def _classified(self, entry: BundleEntry, person: EhrPerson, names: PatientReferenceMatcher) -> _Resource:
         resource = parse_resource(entry.content)
         filed = classify_resource(resource, names, datetime.fromtimestamp(self._parts.wall_ms() / 1000, UTC).year + 1)
-        lack = "its medicine" if medication_name_of(resource) == "" else "its document" if filed.missing else ""
+        lacks_document = len(filed.missing) > _count_spare_formats(resource)
+        lack = "its medicine" if medication_name_of(resource) == "" else "its document" if lacks_document else ""
         return _Resource(
             type=entry.type,
             content=entry.content,
@@ -269,6 +270,17 @@ class EhrIngester:
         if refusal and refusal[0].startswith("tx."):
             raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
         return refusal
+
+
+def _count_spare_formats(resource: dict[str, Any]) -> int:
+    """Count the attachments without content of a document that has arrived in another format.
+
+    By FHIR, they all show the same document. Several of one format may be its pages, so each of those is needed.
+    """
+    attachments = [*values_at(resource, "content.attachment"), *values_at(resource, "presentedForm")]
+    formats = [(str(each.get("contentType", "")), each.get("data")) for each in attachments if isinstance(each, dict)]
+    missing = [name for name, data in formats if not data]
+    return len(missing) if all(missing) and {name for name, _ in formats} - {*missing} else 0
 
 
 def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:

@@ -11,8 +11,10 @@ _WITHHOLDING = {"suppressed", "forbidden", "security", "incomplete", "too-costly
 _HARMLESS = {"informational", "not-found"}
 _EPIC_SYSTEM = ".7.2.657369"
 """Each Epic installation has its own OID for its messages. All end like this."""
-_EPIC_HARMLESS = {"4101", "4119", "4122"}
-"""No results; the general note that comes with most responses; an unknown parameter was ignored."""
+_EPIC_HARMLESS = {"4101", "4117", "4119", "4122"}
+"""No results; a vaccine has no CVX code; the note that comes with most responses; an unknown parameter was ignored."""
+_EPIC_RESTRICTED = "4134"
+"""The patient is restricted, and a user would have to break the glass. Its severity is only ``information``."""
 _HARMLESS_PHRASES = ("returns no results", "may not contain the entire record", "unknown parameter", "_count")
 
 Json = dict[str, Any]
@@ -35,16 +37,26 @@ def reports_missing_results(issue: Json) -> bool:
 
 
 def may_have_missing_results(issue: Json) -> bool:
-    """Tell whether results may be missing. A warning counts unless it is known to be harmless."""
-    if reports_missing_results(issue):
+    """Tell whether results may be missing. An issue of any severity counts unless it is known to be harmless."""
+    if reports_missing_results(issue) or reports_restricted_patient(issue):
         return True
-    if issue.get("severity") == "information" or str(issue.get("code")) in _HARMLESS:
+    epic = _epic_codes(issue)
+    if epic <= _EPIC_HARMLESS and (epic or str(issue.get("code")) in _HARMLESS):
         return False
-    codings = (each for each in values_at(issue, "details.coding") if isinstance(each, dict))
-    if epic := {str(each.get("code")) for each in codings if str(each.get("system")).endswith(_EPIC_SYSTEM)}:
-        return not epic <= _EPIC_HARMLESS
+    if epic and issue.get("severity") != "information":
+        return True
     words = " ".join(_texts(issue, "diagnostics", "details.text", "details")).lower()
     return not any(each in words for each in _HARMLESS_PHRASES)
+
+
+def reports_restricted_patient(issue: Json) -> bool:
+    """Tell whether an issue says that the EHR protects a patient."""
+    return _EPIC_RESTRICTED in _epic_codes(issue)
+
+
+def _epic_codes(issue: Json) -> set[str]:
+    codings = (each for each in values_at(issue, "details.coding") if isinstance(each, dict))
+    return {str(each.get("code")) for each in codings if str(each.get("system")).endswith(_EPIC_SYSTEM)}
 
 
 def issue_message(issue: Json) -> str:

@@ -221,7 +221,7 @@ def _is_unmerged(patient: Json) -> bool:
 def _patients(ehr: EhrClient, query: str) -> list[Json]:
     matches = ehr.search(query)
     if matches.doubt:
-        raise EhrRefusedError(matches.doubt)
+        raise (EhrError if matches.has_failed else EhrRefusedError)(matches.doubt)
     return [*map(_parsed, matches.resources.values())]
 
 

@@ -4,7 +4,7 @@ The rows are encrypted, and are in backups (docs/spec/store.md). A lost row only
 """
 
 import logging
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from copy import deepcopy
 from typing import TypeVar
@@ -21,6 +21,10 @@ PROBLEMS_MAX = 100
 """How many problems of one type are listed for a patient."""
 WHOLE_CHART = "Patient"
 """The type of a problem that stops the whole chart."""
+FAILED = "source.failed"
+"""The code of a failed request, which the node repeats by itself."""
+RETRY_MS_MIN = 10_000
+RETRY_MS_MAX = 86_400_000
 STAY_UNREAD = "source.stay_unread"
 EXPORT_FAILED = "source.export_failed"
 NOT_EXPORTED = "source.not_exported"
@@ -28,6 +32,7 @@ HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""
 COPIES = "sourced"
 """The kind of the rows with a ``CopyIndex``."""
+_IDLE = "sourceidle"
 
 T = TypeVar("T")
 
@@ -50,6 +55,11 @@ class SyncProblem(msgspec.Struct, frozen=True, kw_only=True):
     def kind(self) -> str:
         """The type of the entry."""
         return self.entry.partition("/")[0]
+
+    @property
+    def is_failed_search(self) -> bool:
+        """Whether the search for a whole type, or for the patient, has failed."""
+        return self.code == FAILED and self.entry == self.kind
 
 
 def make_sync_problem(
@@ -82,6 +92,7 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
         answers: staff decisions on ambiguous matches, by entry: a record, or ``new``.
         searched_ids: the EHR's patients whom the ``readings`` are about; none if it was not certain who is meant.
         parts_read_ms: when the Binaries and Medications of each type were last read.
+        failed_ms: the time of the last attempt, for each type in which a request has failed.
     """
 
     readings: dict[str, SyncWatermark] = {}
@@ -91,6 +102,22 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
     answers: dict[str, str] = {}
     searched_ids: tuple[str, ...] = ()
     parts_read_ms: dict[str, int] = {}
+    failed_ms: dict[str, int] = {}
+
+    def retry_times_ms(self) -> dict[str, int]:
+        """Return when each failed type is tried again: after as long as its newest failure has lasted so far."""
+        times = {}
+        for kind, last_ms in self.failed_ms.items():
+            began = (each.time_ms for each in self.problems if each.code == FAILED and each.kind in (kind, WHOLE_CHART))
+            times[kind] = last_ms + min(max(last_ms - max(began, default=last_ms), RETRY_MS_MIN), RETRY_MS_MAX)
+        return times
+
+    def failed_searches(self, since_ms: int = 0) -> set[str]:
+        """Return the types whose last search has failed, after a time."""
+        entries = {each.entry for each in self.problems if each.is_failed_search}
+        return {
+            kind for kind, last_ms in self.failed_ms.items() if last_ms > since_ms and entries & {kind, WHOLE_CHART}
+        }
 
     def outdated(self, kinds: Iterable[str], height: int, time_ms: int) -> list[str]:
         """Return the types that were not searched since a height, since a time, or since a notice."""
@@ -167,10 +194,14 @@ class CopyIndex(msgspec.Struct, kw_only=True):
 
 
 class SyncStateStore:
-    """Stores the state of all charts that are synchronised or have problems, and caches it in memory.
+    """Stores the state of all charts that are synchronised or have problems.
+
+    Most charts are idle: nobody reads or treats their patients. Their rows have another kind, and are read on demand.
 
     Attributes:
-        files: the charts' states by patient. Empty before ``load``; change them only with ``change``.
+        files: the states of the other charts, by patient. Empty before ``load``; change them only with ``change``.
+        idle_count: how many charts are idle.
+        on_change: called with the patient after one of ``files`` has changed.
         histories: each patient's visits and processed HL7 messages.
     """
 
@@ -178,6 +209,8 @@ class SyncStateStore:
         """Read nothing yet."""
         self.files: dict[bytes, ChartSyncState] = {}
         self._rows, self._copies = data_keys.rows("source"), data_keys.rows(COPIES)
+        self._idle_rows, self.idle_count = data_keys.rows(_IDLE), 0
+        self.on_change: Callable[[bytes], None] = lambda _: None
         self.histories = VisitHistoryStore(data_keys)
         self._is_loaded = False
         self._changing = trio.Lock()
@@ -187,29 +220,55 @@ class SyncStateStore:
         if not self._is_loaded:
             async with self._changing:
                 self.files = self.files or await in_thread(self._read_all, reads_only=True)
+                self.idle_count, _ = await in_thread(self._rows.store.count_after, _IDLE, 0, reads_only=True)
                 self._is_loaded = True
         return self.files
 
     async def of(self, patient: bytes) -> ChartSyncState:
         """Return a chart's sync state."""
-        return (await self.load()).get(patient) or ChartSyncState()
+        if state := (await self.load()).get(patient):
+            return state
+        async with self._changing:
+            return self.files.get(patient) or await self._read_idle(patient) or ChartSyncState()
 
     @asynccontextmanager
     async def change(self, patient: bytes) -> AsyncIterator[ChartSyncState]:
         """Yield a chart's sync state for changes, then store it. An empty state is removed."""
         files = await self.load()
         async with self._changing:
-            before = files.get(patient) or ChartSyncState()
+            idle = None if patient in files else await self._read_idle(patient)
+            before = files.get(patient) or idle or ChartSyncState()
             progress = deepcopy(before)
             yield progress
             if progress == before:
                 return
-            if progress == ChartSyncState():
-                await in_thread(self._rows.remove, patient)
-                del files[patient]
+            is_empty = progress == ChartSyncState()
+            await in_thread(self._write, patient, None if is_empty else progress, self._rows)
+            self.idle_count -= idle is not None
+            if is_empty:
+                files.pop(patient, None)
             else:
-                await in_thread(self._rows.put, patient, msgspec.msgpack.encode(progress))
                 files[patient] = progress
+                self.on_change(patient)
+
+    async def mark_idle(self, patient: bytes, seen: ChartSyncState) -> None:
+        """Take a chart out of ``files`` until it changes again, unless it has changed since it was ``seen``."""
+        async with self._changing:
+            if self.files.get(patient) is seen:
+                await in_thread(self._write, patient, seen, self._idle_rows)
+                del self.files[patient]
+                self.idle_count += 1
+
+    async def _read_idle(self, patient: bytes) -> ChartSyncState | None:
+        return await in_thread(read_index_row, self._idle_rows, patient, ChartSyncState, reads_only=True)
+
+    def _write(self, patient: bytes, state: ChartSyncState | None, kept: EncryptedRows) -> None:
+        with kept.store.transaction():
+            for rows in (self._rows, self._idle_rows):
+                if state and rows is kept:
+                    rows.put(patient, msgspec.msgpack.encode(state))
+                else:
+                    rows.remove(patient)
 
     async def copies(self, patient: bytes) -> CopyIndex:
         """Return a chart's copy index."""
@@ -224,7 +283,7 @@ class SyncStateStore:
 
 
 def read_index_row(rows: EncryptedRows, patient: bytes, form: type[T]) -> T | None:
-    """Return a stored copy index; None if there is none, or it is damaged. This blocks."""
+    """Return a stored copy index or sync state; None if there is none, or it is damaged. This blocks."""
     try:
         row = rows.get(patient)
     except (RowDamagedError, DataKeyDamagedError) as error:

@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from node.hospital.ehr.gap_messages import REREAD_S
 from node.hospital.ehr.progress import ChartSyncState
-from node.hospital.ehr.sync import ChartSynchroniser
+from node.hospital.ehr.sync import ChartSynchroniser, PullOutcome
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.vault.errors import VaultError
@@ -113,7 +113,7 @@ class OnReadRefresher(SingleJobWorker):
         try:
             async with self._limit:
                 with self._pulls.occasions.rereading(patient, reread.kinds, reread.began_ms):
-                    reread.has_failed = not await self._pulls.pull(patient, reread.kinds)
+                    reread.has_failed = await self._pulls.pull(patient, reread.kinds) is not PullOutcome.DONE
         except VaultError as error:
             log.error("a patient's allergies and medicines cannot be read from the EHR again: %s", error)
         finally:

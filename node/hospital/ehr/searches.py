@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable
 
-from node.hospital.ehr.client import EhrClient, EhrRefusedError, EhrSearchResult
+from node.hospital.ehr.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
 from node.hospital.ehr.presets import BEYOND_US_CORE, US_CORE, SearchConditions
 
 _MAY_LACK_PARAMETER = (400, 403, 422)
 """athenahealth answers 403 if a parameter is missing."""
+_FAILURES_MAX = 3
+"""After so many failed searches of one type, the others wait for the next attempt: each may take until its timeout."""
 _UNKNOWN_VALUE = {"value", "code-invalid", "not-supported"}
 
 
@@ -35,7 +37,7 @@ def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
     """Tell whether the EHR says that it does not have a type, and US Core allows that.
 
     Raises:
-        EhrDownError: it does not answer.
+        EhrError: it does not answer.
     """
     return kind in BEYOND_US_CORE and (offered := ehr.supported_types()) is not None and kind not in offered
 
@@ -53,6 +55,12 @@ def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: SearchCond
                 refusals.append(error)
             if not is_rare or not error.issues & _UNKNOWN_VALUE:
                 answers.append(EhrSearchResult({}, f"{condition}: {error}"))
+        except EhrDownError:
+            raise
+        except EhrError as error:
+            answers.append(EhrSearchResult({}, f"{condition}: {error}", has_failed=True))
+            if sum(each.has_failed for each in answers) == _FAILURES_MAX:
+                break
     if len(refusals) == len(conditions.usual):
         raise refusals[0]
     return merge_search_results(answers)
@@ -60,8 +68,10 @@ def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: SearchCond
 
 def merge_search_results(answers: Iterable[EhrSearchResult]) -> EhrSearchResult:
     """Combine the resources and the warnings of several searches."""
-    resources, doubts = dict[str, bytes](), dict[str, None]()
-    for each in answers:
-        resources |= each.resources
-        doubts[each.doubt] = None
-    return EhrSearchResult(resources, "; ".join(filter(None, doubts)))
+    results = [*answers]
+    return EhrSearchResult(
+        {name: content for each in results for name, content in each.resources.items()},
+        "; ".join(dict.fromkeys(each.doubt for each in results if each.doubt)),
+        any(each.has_failed for each in results),
+        any(each.is_restricted for each in results),
+    )

@@ -1,13 +1,15 @@
 """Synchronises one patient's chart with the EHR, or with a Bulk Data export of it.
 
 A pull searches type by type, and ingests only what has changed. A record is withdrawn only if a read shows that the EHR
-no longer has it for this patient: a search may leave a resource out for many reasons.
+no longer has it for this patient: a search may leave a resource out for many reasons. A failed request becomes a
+problem of the type or the resources that need it, and the pull goes on.
 """
 
 import logging
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections import ChainMap, Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import TypeVar, TypeVarTuple
 
 import trio
@@ -15,20 +17,16 @@ from msgspec.structs import replace
 
 from node.config import EhrSettings
 from node.formats.analysis.bundles import INLINED_TYPES
-from node.formats.analysis.identity_keys import (
-    encounter_identifier_queries,
-    references_and_urls_in,
-    to_relative_reference,
-)
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import contained_in, subject_references_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
-from node.hospital.ehr.client import GONE, NAME, EhrClient, EhrDownError, EhrError, EhrRefusedError, identifier_query
+from node.hospital.ehr.client import GONE, EhrClient, EhrDownError, EhrError, EhrRefusedError
 from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, EhrIngester, SyncResult, SyncTarget, resource_digest
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, find_patient_candidates
-from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_CHART, SyncStateStore, SyncWatermark
+from node.hospital.ehr.progress import FAILED, RETRY_MS_MIN, WHOLE_CHART, SyncProblem, SyncStateStore, SyncWatermark
+from node.hospital.ehr.references import STAYS, ReferenceReader, referenced_names, type_of
 from node.hospital.ehr.searches import search_resource_type
 from node.hospital.ehr.sync_triggers import RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
@@ -45,13 +43,9 @@ FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement",
 """What a physician needs first, in this order."""
 RESULTS = ("DiagnosticReport", "Observation")
 """They are ingested together, because a report passes its labels to its results."""
-STAYS = ("Encounter", "EpisodeOfCare")
-STAYS_READ_MAX = 20
-"""If resources name more unknown stays, one search for all stays is quicker than their reads."""
 PARTIAL = "source.partial"
 PART_UNREAD = "source.part_unread"
 LABELS_S = 3.0
-PARTS_MAX = 256
 PARTS_FRESH_MS = 86_400_000
 """Letters are large, so a refresh reads them again only after this time."""
 BATCH_BYTES_MAX = 64 << 20
@@ -65,6 +59,16 @@ log = logging.getLogger("caretrace.source")
 async def run_ehr_request(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Run a blocking EHR request in a thread. It uses no disk thread, and is abandoned on cancellation."""
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]
+
+
+class PullOutcome(Enum):
+    """How a pull has ended."""
+
+    DONE = auto()
+    SEARCH_FAILED = auto()
+    """The chart's state says when that search is repeated."""
+    INTERRUPTED = auto()
+    """The EHR or the ledger is down. The caller must try again."""
 
 
 class ChartSynchroniser:
@@ -82,7 +86,8 @@ class ChartSynchroniser:
         progress: SyncStateStore,
     ) -> None:
         """Copy nothing yet."""
-        self._context, self._settings, self._ehr, self._registrar = context, settings, ehr, registrar
+        self._context, self._ehr, self._registrar = context, ehr, registrar
+        self.refresh_ms = settings.refresh_minutes * 60_000
         self._intake, self._targets, self._merges, self._progress = intake, targets, merges, progress
         self.numbers_of = targets.mrns_of
         stated = ehr.plan.kinds if settings.fhir else []
@@ -147,25 +152,36 @@ class ChartSynchroniser:
         """Return the types to search now. Return None if the chart is not synchronised."""
         if not (wanted := self.occasions.with_rereads(patient, await self.wanted_types(patient))):
             return None
-        return outdated_types(self.kinds, wanted, await self._progress.of(patient), self.fresh_since_ms())
+        progress, now_ms = await self._progress.of(patient), self._context.wall_ms()
+        due = {kind for kind, retry_ms in progress.retry_times_ms().items() if kind in wanted and retry_ms <= now_ms}
+        due.update(outdated_types(self.kinds, wanted, progress, self.fresh_since_ms()))
+        return [kind for kind in self.kinds if kind in due]
+
+    async def just_failed_types(self, patient: bytes) -> set[str]:
+        """Return the types whose search has failed a moment ago. Not even a reader has them searched again."""
+        return (await self._progress.of(patient)).failed_searches(self._context.wall_ms() - RETRY_MS_MIN)
 
     def fresh_since_ms(self, periods: int = 1) -> int:
         """Return the time some ``periods`` of ``refresh_minutes`` ago."""
-        return self._context.wall_ms() - periods * self._settings.refresh_minutes * 60_000
+        return self._context.wall_ms() - periods * self.refresh_ms
 
-    async def pull(self, patient: bytes, kinds: Sequence[str]) -> bool:
-        """Search those of some types that are due. Return False if it must be tried again."""
+    async def pull(self, patient: bytes, kinds: Sequence[str]) -> PullOutcome:
+        """Search those of some types that are due."""
+        outcome = PullOutcome.INTERRUPTED
         try:
-            failure = await self._pull(patient, kinds)
+            if await self._registrar.lacks_tombstones():
+                failure = "since its start, this node has not yet asked all members for objections and moved MRNs"
+            else:
+                failure, outcome = await self._pull(patient, kinds), PullOutcome.SEARCH_FAILED
         except (EhrError, IngestError, LabelKeyError) as error:
             failure = str(error)
         if not failure:
             self.failures.pop(patient, None)
-            return True
+            return PullOutcome.DONE
         if failure not in self.failures.values():
             log.warning("a patient's chart cannot be copied from the EHR now; the node retries: %s", failure)
         self.failures[patient] = failure
-        return False
+        return outcome
 
     async def ingest_export(self, patient: bytes, person: EhrPerson, resources: Mapping[str, bytes]) -> SyncResult:
         """Ingest resources of a Bulk Data export.
@@ -176,13 +192,14 @@ class ChartSynchroniser:
         async with self._targets.lock(patient, person, is_live=False) as target:
             try:
                 questions = await self._merges.require_own(target)
-                records = {name: each for name, each in resources.items() if _kind(name) not in INLINED_TYPES}
+                records = {name: each for name, each in resources.items() if type_of(name) not in INLINED_TYPES}
                 changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
                 tally = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
-                await self._ingest(target, changed, tally, resources)
+                reader = ReferenceReader(self._ehr, self._context.wall_ms, tally.problems)
+                await self._ingest(target, reader, changed, tally, resources)
                 for name in records.keys() - changed:
-                    if not resources.keys().isdisjoint(self._referred(records[name], INLINED_TYPES)):
-                        await self._compare_parts(target, name, records[name], tally, resources)
+                    if not resources.keys().isdisjoint(self._part_names(records[name])):
+                        await self._compare_parts(target, reader, name, records[name], tally, resources)
             except PatientIdentityError as error:
                 tally = SyncResult({}, [self._intake.problem(WHOLE_CHART, error.code, error)])
         async with self._progress.change(patient) as progress:
@@ -200,23 +217,24 @@ class ChartSynchroniser:
 
     async def _pull(self, patient: bytes, kinds: Sequence[str]) -> str:
         """Return why a search has failed; empty if none has."""
-        if await self._registrar.lacks_tombstones():
-            return "since its start, this node has not yet asked all members for objections and moved MRNs"
         due = await self.due_types(patient)
         if due is None:
             await self._leave(patient)
-        if not {*kinds} & {*(due or ())}:
+        if not (kinds := [kind for kind in kinds if kind in (due or ())]):
             return ""
-        if (person := await self._identify(patient)) is None:
-            return ""
-        failure = ""
+        try:
+            if (person := await self._identify(patient)) is None:
+                return ""
+        except EhrDownError:
+            raise
+        except EhrError as error:
+            await self._record_failure(patient, kinds, [self._intake.problem(WHOLE_CHART, FAILED, error)])
+            return f"{WHOLE_CHART}: {error}"
+        failure, failed = "", (await self._progress.of(patient)).failed_searches()
+        # A search that has failed before may take until its timeout again.
+        kinds = sorted(kinds, key=failed.__contains__)
         for group in dict.fromkeys(RESULTS if kind in RESULTS else (kind,) for kind in kinds):
-            try:
-                await self._pull_group(patient, person, group)
-            except EhrDownError:
-                raise
-            except EhrError as error:
-                failure = f"{group[0]}: {error}"
+            failure = await self._pull_group(patient, person, group) or failure
         return failure
 
     async def _identify(self, patient: bytes) -> EhrPerson | None:
@@ -236,35 +254,41 @@ class ChartSynchroniser:
         await self._finish(patient, {} if ids else readings, SyncResult({}, questions), WHOLE_CHART)
         return person if ids else None
 
-    async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> None:
+    async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> str:
+        """Synchronise types that belong together. Return why a search has failed; empty if none has."""
         async with self._targets.lock(patient, person, is_live=True) as target:
             # Another task may have done it while this one waited for the lock.
             if {*group}.isdisjoint(await self.due_types(patient) or ()):
-                return
+                return ""
             kinds = [kind for kind in group if kind in self.kinds]
-            readings, tally, found = await self._readings(patient, kinds), SyncResult({}, []), dict[str, bytes]()
-            for kind in kinds:
-                found |= await self._search(target, kind, tally)
+            readings, tally = await self._readings(patient, kinds), SyncResult({}, [])
+            reader = ReferenceReader(self._ehr, self._context.wall_ms, tally.problems)
+            found = await self._search_group(target, kinds, tally)
+            failures = {each.kind: each for each in tally.problems if each.is_failed_search}
+            readings = {kind: each for kind, each in readings.items() if kind not in failures}
             failed = {each.entry for each in tally.problems if each.code != PARTIAL}
             partial = {each.entry for each in tally.problems}
             copied = (name for name, each in target.copies.entries.items() if not each.is_withdrawn)
-            for name in [name for name in copied if name not in found and _kind(name) in {*kinds} - failed]:
-                found |= await self._read_missing(target, name, tally, may_hide=_kind(name) in partial)
+            for name in [name for name in copied if name not in found and type_of(name) in {*kinds} - failed]:
+                found |= await self._read_missing(target, reader, name, tally, may_hide=type_of(name) in partial)
             changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
             if (await self._progress.of(patient)).is_requested:
                 unchanged = [name for name in found if name not in changed]
                 changed |= {name: found[name] for name in await self._intake.unreadable(target, unchanged)}
-            await self._ingest(target, changed, tally, {})
+            await self._ingest(target, reader, changed, tally, {})
             await self._refresh_parts(
-                target, readings, {k: each for k, each in found.items() if k not in changed}, tally
+                target, reader, readings, {k: each for k, each in found.items() if k not in changed}, tally
             )
             if not tally.problems and (erased := await self._intake.lost_erasures(patient)):
                 target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(kinds, erased)
             await self._finish(patient, readings, tally)
+            await self._record_failure(patient, [*failures], ())
+            return "; ".join(f"{kind}: {each.detail}" for kind, each in failures.items())
 
     async def _refresh_parts(
         self,
         target: SyncTarget,
+        reader: ReferenceReader,
         readings: Mapping[str, SyncWatermark],
         unchanged: Mapping[str, bytes],
         tally: SyncResult,
@@ -274,8 +298,8 @@ class ChartSynchroniser:
         read_ms = {} if before.is_requested else before.parts_read_ms
         due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
         for name, content in unchanged.items():
-            if _kind(name) in due:
-                await self._compare_parts(target, name, content, tally, {})
+            if type_of(name) in due:
+                await self._compare_parts(target, reader, name, content, tally, {})
         if done := due - {each.kind for each in tally.problems if each.code == PART_UNREAD}:
             async with self._progress.change(target.patient) as progress:
                 # A notice that came meanwhile may be about a part that was read before it.
@@ -283,49 +307,77 @@ class ChartSynchroniser:
                 progress.parts_read_ms |= {kind: readings[kind].time_ms for kind in done}
 
     async def _compare_parts(
-        self, target: SyncTarget, name: str, content: bytes, tally: SyncResult, given: Mapping[str, bytes]
+        self,
+        target: SyncTarget,
+        reader: ReferenceReader,
+        name: str,
+        content: bytes,
+        tally: SyncResult,
+        given: Mapping[str, bytes],
     ) -> None:
         """Ingest an unchanged resource again if one of its Binaries or Medications has changed."""
-        before, named = target.copies.entries[name], {*self._referred(content, INLINED_TYPES)}
+        before, named = target.copies.entries[name], self._part_names(content)
         if before.is_withdrawn or not named:
             return
-        parts = await self._parts(content, {}, given)
+        parts = await run_ehr_request(reader.read_parts, name, {name: content}, given)
+        if self._parts_digest(content, parts) == before.parts:
+            return
         if named - parts.keys():
             detail = "its document or its medicine cannot be read again, so its record may be outdated"
             tally.problems.append(self._intake.problem(name, PART_UNREAD, detail))
-        elif self._parts_digest(content, parts) != before.parts:
-            await self._ingest(target, {name: content}, tally, parts)
+        else:
+            await self._ingest(target, reader, {name: content}, tally, parts)
+
+    def _part_names(self, content: bytes) -> set[str]:
+        return {*referenced_names(self._ehr.base, content, INLINED_TYPES)}
 
     def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
-        digests = [resource_digest(parts.get(name, b"")) for name in sorted({*self._referred(content, INLINED_TYPES)})]
+        digests = [resource_digest(parts.get(name, b"")) for name in sorted(self._part_names(content))]
         return resource_digest("".join(digests).encode()) if digests else ""
 
-    async def _search(self, target: SyncTarget, kind: str, tally: SyncResult) -> dict[str, bytes]:
+    async def _search_group(self, target: SyncTarget, kinds: Sequence[str], tally: SyncResult) -> dict[str, bytes]:
         found = dict[str, bytes]()
+        for kind in kinds:
+            if any(each.is_failed_search for each in tally.problems):
+                tally.problems.append(self._intake.problem(kind, FAILED, f"it waits for the labels of {kinds[0]}"))
+            else:
+                found |= await self._search(target, kind, tally)
+        return found
+
+    async def _search(self, target: SyncTarget, kind: str, tally: SyncResult) -> dict[str, bytes]:
+        found, is_restricted = dict[str, bytes](), False
         conditions = self._ehr.plan.conditions.get(kind, [""])
         for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
             try:
                 matches = await run_ehr_request(search_resource_type, self._ehr, kind, own_id, condition)
-            except EhrRefusedError as error:
+            except EhrDownError:
+                raise
+            except EhrError as error:
                 tally.problems.append(self._intake.problem(kind, error.code, error))
                 continue
             found |= matches.resources
+            is_restricted |= matches.is_restricted
             if matches.doubt:
-                tally.problems.append(self._intake.problem(kind, PARTIAL, matches.doubt))
+                tally.problems.append(
+                    self._intake.problem(kind, FAILED if matches.has_failed else PARTIAL, matches.doubt)
+                )
+        if is_restricted or all(each.code == PARTIAL for each in tally.problems if each.entry == kind):
+            await self._registrar.protections.learn(target.copies.numbers, {f"restricted {kind}": is_restricted})
         return found
 
     async def _read_missing(
-        self, target: SyncTarget, name: str, tally: SyncResult, *, may_hide: bool
+        self, target: SyncTarget, reader: ReferenceReader, name: str, tally: SyncResult, *, may_hide: bool
     ) -> dict[str, bytes]:
         """Read a resource that the search has left out. Return it, or withdraw its record.
 
         ``may_hide``: the EHR has withheld a part of the search, so its 404 does not show a deletion.
         """
         try:
-            content = await run_ehr_request(self._ehr.read, name, (410,) if may_hide else GONE)
-        except EhrRefusedError as error:
+            content = (await run_ehr_request(reader.fetch, name, (410,) if may_hide else GONE)).get(name)
+        except EhrError as error:
             detail = f"the search no longer lists it, and its record may be outdated: {error}"
-            tally.problems.append(self._intake.problem(name, error.code, detail))
+            code = error.code if isinstance(error, EhrRefusedError) else FAILED
+            tally.problems.append(self._intake.problem(name, code, detail))
             return {}
         if content is not None and not _is_anothers(target.person, content):
             return {name: content}
@@ -334,90 +386,43 @@ class ChartSynchroniser:
         return {}
 
     async def _ingest(
-        self, target: SyncTarget, changed: Mapping[str, bytes], tally: SyncResult, given: Mapping[str, bytes]
+        self,
+        target: SyncTarget,
+        reader: ReferenceReader,
+        changed: Mapping[str, bytes],
+        tally: SyncResult,
+        given: Mapping[str, bytes],
     ) -> None:
         """Ingest resources and what they refer to, in batches that fit into memory. ``given`` are not read again."""
-        stays = await self._stays(target, changed, tally) if self._ehr.base else {}
+        resources = _in_order_of_attempt(changed, (await self._progress.of(target.patient)).failed_ms)
+        if resources and self._ehr.base:
+            stays = await run_ehr_request(reader.read_stays, target.person.ids, resources, target.copies.entries)
+            resources = {name: each for name, each in stays.items() if _has_changed(target, name, each)} | resources
         batch, size_bytes = dict[str, bytes](), 0
-        for place, (name, content) in enumerate([*stays.items(), *changed.items()], 1):
-            new = {name: content} | await self._parts(content, batch, given)
-            batch |= new
-            size_bytes += sum(map(len, new.values()))
-            if size_bytes > BATCH_BYTES_MAX or place == len(stays) + len(changed):
-                done = await self._intake.ingest(target, batch)
-                tally.answers.update(done.answers)
-                tally.problems.extend(done.problems)
-                for filed in done.answers:
-                    digest = self._parts_digest(batch[filed], batch)
-                    target.copies.entries[filed] = replace(target.copies.entries[filed], parts=digest)
-                batch, size_bytes = {}, 0
+        known = ChainMap(batch, {name: each for name, each in given.items() if type_of(name) in INLINED_TYPES})
+        for name, content in resources.items():
+            new = {name: content}
+            if name not in reader.deferred and self._part_names(content):
+                new |= await run_ehr_request(reader.read_parts, name, resources, known)
+            if name not in reader.deferred:
+                size_bytes += sum(len(each) for key, each in new.items() if key not in batch)
+                batch |= new
+            if size_bytes > BATCH_BYTES_MAX:
+                await self._ingest_batch(target, batch, tally)
+                batch.clear()
+                size_bytes = 0
+        if batch:
+            await self._ingest_batch(target, batch, tally)
         for name in {each.entry for each in tally.problems} & tally.answers.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 
-    async def _parts(self, content: bytes, batch: Mapping[str, bytes], given: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Return the Binaries and Medications of a resource that a batch lacks. Ingest reports missing ones."""
-        found, waiting = dict[str, bytes](), [content]
-        for each in waiting:
-            for name in self._referred(each, INLINED_TYPES):
-                if name in batch or name in found or len(found) == PARTS_MAX:
-                    continue
-                with suppress(EhrRefusedError):
-                    if part := given.get(name) or (
-                        await run_ehr_request(self._ehr.read, name) if self._ehr.base else None
-                    ):
-                        found[name] = part
-                        waiting += [part] if _kind(name) == "Medication" else []
-        return found
-
-    async def _stays(self, target: SyncTarget, changed: Mapping[str, bytes], tally: SyncResult) -> dict[str, bytes]:
-        """Return the referenced encounters that are not ingested yet. Their labels apply to all their resources."""
-        found, tried, waiting, is_searched = dict[str, bytes](), dict[str, str](), [*changed.items()], False
-        for name, content in waiting:
-            for stay in await in_thread(self._stays_of, content):
-                if len(tried) == STAYS_READ_MAX and not is_searched:
-                    is_searched, more = True, await self._search(target, STAYS[0], SyncResult({}, []))
-                    waiting += [each for each in more.items() if each[0] not in found]
-                    found |= more
-                if stay not in tried and all(stay not in each for each in (found, changed, target.copies.entries)):
-                    more, tried[stay] = await self._read_stay(stay)
-                    waiting += [each for each in more.items() if each[0] not in found]
-                    found |= more
-                if why := tried.get(stay):
-                    detail = f"it was ingested without the labels of its encounter, which cannot be read: {why}"
-                    tally.problems.append(self._intake.problem(name, STAY_UNREAD, detail))
-        return {name: each for name, each in found.items() if name not in changed and _has_changed(target, name, each)}
-
-    async def _read_stay(self, stay: str) -> tuple[dict[str, bytes], str]:
-        """Return a stay by its id or its identifier, or why there is none."""
-        kind, is_search, number = stay.partition("?identifier=")
-        try:
-            if is_search:
-                found = (await run_ehr_request(self._ehr.search, identifier_query(kind, number))).resources
-            else:
-                found = {stay: content} if (content := await run_ehr_request(self._ehr.read, stay)) else {}
-        except EhrRefusedError as error:
-            return {}, str(error)
-        return found, "" if found else "the EHR does not have it"
-
-    def _stays_of(self, content: bytes) -> list[str]:
-        named = [*self._referred(content, STAYS)]
-        # Ingest reports a resource that cannot be parsed.
-        with suppress(FhirError, ValueError, RecursionError):
-            named += [
-                each
-                for each in encounter_identifier_queries(parse_resource(content))
-                if each.partition("?")[0] in STAYS
-            ]
-        return named
-
-    def _referred(self, content: bytes, kinds: Iterable[str]) -> Iterator[str]:
-        """Yield the resources of some types that a resource refers to. Other servers are never asked."""
-        for address in references_and_urls_in(content):
-            name = (
-                address.removeprefix(self._ehr.base) if self._ehr.base else to_relative_reference(address)
-            ).removeprefix("/")
-            if NAME.fullmatch(name) and _kind(name) in kinds:
-                yield name
+    async def _ingest_batch(self, target: SyncTarget, batch: Mapping[str, bytes], tally: SyncResult) -> None:
+        done = await self._intake.ingest(target, batch)
+        tally.answers.update(done.answers)
+        tally.problems.extend(done.problems)
+        for name in done.answers:
+            digest = self._parts_digest(batch[name], batch)
+            target.copies.entries[name] = replace(target.copies.entries[name], parts=digest)
 
     async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, SyncWatermark]:
         notices, height = (await self._progress.of(patient)).notices, self._context.ledger.head.height
@@ -429,11 +434,15 @@ class ChartSynchroniser:
         """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
         async with self._progress.change(patient) as progress:
             before = {*progress.problems}
-            unused = progress.readings.keys() - self.kinds
+            unused = {*progress.readings, *progress.failed_ms} - {*self.kinds}
             progress.readings = {
                 kind: each for kind, each in (progress.readings | {**readings}).items() if kind not in unused
             }
             progress.replace_problems((*checked, *readings, *unused), tally.problems)
+            failed = {each.kind for each in tally.problems if each.code == FAILED}
+            progress.failed_ms = {
+                kind: each for kind, each in progress.failed_ms.items() if kind in self.kinds and kind not in readings
+            } | dict.fromkeys(sorted(failed), self._context.wall_ms())
             progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
             progress.is_requested &= bool(progress.outdated(self.kinds, 0, 0))
             codes = Counter(each.code for each in progress.problems if each not in before)
@@ -441,17 +450,30 @@ class ChartSynchroniser:
             counts = ", ".join(f"{count} {code}" for code, count in codes.items())
             log.warning("a patient's chart is missing EHR resources (%s); see: caretrace source problems", counts)
 
+    async def _record_failure(self, patient: bytes, kinds: Sequence[str], problems: Iterable[SyncProblem]) -> None:
+        """Keep the types of failed searches due, so that readers see a gap until a search works."""
+        if kinds:
+            async with self._progress.change(patient) as progress:
+                progress.mark_changed(kinds)
+                progress.replace_problems((), problems)
+                progress.failed_ms |= dict.fromkeys(kinds, self._context.wall_ms())
+
     async def _leave(self, patient: bytes) -> None:
         """Stop synchronising a chart. The next sync trigger finds its problems again."""
         async with self._progress.change(patient) as progress:
             # Without a search, they are those of an export.
-            progress.problems = [] if progress.readings else progress.problems
+            progress.problems = [] if progress.readings or progress.failed_ms else progress.problems
             progress.readings, progress.notices, progress.is_requested, progress.searched_ids = {}, {}, False, ()
-            progress.parts_read_ms = {}
+            progress.parts_read_ms, progress.failed_ms = {}, {}
 
 
-def _kind(name: str) -> str:
-    return name.partition("/")[0]
+def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str, int]) -> dict[str, bytes]:
+    """Shuffle each type after a failure. Otherwise the same few timeouts would use up each attempt."""
+    if not failed_ms:
+        return {**resources}
+    salt = max(failed_ms.values())
+    names = sorted(resources, key=lambda name: (type_of(name), resource_digest(f"{salt}{name}".encode())))
+    return {name: resources[name] for name in names}
 
 
 def _has_changed(target: SyncTarget, name: str, content: bytes) -> bool:

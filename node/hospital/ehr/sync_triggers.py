@@ -6,7 +6,7 @@ from functools import partial
 from typing import NamedTuple
 
 from caretrace.protocol.codes import CATEGORIES
-from caretrace.protocol.consent import ConsentGranted, Provision
+from caretrace.protocol.consent import ConsentGranted, ConsentRevoked, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
 from caretrace.protocol.treatment import TreatmentDeclared
@@ -81,6 +81,10 @@ class SyncTriggers:
         times = demand.since_ms if with_demands and demand and now_ms < demand.until_ms else {}
         return {kind: RequiredFreshness(heights.get(kind, 0), times.get(kind, 0)) for kind in heights | times}
 
+    def is_treated(self, patient: bytes) -> bool:
+        """Tell whether any member has a current treatment or emergency of a patient."""
+        return next(_heights(self._context.state, patient, self._context.wall_ms()), None) is not None
+
     def demand(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> None:
         """Keep ``kinds`` synchronised for a while, and require a search of them no older than ``since_ms``."""
         now_ms, demands = self._context.wall_ms(), self._demands
@@ -130,9 +134,11 @@ def emergency_patients_in(block: CommittedBlock) -> list[bytes]:
 
 
 def patients_to_sync_in(block: CommittedBlock) -> list[bytes]:
-    """Return the patients of a block's new emergencies, consents and treatments."""
+    """Return the patients of a block's new emergencies, consents and treatments. A revocation may end a sync."""
     events = (event for prefix in ("consent.", "treatment.") for _, event in block.events(prefix))
-    others = [event.patient for event in events if isinstance(event, ConsentGranted | TreatmentDeclared)]
+    others = [
+        event.patient for event in events if isinstance(event, ConsentGranted | ConsentRevoked | TreatmentDeclared)
+    ]
     return emergency_patients_in(block) + others
 
 

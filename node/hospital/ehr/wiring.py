@@ -106,7 +106,7 @@ class EhrConnector:
         """Count from memory, for the status and the metrics."""
         files = self.progress.files.values()
         return EhrSyncMetrics(
-            followed=sum(bool(each.readings) for each in files),
+            followed=self.progress.idle_count + sum(bool(each.readings) for each in files),
             waiting=len({patient for each in self._copying for patient in each.pending}),
             delay_s=max((each.delay_s() for each in self._copying), default=0.0),
             problems=sum(len(each.problems) for each in files),

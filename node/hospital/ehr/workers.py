@@ -1,13 +1,13 @@
 """Schedules chart syncs. Three workers run concurrently, so that an emergency waits for no other chart."""
 
 import heapq
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from typing_extensions import override
 
-from node.hospital.ehr.client import EhrClient, EhrError, identifier_query
-from node.hospital.ehr.progress import SyncStateStore
-from node.hospital.ehr.sync import FIRST_KINDS, ChartSynchroniser, run_ehr_request
+from node.hospital.ehr.client import PROBE_MRN, EhrClient, EhrError, identifier_query
+from node.hospital.ehr.progress import RETRY_MS_MAX, RETRY_MS_MIN, WHOLE_CHART, ChartSyncState, SyncStateStore
+from node.hospital.ehr.sync import FIRST_KINDS, ChartSynchroniser, PullOutcome, run_ehr_request
 from node.hospital.ehr.sync_triggers import emergency_patients_in, patients_to_sync_in
 from node.hospital.member.context import MemberContext
 from node.hospital.member.patient_worker import PatientWorker
@@ -16,29 +16,32 @@ from node.hospital.vault.data_keys import DataKeyStore
 
 CHARTS_AT_ONCE = 4
 REFRESHES_AT_ONCE = 2
+DUE_AT_ONCE = 64
+"""How many due charts become jobs at a time. The others wait in the queue, where they cost nothing."""
 CHECK_S = 60.0
 
 
 class SyncScheduler:
     """Picks a few charts for each round of a worker. Failed charts go last, so that they block no other."""
 
-    def __init__(self, follower: Worker[bytes], pulls: ChartSynchroniser, at_once: int) -> None:
+    def __init__(self, follower: Worker[bytes], sync: Callable[[bytes], Awaitable[PullOutcome]], at_once: int) -> None:
         """Schedule the jobs of one worker."""
-        self._follower, self._pulls, self._at_once = follower, pulls, at_once
-        self._failed: dict[bytes, int] = {}
+        self._follower, self._sync, self._at_once = follower, sync, at_once
+        self.interruptions: dict[bytes, int] = {}
+        """How often in a row the sync of each unfinished chart was interrupted."""
         self.urgent: set[bytes] = set()
         """The patients for whom somebody is waiting."""
 
     async def sync_next(self, patients: Sequence[bytes]) -> list[bytes]:
         """Synchronise the next charts, and return the unfinished patients."""
         chosen = heapq.nsmallest(
-            self._at_once, patients, key=lambda each: (self._failed.get(each, 0), each not in self.urgent)
+            self._at_once, patients, key=lambda each: (self.interruptions.get(each, 0), each not in self.urgent)
         )
-        failed = await run_jobs_concurrently(chosen, lambda each: self._pulls.pull(each, self._pulls.kinds))
+        failed = await run_jobs_concurrently(chosen, self._finish)
         for each in chosen:
-            count = self._failed.pop(each, 0)
+            count = self.interruptions.pop(each, 0)
             if each in failed:
-                self._failed[each] = count + 1
+                self.interruptions[each] = count + 1
             else:
                 self.urgent.discard(each)
         others = [each for each in patients if each not in chosen]
@@ -46,9 +49,12 @@ class SyncScheduler:
             self._follower.enqueue(*others)
         return [*failed, *others]
 
+    async def _finish(self, patient: bytes) -> bool:
+        return await self._sync(patient) is not PullOutcome.INTERRUPTED
+
 
 class FullSyncWorker(PatientWorker):
-    """Synchronises a whole chart after a consent, a treatment or an emergency, and after a message of the EHR."""
+    """Synchronises a whole chart after a consent, a treatment or an emergency, after a message, and for a reader."""
 
     name = "source_files"
     stored_as = b"patients for the source"
@@ -57,7 +63,7 @@ class FullSyncWorker(PatientWorker):
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, pulls: ChartSynchroniser) -> None:
         """Do nothing before ``run``."""
         super().__init__(context, data_keys)
-        self.turns = SyncScheduler(self, pulls, CHARTS_AT_ONCE)
+        self.turns = SyncScheduler(self, lambda patient: pulls.pull(patient, pulls.kinds), CHARTS_AT_ONCE)
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
@@ -97,8 +103,9 @@ class PrioritySyncWorker(Worker[bytes]):
         return await run_jobs_concurrently(keys, self._advance)
 
     async def _advance(self, patient: bytes) -> bool:
-        due = [kind for kind in await self._pulls.due_types(patient) or () if kind in FIRST_KINDS]
-        if due and await self._pulls.pull(patient, due[:1]):
+        first = {*FIRST_KINDS} - await self._pulls.just_failed_types(patient)
+        due = [kind for kind in await self._pulls.due_types(patient) or () if kind in first]
+        if due and await self._pulls.pull(patient, due[:1]) is PullOutcome.DONE:
             self.enqueue(patient)
         else:
             # After a failure too: the other worker goes on with the other types, and retries this one.
@@ -107,10 +114,13 @@ class PrioritySyncWorker(Worker[bytes]):
 
 
 class PeriodicSyncWorker(Worker[bytes]):
-    """Periodically synchronises each readable chart, and checks that an idle EHR still responds."""
+    """Refreshes the charts of patients in treatment, repeats failed requests, and checks that the EHR still responds.
+
+    Each other chart is marked idle when its copy gets old. It then costs nothing until the next read or message.
+    """
 
     name = "source_refresh"
-    rescan_s = CHECK_S
+    rescan_s = RETRY_MS_MIN / 1000
     needs_current_ledger = True
 
     def __init__(
@@ -119,23 +129,88 @@ class PeriodicSyncWorker(Worker[bytes]):
         """``system`` is the hospital's MRN system."""
         super().__init__(context)
         self._pulls, self._progress, self._ehr, self._system = pulls, progress, ehr, system
-        self._turns = SyncScheduler(self, pulls, REFRESHES_AT_ONCE)
+        self._turns = SyncScheduler(self, self._refresh, REFRESHES_AT_ONCE)
+        self._due_ms: dict[bytes, int] = {}
+        self._queue: list[tuple[int, bytes]] = []
+        """A heap of ``_due_ms``. It may also have earlier plans for a chart."""
+        self._is_loaded = False
+        progress.on_change = self._schedule
 
     @override
     async def pending_jobs(self) -> list[bytes]:
-        """Return the charts that were last synchronised ``refresh_minutes`` ago, or are marked as changed."""
-        if self._ehr.outage or self._context.wall_ms() - self._ehr.answered_ms >= CHECK_S * 1000 / 2:
-            try:
-                await run_ehr_request(self._ehr.search, identifier_query("Patient", f"{self._system}|caretrace-check"))
-            except EhrError as error:
-                self._ehr.outage = str(error)
-        since_ms, files = self._pulls.fresh_since_ms(), await self._progress.load()
-        followed = ((patient, each) for patient, each in files.items() if each.readings or each.notices)
-        old = [patient for patient, each in followed if each.outdated(self._pulls.kinds, 0, since_ms)]
-        # A chart whose consents cover only some types always lacks the others.
-        return [patient for patient in old if await self._pulls.due_types(patient) != []]
+        """Return the next due charts. After a start, each chart that is not idle is due once."""
+        await self._probe()
+        if not self._is_loaded:
+            for patient, state in (await self._progress.load()).items():
+                if _is_followed(state):
+                    self._plan(patient, self._context.wall_ms())
+            self._is_loaded = True
+        return self._take_due()
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Synchronise the next charts."""
+        self.enqueue(*self._take_due())
         return await self._turns.sync_next(keys)
+
+    @override
+    def delay_s(self) -> float:
+        """Return how long the oldest due chart has waited, as a job or in the queue."""
+        is_behind = self._queue and self.pending
+        return max(super().delay_s(), (self._context.wall_ms() - self._queue[0][0]) / 1000 if is_behind else 0)
+
+    async def _probe(self) -> None:
+        if self._ehr.outage or self._context.wall_ms() - self._ehr.answered_ms >= CHECK_S * 1000:
+            try:
+                await run_ehr_request(self._ehr.search, identifier_query("Patient", f"{self._system}|{PROBE_MRN}"))
+            except EhrError as error:
+                self._ehr.outage = str(error)
+
+    async def _refresh(self, patient: bytes) -> PullOutcome:
+        state, is_treated = await self._progress.of(patient), self._pulls.occasions.is_treated(patient)
+        now_ms, due = self._context.wall_ms(), await self._pulls.due_types(patient)
+        since_ms = self._pulls.fresh_since_ms() if is_treated else 0
+        kinds = [kind for kind in due or () if _needs_search(state, kind, since_ms, now_ms)]
+        outcome = await self._pulls.pull(patient, kinds) if kinds or due is None else PullOutcome.DONE
+        if due and not (kinds or is_treated or state.problems):
+            await self._progress.mark_idle(patient, state)
+        self._schedule(patient, now_ms)
+        return outcome
+
+    def _schedule(self, patient: bytes, checked_ms: int = 0) -> None:
+        """Plan the next check of a chart: when a copy gets old, or a failed request is to be repeated."""
+        if (state := self._progress.files.get(patient)) and _is_followed(state):
+            checked_ms, period_ms = checked_ms or self._context.wall_ms(), self._pulls.refresh_ms
+            times = (
+                *(each.time_ms + period_ms + 1 for each in state.readings.values()),
+                *state.retry_times_ms().values(),
+            )
+            self._plan(patient, min([checked_ms + period_ms + 1, *(each for each in times if each > checked_ms)]))
+
+    def _plan(self, patient: bytes, due_ms: int) -> None:
+        if patient not in self._due_ms or due_ms < self._due_ms[patient]:
+            self._due_ms[patient] = due_ms
+            heapq.heappush(self._queue, (due_ms, patient))
+
+    def _take_due(self) -> list[bytes]:
+        taken, now_ms = list[bytes](), self._context.wall_ms()
+        while self._queue and self._queue[0][0] <= now_ms and len(self.pending) + len(taken) < DUE_AT_ONCE:
+            due_ms, patient = heapq.heappop(self._queue)
+            if self._due_ms.get(patient) == due_ms:
+                del self._due_ms[patient]
+                taken.append(patient)
+        return taken
+
+
+def _is_followed(state: ChartSyncState) -> bool:
+    """Other states have only the problems of exports or messages."""
+    return bool(state.readings or state.notices)
+
+
+def _needs_search(state: ChartSyncState, kind: str, since_ms: int, now_ms: int) -> bool:
+    """Tell whether a type is searched although nobody reads it. ``since_ms`` is 0 unless the patient is treated."""
+    if kind in state.failed_ms and (state.retry_times_ms()[kind] <= now_ms or state.failed_ms[kind] < since_ms):
+        return True
+    if any(each.kind in (kind, WHOLE_CHART) for each in state.problems):
+        since_ms = max(since_ms, now_ms - RETRY_MS_MAX)
+    return kind not in state.failed_searches() and bool(state.outdated([kind], 0, since_ms))

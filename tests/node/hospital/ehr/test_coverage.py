@@ -54,8 +54,8 @@ async def working(town):
         nursery.cancel_scope.cancel()
 
 
-def age(town, minutes=61):
-    """Make the copy older than ``fresh_seconds``, and return its time."""
+def age(town, minutes=31):
+    """Make the copy older than ``fresh_seconds``, but not than ``refresh_minutes``, and return its time."""
     readings = town.source.progress.files[PIA.key].readings
     time_ms = town.north.context.wall_ms() - minutes * 60_000
     readings |= {kind: replace(each, time_ms=time_ms) for kind, each in readings.items()}

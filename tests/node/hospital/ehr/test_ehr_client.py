@@ -9,7 +9,14 @@ import pytest
 
 from node.config import ConfigError, EhrSettings, parse_config
 from node.home import Home
-from node.hospital.ehr.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, identifier_query
+from node.hospital.ehr.client import (
+    EhrClient,
+    EhrDownError,
+    EhrError,
+    EhrRefusedError,
+    EhrSearchResult,
+    identifier_query,
+)
 from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 
@@ -141,7 +148,10 @@ def test_it_waits_ever_longer_if_the_ehr_names_no_time_and_sends_nothing_during_
         (noted("warning", "processing", details=by_epic("4131")), "incomplete"),
         (noted("warning", "processing", details=by_epic("4119")), ""),
         (noted("warning", "not-supported", diagnostics="_count is ignored"), ""),
-        (noted("information", "processing", diagnostics="It took 3 ms"), ""),
+        (noted("information", "informational", diagnostics="It took 3 ms"), ""),
+        (noted("information", "processing", diagnostics="A filter applies"), "A filter applies"),
+        (noted("information", "informational", details=by_epic("4134")), "incomplete"),
+        (noted("warning", "processing", details=by_epic("4117")), ""),
     ],
 )
 def test_a_search_says_why_it_may_lack_something(client, server, answer, words):
@@ -252,7 +262,7 @@ def test_the_token_follows_neither_a_link_nor_a_redirect_to_another_server(clien
 
 def test_a_server_that_finds_nothing_by_a_bare_id_is_asked_with_the_type(client, server):
     server.intercept = lambda path: outcome(400, "no such id") if "=Patient/" in path else None
-    assert client.search_patient("Device", "p1", "") == ({}, "")
+    assert client.search_patient("Device", "p1", "") == EhrSearchResult({}, "")
 
     server.intercept = lambda path: bundle(entry("Device", "g1", "Walk")) if "=Patient/p1" in path else None
     assert [*client.search_patient("Device", "p1", "").resources] == ["Device/g1"]
