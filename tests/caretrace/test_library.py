@@ -227,6 +227,7 @@ def test_breaking_the_glass_twice_opens_one_emergency(cast: Cast) -> None:
     assert (case.was_open, again.was_open, again.id) == (False, True, case.id)
     assert {cast.pia.wallet.did_of("pia"), "north"} <= set(case.told)
     assert (case.other_files.linked, case.until > case.receipt.time) == ([], True)
+    assert not case.other_files
     assert cast.ben.records.read(cast.record, case=case.id).case == case.id
 
 

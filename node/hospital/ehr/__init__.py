@@ -14,6 +14,7 @@ Commands, settings, routes and error codes call the EHR the ``source``. A ``numb
 | ``sync_triggers`` | decides whether a consent, a treatment or an emergency requires a sync |
 | ``progress`` | stores each chart's sync state and problems. ``chart_locks`` gives one task access to it |
 | ``former_copies`` | adds the resources copied before an MRN moved, or by a predecessor |
+| ``references`` | reads the Encounters, Binaries and Medications that resources refer to |
 | ``ingest`` | turns resources into records, and withdraws deleted ones |
 | ``sync`` | synchronises one chart. ``workers`` schedule that, and ``refresh`` does it for a waiting reader |
 | ``coverage`` | computes a chart's gaps. ``gaps`` exchanges them between hospitals, as ``gap_messages`` |
