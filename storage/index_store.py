@@ -12,7 +12,7 @@ from itertools import islice
 from pathlib import Path
 from threading import RLock
 
-from storage.database import META, TRAIL, Database, DatabaseCorruptError, DatabaseError
+from storage.database import META, TRAIL, Database, DatabaseCorruptError, DatabaseError, DiskFailedError, DiskFullError
 from storage.files import make_folder
 
 log = logging.getLogger("caretrace.state")
@@ -27,10 +27,16 @@ class IndexDamagedError(Exception):
     code = "database.corrupt"
 
 
+class IndexUnavailableError(Exception):
+    """The indexes cannot be used now, for example for lack of file descriptors. Consensus does not need them."""
+
+    code = "database.failed"
+
+
 class IndexStore:
     """The indexes of one ledger. Their database is opened when it is first used.
 
-    Reading and writing may raise ``IndexDamagedError``, and ``DatabaseError`` if the disk fails.
+    Reading and writing may raise both errors above, and ``DatabaseError`` if the ledger's disk is full or fails.
 
     Attributes:
         lock: hold it to keep other threads out between several calls.
@@ -91,11 +97,13 @@ class IndexStore:
                 self.clear()
                 self._damage_count += 1
                 if self._damage_count > _DAMAGES_MAX:
-                    raise DatabaseError(f"{self.path} is damaged again and again; replace the disk") from None
+                    raise IndexUnavailableError(f"{self.path} is damaged again and again; replace the disk") from None
                 raise IndexDamagedError from None
-            except DatabaseError:
+            except DatabaseError as error:
                 self._close_database()  # After a failed write, only a database that was opened again takes the next.
-                raise
+                if isinstance(error, DiskFullError | DiskFailedError):
+                    raise
+                raise IndexUnavailableError(f"{self.path} cannot be used: {error}") from None
 
     def _close_database(self) -> None:
         database, self._database = self._database, None
