@@ -3,5 +3,6 @@
 ``backups`` creates, verifies and restores them, and ``mirror`` copies them to a bucket. ``store_copy`` copies the
 store, ``shared_files`` the logs, and ``archive`` the rest. The last two use ``snapshots``, ``packing`` and
 ``encryption``. ``sets`` describes the backup folder; a running node imports it without the ``age`` library.
-``retention`` chooses the sets to remove, and ``damage`` checks single files.
+``retention`` chooses the sets to remove, and ``damage`` checks single files. ``chunk_cache`` spares
+``store_copy`` the keys that have not changed.
 """

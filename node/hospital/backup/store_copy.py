@@ -6,7 +6,7 @@ the key file is secret. It is encrypted in chunks, which sets share, and an eras
 
 import os
 import sqlite3
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from hashlib import sha256
 from itertools import takewhile
@@ -20,6 +20,7 @@ from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
+from node.hospital.backup.chunk_cache import REREAD_CHUNKS, ChunkCache, create_chunk_cache, has_chunk_cache
 from node.hospital.backup.sets import (
     BackupError,
     BackupFolder,
@@ -52,7 +53,6 @@ from node.hospital.vault.store_files import (
     StoreFiles,
     StorePaths,
     bind_database_to_key_file,
-    count_records,
     create_database,
     dead_slots,
     read_store_metadata,
@@ -93,6 +93,12 @@ def copy_store(
     with translate_store_errors(), closing(StoreFiles(place, writable=False)) as files:
         earlier = _set_to_continue(files.reader, backups, {Path(name).name for name in overwritten})
         database, rows = files.reader, _Rows(files, backups, earlier)
+        copied = {piece.content: piece for piece in earlier.keys} if earlier else {}
+        chunk_slots = PIECE_BYTES // KEY_BYTES
+        if files.keys.slots > REREAD_CHUNKS * chunk_slots and not has_chunk_cache(database):
+            # Without it, as on a read-only disk, each backup reads all keys.
+            with suppress(sqlite3.Error, OSError), closing(SCHEMA.open(place.database)) as writer:
+                create_chunk_cache(writer, chunk_slots)
         while rows.copy_segment(only_full=True):
             pass
         with shared_lock(place.key_file):
@@ -102,8 +108,9 @@ def copy_store(
                 while rows.copy_segment(only_full=False):
                     pass
                 rows.find_unlisted(dead)
-                records, blobs = count_records(database)
-            pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, earlier)
+                cache = ChunkCache(database, chunk_slots, _join_recipients(recipients), {*copied})
+                records, blobs = cache.count_records(rows.last)
+            pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, known=copied, skipped=cache.skipped)
         rows.check_keys(pieces)
     copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
     # A set that lacks a row is not continued, so that each backup names the row until it is mended or erased.
@@ -111,6 +118,7 @@ def copy_store(
         # Without this entry, as on a read-only disk, the next backup copies more.
         with suppress(sqlite3.Error, OSError), SCHEMA.transaction(place.database) as database:
             _record_set(database, copy)
+            cache.save(database, [piece.content for piece in pieces])
     return CopiedStore(copy, rows.blobs, rows.damaged)
 
 
@@ -216,10 +224,11 @@ def _copy_keys(
     dead: Iterable[int],
     backups: BackupFolder,
     recipients: Sequence[x25519.Recipient],
-    earlier: StoreCopy | None,
+    *,
+    known: Mapping[str, KeyFileChunk],
+    skipped: Mapping[int, str],
 ) -> list[KeyFileChunk]:
-    sealed_to = " ".join(sorted(map(str, recipients))).encode()
-    known = {piece.content: piece for piece in earlier.keys} if earlier else {}
+    sealed_to = _join_recipients(recipients)
     blanks: dict[int, list[int]] = {}
     # A restored store gets its own first slots.
     for slot in (*range(FIRST_SLOT), *dead):
@@ -228,6 +237,9 @@ def _copy_keys(
     pieces, end = [], (last + 1) * KEY_BYTES
     buffer = memoryview(bytearray(PIECE_BYTES))
     for number, begin in enumerate(range(0, end, PIECE_BYTES)):
+        if number in skipped and begin + PIECE_BYTES <= end and _is_there(backups.keys_folder, known[skipped[number]]):
+            pieces.append(known[skipped[number]])
+            continue
         plain = buffer[: os.preadv(keys.descriptor, [buffer[: end - begin]], begin)]
         for place in blanks.get(number, ()):
             if place < len(plain):
@@ -240,11 +252,15 @@ def _copy_keys(
     return pieces
 
 
+def _join_recipients(recipients: Sequence[x25519.Recipient]) -> bytes:
+    return " ".join(sorted(map(str, recipients))).encode()
+
+
 def _fingerprint(keys: memoryview, sealed_to: bytes) -> str:
     """Return a value that changes with these keys, and reveals nothing of them.
 
-    Each backup reads all keys, and GMAC is ten times faster than SHA-256. Its own key need not be secret, because
-    nobody chooses the input. The hash hides its result, which is linear in the keys.
+    GMAC is ten times faster than SHA-256. Its own key need not be secret, because nobody chooses the input. The hash
+    hides its result, which is linear in the keys.
     """
     return sha256(AESGCM(bytes(16)).encrypt(bytes(12), b"", keys) + sealed_to).hexdigest()
 
