@@ -1,7 +1,7 @@
 """Detects missing and damaged data in a home. ``node.hospital.records.scrubbing`` does this for records.
 
-It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all files and all
-rows of the store.
+It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all files.
+``store_watch`` checks the rows of the store.
 """
 
 import logging
@@ -26,7 +26,6 @@ from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.inventory import DataLoss, FileInventory, restore_advice
 from node.hospital.vault.line_files import read_lines
 from node.hospital.vault.mounts import written_folders
-from node.hospital.vault.rows import BLOB, INDEX, RECORD, tag_range
 from node.hospital.vault.store import ROWS_AT_ONCE
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
 from node.runtime.wiring import NodeComponents, wall_ms
@@ -39,8 +38,6 @@ POLL_EVERY_S = 15.0
 PAUSE_S = 0.2
 """The pause after each 500 rows, so that readers and the ledger get the processor."""
 ROOM_BYTES_MIN = 1 << 20
-_CHECKED_ELSEWHERE = tuple(tag_range(kind)[0] for kind in (RECORD, BLOB, INDEX))
-"""The scrubber finds damaged records, and the node builds a damaged index of facts again."""
 _MEND = "caretrace vault verify --backup FOLDER/vault"
 
 
@@ -56,7 +53,10 @@ class HomeIntegrityWatch:
         self._goods = LostStockRecovery(parts.config.name, parts.trade.book, parts.trade.serials)
         self._searches = PatientSearchLog(home.logins_folder, parts.custodian)
         self._damaged_lines = Counter[str]()
-        self._damaged_rows: dict[bytes, int] = {}
+        listed = (line.removeprefix("row ") for line in self._inventory.published())
+        self.store_watch = StoreWatch(
+            parts.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]
+        )
         self._damaged_files: dict[str, DataLoss] = {}
         self._incomplete: list[DataLoss] = []
         self._looking = trio.Lock()
@@ -67,7 +67,7 @@ class HomeIntegrityWatch:
         """Watch until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(StoreWatch(self._parts.store).run)
+                nursery.start_soon(self.store_watch.run, self.quick_check)
                 nursery.start_soon(self._read_daily)
                 nursery.start_soon(self._check_after_catching_up)
                 while True:
@@ -96,12 +96,9 @@ class HomeIntegrityWatch:
         self.losses = losses
 
     async def read_all(self) -> None:
-        """Read all files, and all rows of the store."""
+        """Read all files."""
         await self.read_databases_and_keys()
         self._damaged_lines = Counter(await _slowly(self._check_lines()))
-        with suppress(VaultError):
-            rows = ((tag, slot) if not row else None for slot, tag, row in self._parts.store.scan())
-            self._damaged_rows = {tag: slot for tag, slot in await _slowly(rows) if tag[:4] not in _CHECKED_ELSEWHERE}
         await self.quick_check()
 
     async def read_databases_and_keys(self) -> None:
@@ -162,7 +159,7 @@ class HomeIntegrityWatch:
                     DataLoss("", "the store has lost the key of the index of patients' names and MRNs", _MEND)
                 )
             what = "row {} of the store is damaged; it held a name, a key, or a note about a patient"
-            rows = (slot for tag, slot in self._damaged_rows.items() if self._parts.store.is_damaged(tag))
+            rows = self.store_watch.find_damaged_slots()
             losses += [DataLoss(f"row {slot}", what.format(slot), _MEND) for slot in rows]
         return losses
 

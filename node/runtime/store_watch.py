@@ -1,13 +1,19 @@
-"""Maintains the database of the custody store: empties its write-ahead log, and checks all of it each day."""
+"""Maintains the database of the custody store: empties its write-ahead log, and checks its rows.
+
+The check has a fixed pace and continues after a restart. A larger store takes more days, not more of each minute.
+"""
 
 import logging
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 import trio
 
 from node.hospital.member.threads import in_thread
-from node.hospital.vault.errors import VaultError
+from node.hospital.vault.errors import DatabaseDamagedError, VaultError
+from node.hospital.vault.rows import BLOB, INDEX, RECORD, tag_range
 from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.store_files import translate_store_errors
 
 log = logging.getLogger("caretrace.custody")
 
@@ -17,20 +23,28 @@ BUSY_S_MAX = 30.0
 """The write-ahead log is emptied after this time even without a pause."""
 CHECK_EVERY_S = 86_400.0
 RETRY_S = 60.0
+ROWS_PER_TURN, TURN_EVERY_S = 500, 5.0
+"""That is 8.6 million rows a day."""
+SMALL_BYTES_MAX = 32 << 20
+"""Up to this size, SQLite's own check begins each pass. It also covers unused pages, but cannot be resumed."""
+_CURSOR = "checked up to"
+_CHECKED_ELSEWHERE = tuple(tag_range(kind)[0] for kind in (RECORD, BLOB, INDEX))
+"""The scrubber finds damaged records, and the node builds a damaged index of facts again."""
 
 
 class StoreWatch:
     """Limits how many rows small damage can destroy. ``VaultWatch`` reports a store that cannot be used."""
 
-    def __init__(self, store: CustodyStore) -> None:
-        """Check nothing yet."""
+    def __init__(self, store: CustodyStore, damaged_slots: Iterable[int] = ()) -> None:
+        """Begin with the damaged rows that an earlier run has found."""
         self._store = store
+        self._suspect_slots = frozenset(damaged_slots)
 
-    async def run(self) -> None:
-        """Work until cancelled."""
+    async def run(self, on_damage: Callable[[], Awaitable[None]]) -> None:
+        """Work until cancelled. Call ``on_damage`` when a further row is found damaged."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._empty_log)
-            nursery.start_soon(self._check)
+            nursery.start_soon(self._check, on_damage)
 
     async def _empty_log(self) -> None:
         store, emptied = self._store, -1
@@ -44,12 +58,48 @@ class StoreWatch:
                     if await in_thread(store.checkpoint):
                         emptied = writes
 
-    async def _check(self) -> None:
+    async def _check(self, on_damage: Callable[[], Awaitable[None]]) -> None:
         while True:
+            known = self._suspect_slots
             try:
-                await in_thread(self._store.check_database, reads_only=True)
+                has_more = await in_thread(self.check_next_rows, reads_only=True)
             except VaultError as error:
                 log.debug("the store is not checked yet: %s", error)
                 await trio.sleep(RETRY_S)
             else:
-                await trio.sleep(CHECK_EVERY_S)
+                if self._suspect_slots != known:
+                    await on_damage()
+                await trio.sleep(TURN_EVERY_S if has_more else CHECK_EVERY_S)
+
+    def check_next_rows(self) -> bool:
+        """Take one turn, and rebuild a damaged database. Return whether this pass has more rows. This blocks.
+
+        Raises:
+            VaultError: the store cannot be read, or cannot be rebuilt now.
+        """
+        store = self._store
+        try:
+            store.check()
+        except DatabaseDamagedError:
+            store.check_database()  # Only this repeats a repair that has failed.
+        after = store.get_metadata(_CURSOR) or 0
+        if not after and self._is_small():
+            store.check_database()
+        rows = store.check_rows(after, ROWS_PER_TURN)
+        self._suspect_slots |= {slot for slot, tag, opens in rows if not opens and tag[:4] not in _CHECKED_ELSEWHERE}
+        cursor = rows[-1][0] if len(rows) == ROWS_PER_TURN else 0
+        if cursor != after:
+            store.set_metadata(_CURSOR, cursor)
+        return bool(cursor)
+
+    def find_damaged_slots(self) -> list[int]:
+        """Return the rows that were found damaged and still are, except records. This blocks."""
+        return [slot for slot in sorted(self._suspect_slots) if self._is_damaged(slot)]
+
+    def _is_damaged(self, slot: int) -> bool:
+        return any(found == slot and not opens for found, _, opens in self._store.check_rows(slot - 1, 1))
+
+    def _is_small(self) -> bool:
+        with translate_store_errors():
+            database = self._store.place.database
+            return not database.exists() or database.stat().st_size <= SMALL_BYTES_MAX

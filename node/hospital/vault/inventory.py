@@ -209,8 +209,15 @@ class FileInventory:
 
     def accepted(self) -> set[str]:
         """Return the lines that the operator has listed as lost for good."""
+        return self._read_list(ACCEPTED)
+
+    def published(self) -> set[str]:
+        """Return the lines that ``publish`` has written last."""
+        return self._read_list(MISSING)
+
+    def _read_list(self, name: str) -> set[str]:
         try:
-            text = (self._home.path / ACCEPTED).read_text("utf-8-sig", errors="replace")
+            text = (self._home.path / name).read_text("utf-8-sig", errors="replace")
         except OSError:
             return set()
         return {" ".join(line.split()) for line in text.splitlines()} - {""}

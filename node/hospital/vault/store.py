@@ -177,13 +177,37 @@ class CustodyStore:
                     except RowDamagedError:
                         yield slot, after, None
 
-    def is_damaged(self, tag: bytes) -> bool:
-        """Tell whether the row with a tag exists and cannot be decrypted."""
+    def check_rows(self, after: int, limit: int = ROWS_AT_ONCE) -> list[tuple[int, bytes, bool]]:
+        """Compare the rows after a slot with the index. Return the slot and tag of each, and whether it decrypts."""
+        checked = []
+        for slot, tag, key, sealed in self._repairing(self._indexed_rows_after, after, limit):
+            try:
+                checked.append((slot, tag, bool(decrypt_row(key, sealed))))
+            except RowDamagedError:
+                # Read it again: it may have been replaced or erased meanwhile.
+                checked.append((slot, tag, not self._is_damaged(tag)))
+        return checked
+
+    def _is_damaged(self, tag: bytes) -> bool:
         try:
             self._repairing(self._tagged, tag)
         except RowDamagedError:
             return True
         return False
+
+    def _indexed_rows_after(self, after: int, limit: int) -> list[tuple[int, bytes, bytes, bytes]]:
+        query = """SELECT slot, CAST(tag AS BLOB), CAST(sealed AS BLOB),
+            (SELECT slot FROM items INDEXED BY by_tag WHERE tag = own.tag)
+            FROM items AS own WHERE slot > ? ORDER BY slot LIMIT ?"""
+        with self._for_reading() as files:
+            if not files:
+                return []
+            some = files.reader.execute(query, (after, limit)).fetchall()
+            for slot, tag, _, indexed in some:
+                if not after < slot == indexed:
+                    raise DatabaseDamagedError("the index of the store differs from its rows")
+                check_index_at(files.reader, tag)  # The next entry may be that of a row which the table has lost.
+            return [(slot, tag, files.keys.key(slot), sealed) for slot, tag, sealed, _ in some]
 
     def _rows_after(self, after: bytes, end: bytes) -> list[tuple[bytes, int, bytes, bytes]]:
         query = """SELECT tag, slot, sealed, (SELECT tag FROM items WHERE slot = entry.slot)

@@ -4,7 +4,7 @@ import re
 import shutil
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 from types import SimpleNamespace
@@ -140,6 +140,8 @@ def home(homes: Path, tmp_path: Path) -> Path:
 async def watched(folder: Path) -> AsyncIterator[tuple[NodeComponents, HomeIntegrityWatch]]:
     with parts_of(folder) as parts:
         watch = HomeIntegrityWatch(parts, Home(folder))
+        with suppress(VaultError):
+            assert not watch.store_watch.check_next_rows()
         await watch.read_all()
         yield parts, watch
 
