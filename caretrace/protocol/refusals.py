@@ -1325,6 +1325,18 @@ AT_THE_NODE: dict[str, Refusal] = {
         "it may still be committed: before you repeat the command, look for it with caretrace ledger tx",
         "not_committed",
     ),
+    "guardian.of_age": Refusal(
+        "the guardianship would go on after the child's 18th birthday",
+        "end it on that birthday with --until. A longer one needs --seen court-order, or --seen other if people come "
+        "of age later under your law",
+        "refused",
+    ),
+    "delegation.patient_alive": Refusal(
+        "the patient has chosen this delegate, and this hospital has no record of the patient's death",
+        "the patient or the delegate can end it: caretrace patient end-delegation. Report a death by an ADT message "
+        "with PID-30, or by a FHIR Patient with deceasedDateTime",
+        "refused",
+    ),
     "claim.not_checked": Refusal(
         "nobody at this hospital has checked the person's identity in the last hour",
         "check it at the registration desk: caretrace patient claim, or the desk's page",

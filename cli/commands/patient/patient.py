@@ -398,7 +398,8 @@ def appoint_guardian(
     them. The guardian then acts as a delegate does, and the patient's trail names both hospitals.
 
     For a child whom your hospital has registered without a key, give --seen and --checked-by instead of --second. Your
-    check that this is the parent is then the only guard against an impostor.
+    check that this is the parent is then the only guard against an impostor. A guardianship beyond the child's 18th
+    birthday needs --seen court-order.
     """
     unclaimed.require_second_signer_options(second, file)
     if (seen is None, checked_by is None) != (second is not None,) * 2:
@@ -483,6 +484,9 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Comm
 
     The patient and the guardian use patient end-delegation instead. The guardian's consents and exclusions stay in
     force. The command lists them, and says how to end each.
+
+    Once your EHR has reported a patient's death, this also ends the rights of a delegate whom the patient had chosen.
+    That needs protocol version 6, and nobody can end that delegate's exclusions.
     """
     patient, delegate = find_did(session, patient_name), find_did(session, guardian)
     ended = submit_payload(

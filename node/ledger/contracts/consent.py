@@ -38,6 +38,7 @@ from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import (
     CONSENTS,
+    CUSTODIANS,
     FOR_CARE_TEAM,
     FOR_EVERYONE,
     FOR_MEMBER,
@@ -520,6 +521,11 @@ def _check_hospital_may_end(entry: ConsentEntry, call: ExecutionContext, state: 
     # Earlier versions kept no former guardians. But a patient without a key has had no other delegates.
     if not attested and is_unclaimed(state, patient):
         attested = (require_patient(state, patient).member,)
+    # After a death, nobody else could revoke a former delegate's grants. Ending an exclusion would open records.
+    if call.version >= 6 and not (
+        attested or entry.is_exclusion or may_act_for_patient(state, patient, author, "consent", call.time_s)
+    ):
+        attested = (require_patient(state, patient).member, *CUSTODIANS.get(state, patient))
     is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, call.time_s)
     is_over = not _is_guardian_now(state, patient, author, call.time_s)
     if not any(acts_for(call.payer, member, state) for member in attested) or not (is_over or is_lockout):

@@ -637,12 +637,17 @@ def _other_member(call: ExecutionContext, state: StateReader, position: int) -> 
 
 @rule(EndGuardianship)
 def end_guardianship(call: ExecutionContext, state: StateReader) -> StateChanges:
-    """End a guardian's rights. The service key of one of the two members that attested the guardian signs."""
+    """End a guardian's rights. The service key of one of the two members that attested the guardian signs.
+
+    From version 6 on, one of the patient's hospitals can also end a delegation that the patient has signed. That is
+    for a death, which the ledger does not know. A living patient sees it in the trail, and can delegate again.
+    """
     arguments: EndGuardianship = call.arguments
     acting_member(call, state, position=0, count=1)
-    if not {*member_and_predecessors(call.payer, state)} & {
-        *GUARDIANS.get(state, arguments.patient, arguments.delegate)
-    }:
+    entitled = {*GUARDIANS.get(state, arguments.patient, arguments.delegate)}
+    if call.version >= 6 and not entitled and DELEGATIONS.get(state, arguments.patient, arguments.delegate):
+        entitled = sponsor_and_custodians(state, arguments.patient)
+    if entitled.isdisjoint(member_and_predecessors(call.payer, state)):
         raise ContractError("guardian.not_found", "delegate")
     writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
     return StateChanges(writes, (GuardianshipEnded(arguments.patient, arguments.delegate, call.payer),))

@@ -65,6 +65,7 @@ from node.servers.api.authorization import (
 )
 from node.servers.api.client_versions import record_client_version
 from node.servers.api.delegates import is_object_hidden, is_record_hidden, visible_outcome_parts, withheld_error
+from node.servers.api.life_events import life_event_refusal_code
 from node.servers.api.responses import (
     MSGPACK,
     OCTETS,
@@ -265,6 +266,10 @@ class TransactionRoutes:
             raise ProblemError(400, error.code, str(error), hint=hint_for_code(error.code)) from None
         if await self._services.registrar.lacks_identity_check(transaction):
             raise ProblemError(403, NOT_CHECKED, message_for_code(NOT_CHECKED), hint=hint_for_code(NOT_CHECKED))
+        services, now_s = self._services, self._services.wall_ms() // 1000
+        known = services.ledger.state, services.patient_search.names, services.registrar.checks
+        if code := await in_thread(life_event_refusal_code, transaction, *known, now_s):
+            raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
         request.scope["change"] = CHANGING_METHODS.get(transaction.method.name, "")
         return answers.MemberSignature(signature=signature.hex())
 

@@ -155,3 +155,18 @@ def test_the_rules_for_delegates_hold_for_guardians(story: Story) -> None:
         *("delegation.self", "delegation.unknown", "delegation.scopes", "delegation.scopes"),
         *("delegation.period_over", "identity.not_patient"),
     ]
+
+
+@pytest.mark.parametrize(
+    ("version", "member", "may_end"), [(5, "north", False), (6, "east", False), (6, "north", True)]
+)
+def test_from_version_6_a_hospital_of_the_patient_can_end_their_own_delegation(
+    version: int, member: str, may_end: bool
+) -> None:
+    story = Story(version=version)
+    story.register(DORA, "west")
+    story.do("identity.delegate", Delegate(DORA.key, SCOPES, story.time_s + DAY_S), [story.pia])
+
+    assert (end(story, member).code, read(story)) == (
+        ("ok", "identity.not_practitioner") if may_end else ("guardian.not_found", "ok")
+    )

@@ -1,0 +1,60 @@
+"""Checks what a hospital signs about guardians and delegates against the patient's age and death.
+
+The ledger knows neither, so only the hospital's own node can.
+"""
+
+from datetime import UTC, datetime
+
+from caretrace.protocol.consent import Revoke
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.people import AppointGuardian, EndGuardianship
+from caretrace.protocol.transaction import Transaction
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.unclaimed import IdentityCheckStore
+from node.hospital.records.guardian_limits import ADULT_AGE, age_on
+from node.ledger.contracts.entries import CONSENTS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.signers import DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_unclaimed
+
+_DAY_S = 86_400
+_CENTURY_S = 36_525 * _DAY_S
+_LEGAL_GROUNDS = ("court-order", "other")
+"""``other`` is for countries in which people come of age later."""
+
+
+def life_event_refusal_code(
+    transaction: Transaction, state: StateReader, names: DemographicsStore, checks: IdentityCheckStore, now_s: int
+) -> str:
+    """Return the code of the reason why the member must not sign a transaction; empty if it may. This blocks."""
+    payload = transaction.arguments
+    if isinstance(payload, AppointGuardian) and len(transaction.body.signers) == 1:
+        known = names.by_did(payload.patient)
+        if known and _outlasts_childhood(known.person.birth_date, now_s, payload.until_s):
+            seen = [each.evidence for each in checks.of(payload.patient) if each.key == payload.delegate]
+            return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
+    elif patient := _find_overruled_patient(transaction, state):
+        known = names.by_did(patient)
+        return "" if known and known.person.has_died else "delegation.patient_alive"
+    return ""
+
+
+def _outlasts_childhood(birth_date: str, now_s: int, until_s: int) -> bool:
+    """Tell whether a child's guardianship would go on after the 18th birthday, in every time zone."""
+
+    def is_adult(time_s: int) -> bool:
+        return age_on(datetime.fromtimestamp(time_s, UTC).date(), birth_date, at_most=False) >= ADULT_AGE
+
+    return bool(birth_date) and not is_adult(now_s) and is_adult(min(until_s - 2 * _DAY_S, now_s + _CENTURY_S))
+
+
+def _find_overruled_patient(transaction: Transaction, state: StateReader) -> bytes | None:
+    """Return the patient whose own delegate, or that delegate's consent, the hospital is about to end."""
+    payload = transaction.arguments
+    if isinstance(payload, EndGuardianship):
+        pair = payload.patient, payload.delegate
+    elif isinstance(payload, Revoke) and (consent := CONSENTS.get(state, payload.consent)) and consent.delegate:
+        pair = consent.patient, consent.delegate
+    else:
+        return None
+    is_appointed = GUARDIANS.get(state, *pair) or FORMER_GUARDIANS.get(state, *pair) or is_unclaimed(state, pair[0])
+    return pair[0] if version_in_force(state) >= 6 and DELEGATIONS.get(state, *pair) and not is_appointed else None
