@@ -46,6 +46,7 @@ class SearchGaps:
     """The gaps of one search: one for each hospital and code.
 
     Attributes:
+        as_of: when each hospital has last asked its EHR.
         refusal: the error to return if the search has found nothing.
         is_counted: the matches can be counted, although something is missing.
     """
@@ -54,7 +55,7 @@ class SearchGaps:
         """Begin a search for a FHIR type."""
         self._kind = kind
         self._issues: dict[tuple[str, str], _Issue] = {}
-        self._as_of: dict[str, str] = {}
+        self.as_of: dict[str, str] = {}
         self.refusal: ProblemError | None = None
         self.is_counted = True
 
@@ -62,7 +63,7 @@ class SearchGaps:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
         for copy in copies:
             if times := [time for kind, time in copy.as_of.items() if self._kind in (kind, DOCUMENT)]:
-                self._as_of.setdefault(copy.member, min(times))
+                self.as_of.setdefault(copy.member, min(times))
         for gap in gaps:
             if self._kind == DOCUMENT or gap.concerns(self._kind):
                 own = gap if self._kind == DOCUMENT else replace(gap, types=[self._kind])
@@ -103,11 +104,16 @@ class SearchGaps:
 
     def write_into(self, bundle: Resource) -> None:
         """Add an OperationOutcome to a Bundle, unless it is complete. Its ``meta`` says when each EHR was asked."""
-        if self._as_of:
-            bundle["meta"] = {"extension": [_copy_extension(*each) for each in self._as_of.items()]}
+        bundle |= describe_ehr_copies([self])
         if issues := self.issues():
             outcome = {"resourceType": "OperationOutcome", "issue": issues}
             bundle.setdefault("entry", []).append({"resource": outcome, "search": {"mode": "outcome"}})
+
+
+def describe_ehr_copies(searches: Iterable[SearchGaps]) -> Json:
+    """Return the ``meta`` of a Bundle, with the oldest time at which each hospital has asked its EHR; or nothing."""
+    oldest = dict(sorted((pair for each in searches for pair in each.as_of.items()), reverse=True))
+    return {"meta": {"extension": [_copy_extension(*each) for each in sorted(oldest.items())]}} if oldest else {}
 
 
 def _shown(code: str, issue: _Issue) -> Json:
