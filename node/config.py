@@ -180,6 +180,8 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     mllp: str = "off"
     mllp_senders: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    mllp_national_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    placeholder_names: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_number_types: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ("MR", "MRN", "PI", "PT")
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
@@ -268,6 +270,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     patient_number_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,255}\Z")] = ""
     patient_identifier_systems: tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{1,255}\Z")], ...] = ()
     register_without_key: bool = False
+    national_identifier_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,128}\Z")] = ""
+    discovery_partners: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     private_from_age: Annotated[int, msgspec.Meta(ge=0, le=18)] = 14
     patient_notice: Annotated[str, msgspec.Meta(pattern=r"\A(https://\S{1,2000})?\Z")] = ""
     loinc_map: str = ""
@@ -306,6 +310,7 @@ _FORMS = {
     "http_url": "an address in small letters without a path or a final slash, such as https://caretrace.north.example",
     "backup_to": "the public keys that caretrace backup key has shown; they begin with age1",
     "gln": "the 13 digits of the GLN",
+    "national_identifier_system": "one system without spaces or |, such as https://fhir.nhs.uk/Id/nhs-number",
     "patient_number_system": "one system without spaces or |, such as urn:oid:2.999.1",
     "patient_identifier_systems": "each system without spaces or |, such as urn:oid:2.999.1",
     "log_sources": "names of letters, digits, dots, underscores and hyphens, other than caretrace",

@@ -6,6 +6,7 @@ import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 from importlib.metadata import version as version_of
 from typing import Any
@@ -28,7 +29,7 @@ from node.hospital.access_log.days import hospital_zone_name, zone_of
 from node.hospital.access_log.expiry import LogRetentionWorker
 from node.hospital.access_log.notices import ChartNoticeLogger
 from node.hospital.access_log.patient_queries import PatientLogService, StaffNamePolicy
-from node.hospital.backup.sets import restore_marker_file
+from node.hospital.backup.sets import TIME_FORMAT, restore_marker_file
 from node.hospital.ehr.gaps import GapExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer, MailStore
@@ -118,6 +119,17 @@ URGENT_TRANSACTIONS_MAX = 200
 def wall_ms() -> int:
     """Return this machine's time in milliseconds since 1970. Only this package reads the clock, and passes it on."""
     return time.time_ns() // 1_000_000
+
+
+def _restored_backup_ms(home: Home) -> int:
+    """Return the time of the backup from which a home was just restored: 0 if it was not, and 1 if that is unknown."""
+    try:
+        name = restore_marker_file(home).read_text().strip()
+        return int(datetime.strptime(name, TIME_FORMAT).replace(tzinfo=UTC).timestamp() * 1000)
+    except FileNotFoundError:
+        return 0
+    except ValueError:
+        return 1
 
 
 class _Peers:
@@ -268,6 +280,7 @@ class NodeComponents(ReplicaComponents):
             self.link_notices,
             self.namesakes,
             self.gaps,
+            *self.source.answering,
             *self.messages.answering,
             self.forgetting.exchange,
         ).items():
@@ -384,8 +397,11 @@ class NodeComponents(ReplicaComponents):
         )
         self.gaps = GapExchange(self.context, self.data_keys)
         self.network.on_connected(self.gaps.on_connected)
-        people = (self.patient_search, self.registrar, self.forgetting)
+        people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
         self.source: EhrConnector = EhrConnector(home, self.config, self.context, self.filing, *people, self.gaps)
+        self.linked.matches = self.source.matches.known_matches
+        self.source.lost_mrns.backup_ms = _restored_backup_ms(home)
+        self.network.on_connected(self.source.discovery.on_connected)
 
     def _make_log_services(self) -> None:
         self.sealer = CheckpointWorker(self.context, self.own_log, lambda: not self.why_out_of_service())

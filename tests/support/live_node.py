@@ -362,8 +362,10 @@ class MemberNode:
         return IngestComponents(**own, **shared, patient_numbers=self.patient_numbers)
 
     def new_source(self, config: Config, **more: Callable[[float], object]) -> EhrConnector:
-        people = (self.patient_search, self.registrar, self.forgetting)
-        return EhrConnector(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
+        people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
+        source = EhrConnector(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
+        self.linked.matches = source.matches.known_matches
+        return source
 
     async def _forget_mail(self, person: bytes) -> bool:
         return await self.messages.forget(person)
@@ -430,6 +432,8 @@ class DirectPeers:
         services: dict[str, Handler] = collect_peer_handlers(*vars(node).values(), *node.study_data.answering) | {}
         if service in ("custody.request", "custody.messages", "custody.message-waits", "custody.recalls"):
             services |= collect_peer_handlers(*node.messages.answering)
+        if service.startswith("identity."):
+            services |= collect_peer_handlers(*node.source.answering)
         if service.startswith("trade."):
             services |= node.trade.services
         return await services[service](self._asker, payload)

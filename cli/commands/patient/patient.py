@@ -73,7 +73,7 @@ from cli.writing import (
 
 
 _SECTIONS = {
-    "Register and find": ("register", "name", "find", "show", "searches", "show-number", "move-number"),
+    "Register and find": ("register", "name", "find", "show", "searches", "show-number", "move-number", "worklist"),
     "Relatives": (
         "delegate",
         "delegates",
@@ -112,6 +112,7 @@ _SECTIONS = {
         "show-number": "cli.commands.patient.names:show_number",
         "undo-claim": "cli.commands.patient.chart_holds:undo_claim",
         "unfreeze": "cli.commands.patient.chart_holds:unfreeze",
+        "worklist": "cli.commands.patient.worklist:worklist",
     },
     sections=_SECTIONS,
 )

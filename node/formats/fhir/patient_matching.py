@@ -469,10 +469,28 @@ class PhoneContact(NamedTuple):
 
 
 class Demographics(_Particulars, frozen=True, kw_only=True):
-    """Who a patient is. Unknown parts are empty. ``death`` is its date, `yes` without one, or `no`."""
+    """Who a patient is. Unknown parts are empty. ``death`` is its date, `yes` without one, or `no`.
+
+    The master patient index adds ``birth_order``, the normalised ``national_id``, other hospitals' MRNs as
+    ``system|value``, and each ``earlier`` given name, family name and birth date.
+    """
 
     death: str = ""
     contacts: tuple[PhoneContact, ...] = ()
+    birth_order: str = ""
+    national_id: str = ""
+    other_mrns: tuple[str, ...] = ()
+    earlier: tuple[tuple[str, str, str], ...] = ()
+
+    @property
+    def version(self) -> tuple[str, str, str]:
+        """The given name, the family name and the birth date."""
+        return self.given, self.family, self.birth_date
+
+    @property
+    def versions(self) -> list["Demographics"]:
+        """These demographics, and the earlier ones by which the patient is still found."""
+        return [self, *(Demographics(*each) for each in self.earlier)]
 
     @property
     def has_died(self) -> bool:
@@ -492,6 +510,8 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
 
     def updated(self, new: "Demographics") -> "Demographics":
         """Return these with what a file says. A file that lacks a part, or has a former name, removes nothing."""
+        if new.version in self.earlier:
+            new = msgspec.structs.replace(self, death=new.death)
         is_old = new.family in self.former and self.family not in new.former
         family = self.family if is_old or not new.family else new.family
         keeps_given = {*name_tokens(new.given)} < {*name_tokens(self.given)} and bool(new.given or self.family)
@@ -504,6 +524,10 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             tuple(dict.fromkeys(former))[-KEPT_MAX:],
             new.sex or self.sex,
             death=self.death if new.death == "yes" and self.has_died else new.death or self.death,
+            birth_order=new.birth_order or self.birth_order,
+            national_id=new.national_id or self.national_id,
+            other_mrns=tuple(dict.fromkeys((*self.other_mrns, *new.other_mrns)))[-KEPT_MAX:],
+            earlier=self.earlier,
             contacts=self.contacts if is_old else new.contacts or self.contacts,
         )
 

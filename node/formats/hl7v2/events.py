@@ -17,6 +17,9 @@ _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _INDICATORS = (("PD1", 12), ("PV2", 22))
 _NO_RESTRICTIONS = ("NO", "OI")
 """None, and opt in."""
+_US_SSN = "http://hl7.org/fhir/sid/us-ssn"
+_SEXES = {"F": "female", "M": "male", "O": "other"}
+_NAME_USES = {"L": "official", "D": "usual", "M": "maiden", "B": "maiden", "A": "nickname", "N": "nickname"}
 SEGMENTS_BYTES_MAX = 64 << 10
 
 
@@ -32,12 +35,15 @@ class Hl7Patient(NamedTuple):
     """The patient of one PID segment, and the identifiers that a merge retires (MRG-1).
 
     ``protections`` are the restrictions of access that the message sets or ends, such as ``PD1-12`` or ``ARV LOC``.
+    ``is_unidentified`` is PID-31. ``account`` is MRG-3, or else PID-18.
     """
 
     identifiers: tuple[Hl7Identifier, ...]
     merged: tuple[Hl7Identifier, ...]
     resource: dict[str, Any]
     protections: dict[str, bool]
+    is_unidentified: bool = False
+    account: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +52,7 @@ class Hl7Event:
 
     Attributes:
         fingerprint: the same if the message is sent again, also with a new time of sending.
-        event_s: when the event happened, by EVN; 0 if the message does not say.
+        event_s, recorded_s: when the event happened, and when it was entered, by EVN; 0 if the message does not say.
         patient_class: PV1-2, such as I for an inpatient.
         visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
         is_correction: it may report that the text of a document or a report has changed.
@@ -57,6 +63,7 @@ class Hl7Event:
     is_production: bool
     fingerprint: str
     event_s: int
+    recorded_s: int = 0
     patient_class: str
     visit: str
     former_visit: str
@@ -96,6 +103,7 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
             is_production=whole.first("MSH", 11).upper() not in ("T", "D"),
             fingerprint=_fingerprint(header, lines[1:]),
             event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
+            recorded_s=_seconds(whole.first("EVN", 2)),
             patient_class=whole.first("PV1", 2).upper(),
             visit=whole.first("PV1", 19).strip('"'),
             former_visit=whole.first("MRG", 5).strip('"'),
@@ -150,7 +158,37 @@ def _subject_of(message: "Hl7Message") -> Hl7Patient:
         found = (each for each in message.all(segment, field) if each[0])
         return tuple(Hl7Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
 
-    return Hl7Patient(identifiers("PID", 3), identifiers("MRG", 1), message.patients()[0], _protections(message))
+    # Up to version 2.3, the events about a person have their identifiers in PID-2 and MRG-4.
+    return Hl7Patient(
+        identifiers("PID", 3) or identifiers("PID", 2),
+        identifiers("MRG", 1) or identifiers("MRG", 4),
+        _patient_resource(message),
+        _protections(message),
+        is_unidentified=message.first("PID", 31).upper() == "Y",
+        account=(message.first("MRG", 3) or message.first("PID", 18)).strip('"'),
+    )
+
+
+def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
+    """Return the Patient with all that tells people apart. HL7's null, two quotes, counts as an empty field."""
+
+    def repetitions(field: int) -> list[list[str]]:
+        return [[each.strip('"') for each in (*parts, "")] for parts in message.all("PID", field)]
+
+    patient, order = message.patients()[0], message.first("PID", 25)
+    return patient | {
+        "identifier": [*patient["identifier"], *({"system": _US_SSN, "value": each[0]} for each in repetitions(19))],
+        "name": [
+            {"family": each[0].partition("&")[0], "given": [each[1]], "use": _NAME_USES.get(each[6].upper())}
+            for each in repetitions(5)
+        ],
+        "gender": _SEXES.get(message.first("PID", 8).upper(), ""),
+        "address": [
+            {"line": [each[0].partition("&")[0], each[1]], "city": each[2], "postalCode": each[4]}
+            for each in repetitions(11)
+        ],
+        **({"multipleBirthInteger": int(order)} if re.fullmatch("0?[1-9]", order) else {}),
+    }
 
 
 def _protections(message: "Hl7Message") -> dict[str, bool]:

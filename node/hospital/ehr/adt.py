@@ -1,49 +1,52 @@
-"""Handles the EHR's HL7 v2 messages: admissions, discharges, merges, and notifications of new data.
+"""Turns the EHR's HL7 v2 messages into events of the master patient index (IHE PAM, ITI-30 and ITI-31).
 
-A message is only a trigger. The node takes the MRN, name and birth date from it, and fetches the records by FHIR.
+Every ADT message updates the demographics. Any message has the patient's chart copied from the EHR again.
 """
 
 import logging
 from collections.abc import Callable, Sequence
-from itertools import combinations
+from itertools import product
 from shlex import quote
+from typing import Literal, NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
+from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.codec import Value
-from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
-from node.config import EhrSettings
-from node.formats.fhir.patient_matching import IdentityTraits, demographics_of, is_placeholder_identifier, traits_of
+from caretrace.protocol.treatment import Reason
+from node.config import Config
+from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
 from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient, control_id, parse_hl7_event
-from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore, make_sync_problem
 from node.hospital.ehr.sync import RESULTS, ChartSynchroniser
 from node.hospital.ehr.visits import Visit, VisitHistory
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import wait_for_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
-from node.hospital.people.unclaimed import PatientRegistrar, RegistrationError
+from node.hospital.people import mpi
+from node.hospital.people.mpi_store import MRN_TYPE, find_chart_by_mrns
+from node.hospital.people.unclaimed import RegistrationError
 from node.hospital.records.ingest_planner import IngestError
 from node.hospital.records.labels import LabelKeyError
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import member_and_predecessors
-from node.ledger.contracts.treatment import TREATMENT_GROUND, load_treatment
 
 ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
 """Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
-DISCHARGES = ("A03", "A11")
-MERGES = ("A18", "A34", "A40", "A47")
-CANCELLED_ADMISSION, CANCELLED_DISCHARGE, UNLINK, RENUMBERING = "A11", "A13", "A37", "A47"
+DISCHARGES = ("A03", "A11", "A23")
+"""Discharged, or the visit was cancelled or deleted."""
+MERGES, RENUMBERINGS = ("A18", "A30", "A34", "A36", "A39", "A40"), ("A46", "A47")
+VISIT_MOVES = ("A44", "A45")
+DISCHARGE, CANCELLED_DISCHARGE, LINK, UNLINK = "A03", "A13", "A24", "A37"
 MERGED = "source.merged"
-LIFETIME_S = 60
+_INVALID = "source.message_invalid"
 MESSAGES_KEPT_MS = 7 * 86_400_000
 _REASONS: dict[str, Reason] = {"I": "inpatient", "B": "inpatient"}
+_PLANS = ("A05", "A14", "A27", "A38")
+"""A planned admission, or its cancellation."""
 _NEWS = {"ORU": (*RESULTS, "DocumentReference"), "OUL": RESULTS, "MDM": ("DocumentReference",)}
 """The types that a kind of message may announce. Any other message may announce all."""
 
@@ -59,6 +62,15 @@ class Hl7MessageError(Exception):
         self.code, self.is_passing = code, is_passing
 
 
+class _Subject(NamedTuple):
+    """A message's patient with this hospital's MRNs in PID-3, first one that has a chart, and those in MRG-1."""
+
+    stated: Hl7Patient
+    mrns: list[str]
+    former: list[str]
+    report: mpi.PatientReported
+
+
 class AdtHandler:
     """Processes one hospital's HL7 v2 messages.
 
@@ -69,19 +81,16 @@ class AdtHandler:
     def __init__(
         self,
         context: MemberContext,
-        settings: EhrSettings,
-        system: str,
-        numbers: MrnIndex,
-        registrar: PatientRegistrar,
+        config: Config,
+        index: MasterPatientIndex,
         pulls: ChartSynchroniser,
-        merges: MergeReconciler,
         progress: SyncStateStore,
         want: Callable[[bytes], None],
     ) -> None:
-        """``system`` is the hospital's MRN system. ``want`` enqueues a chart for synchronisation."""
-        self._context, self._settings, self._system = context, settings, system
-        self._numbers, self._registrar, self._pulls, self._progress = numbers, registrar, pulls, progress
-        self._merges, self._want = merges, want
+        """``want`` enqueues a chart for synchronisation."""
+        self._context, self._settings, self._system = context, config.source, config.patient_number_system
+        self._national_system, self._registrar = config.national_identifier_system, index.store.registrar
+        self._index, self._pulls, self._progress, self._want = index, pulls, progress, want
         self._locks = WeakValueDictionary[str, trio.Lock]()
         self.received_ms: int | None = None
 
@@ -93,7 +102,7 @@ class AdtHandler:
             await self._carry_out(await in_thread(_read, message, fault))
             async with self._progress.change(HOSPITAL) as progress:
                 progress.replace_problems([name], ())
-        except Hl7MessageError as error:
+        except (Hl7MessageError, RegistrationError) as error:
             rejection = Hl7Rejection(error.code, str(error), error.is_passing)
             await self._keep(make_sync_problem(name, error.code, error, self._context.wall_ms()))
         except VaultError as error:
@@ -115,59 +124,139 @@ class AdtHandler:
             log.error("a problem with the EHR's messages (%s) cannot be stored: %s", found.code, error)
 
     async def _carry_out(self, notice: Hl7Event) -> None:
+        """Check the whole message, and then act on each of its patients."""
         if not notice.is_production:
-            raise Hl7MessageError("source.message_invalid", "the message is for training or debugging (MSH-11)")
+            raise Hl7MessageError(_INVALID, "the message is for training or debugging (MSH-11)")
         event = notice.event if notice.kind == "ADT" else ""
-        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK):
-            raise Hl7MessageError("source.message_invalid", "the message has no PID segment")
-        for subject in notice.subjects:
-            numbers = self._own(subject.identifiers, "PID-3")
-            if event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK) or subject.protections or notice.former_visit:
-                async with self._locks.setdefault(numbers[0], trio.Lock()):
-                    await self._act_once(notice, subject, numbers)
-            if (patient := await self._owner(numbers)) and await self._pulls.due_types(patient) is not None:
-                async with self._progress.change(patient) as progress:
-                    kinds = (each for each in self._pulls.kinds if each in _NEWS.get(notice.kind, (each,)))
-                    progress.mark_changed(kinds, with_parts=notice.is_correction)
-                self._want(patient)
+        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, *RENUMBERINGS, *VISIT_MOVES):
+            raise Hl7MessageError(_INVALID, "the message has no PID segment")
+        if len(notice.subjects) < 2 and event in (LINK, UNLINK):
+            raise Hl7MessageError(_INVALID, "the message has no PID segment for each of its two patients")
+        subjects = [await self._read_subject(notice, event, each) for each in notice.subjects]
+        for subject in subjects:
+            if event or subject.stated.protections:
+                async with self._locks.setdefault(subject.mrns[0], trio.Lock()):
+                    await self._act_once(notice, subject, subjects)
+            if chart := await self._index.chart_of(*subject.mrns):
+                await self._follow_news(notice, chart)
 
-    async def _act_once(self, notice: Hl7Event, subject: Hl7Patient, numbers: Sequence[str]) -> None:
+    async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> _Subject:
+        charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}
+        mrns, former = sorted(charts, key=lambda each: not charts[each]), []
+        if event in (*MERGES, *RENUMBERINGS, *VISIT_MOVES):
+            former = self._own(stated.merged, "MRG-1")
+            # Some senders repeat the retired MRN in PID-3.
+            mrns = [each for each in mrns if each not in former] or mrns
+        elif event and {each.value for each in stated.merged} - {each.value for each in stated.identifiers}:
+            raise Hl7MessageError(_INVALID, f"{event} with another patient in MRG-1 is not supported; send A40 or A47")
+        if event in ADMISSIONS and (chart := charts[mrns[0]]) and len(mrns) > 1:
+            matched = (await in_thread(self._index.relations.relations, chart)).matched
+            if {*charts.values()} - {None, chart, *matched}:
+                raise Hl7MessageError("patient.another", "these MRNs belong to different patients here")
+        return _Subject(stated, mrns, former, replace(self._report_of(mrns[0], stated), event_s=notice.recorded_s))
+
+    def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.PatientReported:
+        national = {self._national_system, self._settings.mllp_national_authority} - {""}
+        own = {self._system, self._settings.mllp_authority}
+        listed = [each for each in stated.resource["identifier"] if each["system"] == self._national_system]
+        for each in stated.identifiers:
+            if national & each.authorities:
+                listed.append({"system": self._national_system, "value": each.value})
+            elif each.kind in ("MR", "MRN", "PI") and own.isdisjoint(each.authorities):
+                listed += [{"system": name, "value": each.value, "type": MRN_TYPE} for name in each.authorities]
+        report = self._index.store.report_of(mrn, stated.resource | {"identifier": listed})
+        is_alias = stated.is_unidentified
+        return replace(report, real=replace(report.real, given="", family="", birth_date="")) if is_alias else report
+
+    async def _follow_news(self, notice: Hl7Event, chart: bytes) -> None:
+        """Prolong a stay that goes on, and copy what the message may announce."""
+        is_staying = notice.patient_class in _REASONS and notice.event not in (*ADMISSIONS, *DISCHARGES, *_PLANS)
+        if is_staying and not await in_thread(self._index.store.is_held, chart):
+            await self._index.treatments.renew(chart)
+        if await self._pulls.due_types(chart) is not None:
+            async with self._progress.change(chart) as progress:
+                kinds = (each for each in self._pulls.kinds if each in _NEWS.get(notice.kind, (each,)))
+                progress.mark_changed(kinds, with_parts=notice.is_correction)
+            self._want(chart)
+
+    async def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Return some MRNs with the others of their chart; and those of the charts that are merged with it."""
+        if (chart := await self._index.chart_of(*mrns)) is None:
+            return [*mrns], []
+        own = await self._pulls.numbers_of(chart)
+        return [*dict.fromkeys((*mrns, *own))], await in_thread(self._index.matched_mrns, chart)
+
+    async def _act_once(self, notice: Hl7Event, subject: _Subject, subjects: Sequence[_Subject]) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
-        patient, histories = await self._owner(numbers), self._progress.histories
-        all_numbers = [*numbers, *(await self._pulls.numbers_of(patient) if patient else ())]
-        texts = (f"{notice.fingerprint} {notice.subjects.index(subject)}", notice.visit, notice.former_visit)
-        history = await in_thread(histories.of, all_numbers, texts)
+        (own, merged), histories = await self._mrns_of_person(subject.mrns), self._progress.histories
+        texts = (f"{notice.fingerprint} {subjects.index(subject)}", notice.visit, notice.former_visit)
+        history = await in_thread(histories.of, [*own, *merged], texts)
         message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
         if message in history.messages:
             return
-        await self._registrar.protections.learn(
-            all_numbers, history.apply_protections(subject.protections, notice.event_s)
-        )
+        flags = history.apply_protections(subject.stated.protections, notice.event_s)
+        await self._registrar.protections.learn(own, flags)
         history.rename(former_visit, visit)
-        if notice.event in MERGES:
-            merged = self._own(subject.merged, "MRG-1")
-            await self._recover(merged, subject)
-            await self._merge(numbers[0], merged, notice.event)
-        elif notice.event == UNLINK:
-            await self._unlink(notice.subjects)
-        else:
-            await self._follow_visit(notice, subject, numbers, history, visit)
+        if notice.event in (*MERGES, *RENUMBERINGS):
+            await self._merge(subject, "merge" if notice.event in MERGES else "renumber")
+        elif notice.event in (LINK, UNLINK):
+            await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
+        elif notice.kind == "ADT":
+            await self._follow_visit(notice, subject, history, visit)
         history.messages[message] = self._context.wall_ms()
-        await in_thread(histories.store, numbers, history)
+        await in_thread(histories.store, [*own, *merged], history)
 
-    async def _follow_visit(
-        self, notice: Hl7Event, subject: Hl7Patient, numbers: Sequence[str], history: VisitHistory, visit: str
-    ) -> None:
-        reason, now_ms = _REASONS.get(notice.patient_class, "outpatient"), self._context.wall_ms()
+    async def _follow_visit(self, notice: Hl7Event, subject: _Subject, history: VisitHistory, key: str) -> None:
+        index, registrar, digest = self._index, self._registrar, self._progress.histories.key
         is_back = notice.event == CANCELLED_DISCHARGE
-        if notice.event in DISCHARGES:
-            end = Visit("cancelled" if notice.event == CANCELLED_ADMISSION else "ended", reason, notice.event_s, now_ms)
-            ending = history.discharge(visit, end, now_ms - self._settings.treatment_days * 86_400_000)
-            if ending and (patient := await self._owner(numbers)):
-                await self._discharge(patient, ending)
-        elif notice.event in ADMISSIONS and (is_back or not history.has_ended(visit, notice.event_s)):
-            await self._admit(subject, numbers, reason)
-            history.admit(visit, Visit("open", reason, notice.event_s, now_ms))
+        is_admission = notice.event in ADMISSIONS and (is_back or not history.has_ended(key, notice.event_s))
+        may_be_protected = is_admission and registrar.is_on and registrar.protections.policy != "open"
+        if may_be_protected and not await index.chart_of(*subject.mrns):
+            await self._pulls.find_labels(subject.mrns)
+        await index.apply(subject.report)
+        visit = Visit(
+            state="open",
+            reason=_REASONS.get(notice.patient_class, "outpatient"),
+            event_s=notice.event_s,
+            seen_ms=self._context.wall_ms(),
+            mrn=digest(subject.mrns[0]),
+            account=digest(subject.stated.account),
+        )
+        if is_admission:
+            await self._admit(subject, visit.reason)
+            history.admit(key, visit)
+        elif notice.event in DISCHARGES:
+            end = replace(visit, state="ended" if notice.event == DISCHARGE else "cancelled")
+            await self._discharge(subject.mrns[0], history, key, end)
+        elif notice.event in VISIT_MOVES:
+            for former in {*subject.former} - {*subject.mrns}:
+                await self._move_visits(former, subject, history, {key, digest(notice.former_visit)}, visit)
+
+    async def _admit(self, subject: _Subject, reason: Reason) -> None:
+        aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
+        await self._index.apply(mpi.PatientAdmitted(subject.mrns[0], reason, subject.report.person, (*aliases,)))
+
+    async def _discharge(self, mrn: str, history: VisitHistory, key: str, end: Visit) -> None:
+        if reason := history.discharge(key, end, self._index.treatments.lapsed_before_ms()):
+            await self._index.apply(mpi.PatientDischarged(mrn, reason))
+
+    async def _move_visits(
+        self, former: str, subject: _Subject, history: VisitHistory, keys: set[str], like: Visit
+    ) -> None:
+        """Move the open visits with some numbers, or of an account, to their right patient. Review both charts."""
+        mrns = [each for some in await self._mrns_of_person([former]) for each in some]
+        theirs = await in_thread(self._progress.histories.of, mrns)
+        for key, visit in [*theirs.visits.items()]:
+            is_named = key in keys if any(keys) else bool(like.account) and visit.account == like.account
+            if is_named and visit.state == "open":
+                await self._admit(subject, visit.reason)
+                history.admit(key, replace(like, reason=visit.reason))
+                await self._discharge(former, theirs, key, replace(like, state="cancelled", reason=visit.reason))
+        await in_thread(self._progress.histories.store, mrns, theirs)
+        if chart := await self._index.chart_of(former):
+            for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
+                await self._index.apply(mpi.ReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
+            await self._index.resync(chart)
 
     def _own(self, identifiers: Sequence[Hl7Identifier], field: str) -> list[str]:
         """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""
@@ -188,116 +277,47 @@ class AdtHandler:
             advice = f"Set source.mllp_authority; the message names {stated}"
         raise Hl7MessageError("source.message_no_number", f"{field} has no MRN of this hospital. {advice}")
 
-    async def _owner(self, numbers: Sequence[str]) -> bytes | None:
-        return await in_thread(find_chart_by_mrns, self._numbers, numbers)
-
-    async def _admit(self, subject: Hl7Patient, numbers: Sequence[str], reason: Reason) -> None:
-        """Register the patient and declare the treatment, unless the hospital or the patient has decided otherwise."""
-        registrar, person = self._registrar, demographics_of([subject.resource])
-        known = await self._owner(numbers)
-        if not known and registrar.is_on and registrar.protections.policy != "open":
-            await self._pulls.find_labels(numbers)
-        all_numbers = [*numbers, *(await self._pulls.numbers_of(known) if known else ())]
-        if await in_thread(registrar.protections.policy_for, all_numbers) != "open":
-            return
-        try:
-            patient, _ = await registrar.register(numbers, person)
-        except RegistrationError as error:
-            if error.code in ("registration.off", "registration.objected"):
-                return
-            raise Hl7MessageError(error.code, str(error), is_passing=error.is_passing) from None
-        if differences := await self._numbers.differences(patient, numbers, traits_of([subject.resource])):
-            said = f"this hospital knows the MRN {numbers[0].partition('|')[2]}"
-            raise Hl7MessageError("patient.unconfirmed", f"{said} with another {' and '.join(differences)}")
-        await in_thread(registrar.record_readmission, patient, numbers, person)
-        await self._declare(patient, reason)
-
-    async def _declare(self, patient: bytes, reason: Reason) -> None:
-        state, days = self._context.state, self._settings.treatment_days
-        if days and TREATMENT_GROUND.get(state) is not None:
-            # By the newest block, so that the treatment permits the next read.
-            start_s, end_s = self._context.ledger.head.header.time_ms // 1000, self._context.now_s() + days * 86_400
-            before = load_treatment(state, patient, self._context.member, start_s)
-            if before and before.start_s <= start_s:
-                # A visit to a clinic during a stay neither shortens the stay, nor lets its discharge end the stay.
-                start_s, end_s = before.start_s, max(before.end_s, end_s)
-                reason = before.reason if before.reason == "inpatient" else reason
-                if before.reason == reason and end_s - before.end_s < 3600:
-                    return
-            await self._commit(DeclareTreatment(patient, start_s, end_s, reason), "treatment.same")
-
-    async def _discharge(self, patient: bytes, reason: Reason) -> None:
-        """End this hospital's treatment and those of its predecessors, unless one has another reason."""
-        state, now_s = self._context.state, self._context.now_s()
-        treatments = (
-            load_treatment(state, patient, name, now_s) for name in member_and_predecessors(self._context.member, state)
-        )
-        reasons = {each.reason for each in treatments if each}
-        if self._settings.treatment_days and reasons and (reason == "inpatient" or reasons == {reason}):
-            await self._commit(EndTreatment(patient), "treatment.not_found")
-
-    async def _recover(self, numbers: Sequence[str], subject: Hl7Patient) -> None:
-        """Recover charts whose MRNs were lost in a restore. After the merge, nothing would look these MRNs up."""
-        for number in numbers:
-            if await self._owner([number]) is None:
-                is_forgotten = await in_thread(self._registrar.is_forgotten, [number])
-                await self._registrar.recover(number, demographics_of([subject.resource]), stores_name=not is_forgotten)
-
-    async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
-        """Link both MRNs to the chart that has one of them. Only staff can merge two charts."""
-        for old in merged:
-            before, survivor = await self._owner([old]), await self._owner([number])
-            await self._merges.restrictions.copy_restrictions(old, number, is_merge=event != RENUMBERING)
-            if before and not survivor:
-                await self._link(before, number, old)
-                if event == RENUMBERING:
-                    await in_thread(self._numbers.record_renumbering, old, number)
-            elif survivor and not before and event != RENUMBERING:
-                # The duplicate may keep its records, and not every EHR links it to the survivor.
-                await self._link(survivor, old, number)
-                await in_thread(self._numbers.record_merge, old, number)
-            elif before and survivor and before != survivor:
+    async def _merge(self, subject: _Subject, how: Literal["merge", "renumber"]) -> None:
+        index, mrn, report = self._index, subject.mrns[0], subject.report
+        for old in subject.former:
+            # A restore may have lost this MRN's chart, and after the merge nothing would look it up.
+            if await index.chart_of(old) is None:
+                is_forgotten = await in_thread(self._registrar.is_forgotten, [old])
+                await self._registrar.recover(old, report.person, stores_name=not is_forgotten)
+            before, survivor = await index.chart_of(old), await index.chart_of(mrn)
+            await index.apply(replace(report, may_hold=how == "merge" and before != survivor))
+            await index.apply(mpi.MrnsRelated(mrn, old, how, report.event_s))
+            if await in_thread(_awaits_review, index, [old, mrn]) and survivor:
                 detail = (
-                    f"the EHR has merged two patients who each have a chart here. If they are one person, run: "
-                    f"caretrace patient move-number {quote(old)} --to {encode_did(survivor)} --reason merged"
+                    "the EHR has merged two patients who each have a chart here; see: caretrace patient worklist. To "
+                    f"join them, run: caretrace patient move-number {quote(old)} --to {encode_did(survivor)} "
+                    "--reason merged"
                 )
-                await self._keep(make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [number]))
+                await self._keep(make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [mrn]))
+        await index.apply(replace(report, may_hold=False))
 
-    async def _link(self, patient: bytes, new: str, known: str) -> None:
-        """Add an MRN to a chart. Later uses of that MRN must match the chart's name and birth date."""
-        await self._numbers.link(patient, [new])
-        await self._numbers.learn(patient, [new, known, f"{DESK_SYSTEM}|{known.partition('|')[2]}"], IdentityTraits())
+    async def _link(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+        await self._index.apply(subject.report)
+        await self._index.apply(mpi.MrnsRelated(subjects[0].mrns[0], subject.mrns[0], "link", subject.report.event_s))
 
-    async def _unlink(self, subjects: Sequence[Hl7Patient]) -> None:
-        """Unlink patients who are different people. A chart with the MRNs of both keeps the one who matches it."""
-        people = [(self._own(each.identifiers, "PID-3"), traits_of([each.resource])) for each in subjects]
-        for (one, _), (other, _) in combinations(people, 2):
-            await self._merges.restrictions.undo_merge(one, other)
-        for patient in filter(None, dict.fromkeys([await self._owner(numbers) for numbers, _ in people])):
-            own = await self._pulls.numbers_of(patient)
-            ranked = [
-                (bool(await self._numbers.differences(patient, own, traits)), own.index(each), numbers)
-                for numbers, traits in people
-                for each in numbers
-                if each in own
-            ]
-            staying = min(ranked)[2] if ranked else own
-            others = [each for numbers, _ in people for each in numbers if each not in staying]
-            try:
-                await self._merges.separate(patient, others)
-            except (IngestError, LabelKeyError) as error:
-                raise Hl7MessageError(
-                    "source.failed", f"a record cannot be withdrawn: {error}", is_passing=True
-                ) from None
+    async def _unlink(self, subject: _Subject, subjects: Sequence[_Subject]) -> None:
+        """Separate a patient from those that follow in the message. One who loses the chart takes their visit along."""
+        index, misfits = self._index, [mrn for each in subjects if await self._is_misfit(each) for mrn in each.mrns]
+        others = [mrn for each in subjects[subjects.index(subject) + 1 :] for mrn in each.mrns]
+        try:
+            for one, other in product(subject.mrns, others):
+                await index.apply(mpi.MrnsRelated(one, other, "unlink", subject.report.event_s, (*misfits,)))
+        except (IngestError, LabelKeyError) as error:
+            raise Hl7MessageError("source.failed", f"a record cannot be withdrawn: {error}", is_passing=True) from None
+        await index.apply(replace(subject.report, may_hold=False))
+        if not await index.chart_of(*subject.mrns) and (reason := await index.open_visit_reason(subject.mrns)):
+            await self._admit(subject, reason)
 
-    async def _commit(self, call: Value, unchanged: str) -> None:
-        context = self._context
-        sent = await context.send(call, context.now_s() + LIFETIME_S)
-        if not isinstance(sent, bytes):
-            raise Hl7MessageError(sent.code, sent.detail, is_passing=True)
-        refusal = await wait_for_refusal(context.ledger, context.commits, sent)
-        if refusal and refusal[0] != unchanged:
-            raise Hl7MessageError(*refusal, is_passing=refusal[0].startswith("tx."))
+    async def _is_misfit(self, subject: _Subject) -> bool:
+        if (chart := await self._index.chart_of(*subject.mrns)) is None:
+            return False
+        mrns, traits = await self._pulls.numbers_of(chart), traits_of([subject.stated.resource])
+        return bool(await self._index.store.numbers.differences(chart, mrns, traits))
 
 
 class ProblemExpiry(SingleJobWorker):
@@ -308,11 +328,11 @@ class ProblemExpiry(SingleJobWorker):
     rescan_s = 600.0
 
     def __init__(
-        self, context: MemberContext, progress: SyncStateStore, numbers: MrnIndex, lasting: Sequence[str] = ()
+        self, context: MemberContext, progress: SyncStateStore, index: MasterPatientIndex, lasting: Sequence[str] = ()
     ) -> None:
         """Problems with a code of ``lasting`` never expire."""
         super().__init__(context)
-        self._progress, self._numbers, self._lasting = progress, numbers, lasting
+        self._progress, self._index, self._lasting = progress, index, lasting
 
     @override
     async def do(self) -> bool:
@@ -325,27 +345,19 @@ class ProblemExpiry(SingleJobWorker):
     def _is_open(self, found: SyncProblem) -> bool:
         if found.code != MERGED:
             return found.code in self._lasting or found.time_ms > self._context.wall_ms() - MESSAGES_KEPT_MS
-        return (
-            len(
-                {
-                    find_chart_by_mrns(self._numbers, [each])
-                    for each in (found.entry.partition("/")[2], *found.candidates)
-                }
-            )
-            > 1
-        )
+        return _awaits_review(self._index, [found.entry.partition("/")[2], *found.candidates])
 
 
-def find_chart_by_mrns(known: MrnIndex, numbers: Sequence[str]) -> bytes | None:
-    """Return the patient with one of these MRNs, even if it was entered without its system. Blocking."""
-    typed = [f"{DESK_SYSTEM}|{each.partition('|')[2]}" for each in numbers]
-    return next(filter(None, map(known.owner, (*numbers, *typed))), None)
+def _awaits_review(index: MasterPatientIndex, merged: Sequence[str]) -> bool:
+    """Tell whether two merged MRNs have two charts, about which nobody has decided. This blocks."""
+    one, other = (find_chart_by_mrns(index.store.numbers, [each]) for each in merged)
+    return bool(one and other and one != other and index.relations.relations(one).grade_of(other) in (None, "possible"))
 
 
 def _read(message: bytes, fault: str) -> Hl7Event:
     if fault:
-        raise Hl7MessageError("source.message_invalid", fault)
+        raise Hl7MessageError(_INVALID, fault)
     try:
         return parse_hl7_event(message)
     except ValueError as error:
-        raise Hl7MessageError("source.message_invalid", str(error)) from None
+        raise Hl7MessageError(_INVALID, str(error)) from None

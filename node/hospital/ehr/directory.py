@@ -1,24 +1,36 @@
-"""Lets an emergency find a patient whom only the EHR knows. The search then registers them without a key."""
+"""Finds patients in the EHR for an emergency or for another hospital's admission, and reports them to the index."""
 
 import logging
-from collections.abc import Sequence
-from datetime import UTC, datetime
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, date, datetime
+from functools import partial
 
 import trio
+from msgspec.structs import replace
 
-from node.formats.fhir.patient_matching import demographics_of, name_edit_distance, parse_birth_dates
-from node.hospital.ehr.client import EhrClient, EhrError
+from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
+from node.hospital.ehr.client import EhrClient, EhrError, EhrRefusedError
 from node.hospital.ehr.demographic_search import search_by_birth_date
-from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, find_person_by_mrns
+from node.hospital.ehr.patient_index import MasterPatientIndex
+from node.hospital.ehr.patients import (
+    EhrPerson,
+    PatientIdentityError,
+    find_patient_candidates,
+    find_person_by_mrns,
+    is_replaced,
+)
 from node.hospital.ehr.sync import run_ehr_request
 from node.hospital.member.context import MemberContext
-from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.mpi import IndexEffect
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.people.protections import protection_flags_from_ehr
-from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.people.unclaimed import RegistrationError
 
 WAIT_S = 1.5
 """The hospital that searches waits 3 s, and the registration comes after this."""
+
+DISCOVERY_WAIT_S = 8.0
 
 log = logging.getLogger("caretrace.source")
 
@@ -26,12 +38,10 @@ log = logging.getLogger("caretrace.source")
 class EhrPatientDirectory:
     """The patients of one hospital's EHR."""
 
-    def __init__(
-        self, context: MemberContext, ehr: EhrClient, system: str, names: DemographicsStore, registrar: PatientRegistrar
-    ) -> None:
-        """``system`` is the hospital's MRN system."""
-        self._context, self._ehr, self._system = context, ehr, system
-        self._names, self._registrar = names, registrar
+    def __init__(self, context: MemberContext, ehr: EhrClient, index: MasterPatientIndex) -> None:
+        """Ask nothing yet."""
+        self._context, self._ehr, self._index, self._system = context, ehr, index, index.store.system
+        self._effects: list[IndexEffect] = []
 
     async def look_up(self, query: PatientQuery) -> bool:
         """Store MRN and name of the patients who match a search. Return False if somebody may be missing.
@@ -39,15 +49,47 @@ class EhrPatientDirectory:
         That is if the EHR has not answered in time or completely, or if a patient has no MRN of the hospital. A slow
         EHR's answer is still stored, so the next search finds the patient.
         """
+        return await self._ask_ehr(partial(self._learn, query), WAIT_S)
+
+    async def look_up_person(self, person: Demographics, national_id: str, mrns: Sequence[str]) -> bool:
+        """Store the patients who have a person's identifier, or their name and birth date. False: ask again."""
+        return await self._ask_ehr(partial(self._learn_person, person, [national_id, *mrns]), DISCOVERY_WAIT_S)
+
+    async def _ask_ehr(self, search: Callable[[], bool], timeout_s: float) -> bool:
+        is_complete = False
+        with trio.move_on_after(timeout_s):
+            is_complete = await run_ehr_request(search)
+        effects, self._effects = self._effects, []
         try:
-            with trio.fail_after(WAIT_S):
-                return await run_ehr_request(self._learn, query)
-        except trio.TooSlowError:
+            await self._index.run_effects(effects)
+        except RegistrationError as error:
+            log.warning("the treatment of a patient whose MRN was held cannot be declared: %s", error)
+        return is_complete
+
+    def _learn_person(self, person: Demographics, identifiers: Sequence[str]) -> bool:
+        try:
+            for identifier in filter(None, identifiers):
+                # The EHR may not have this identifier, or may not search by it.
+                with suppress(PatientIdentityError, EhrRefusedError):
+                    for each in find_patient_candidates(self._ehr, [identifier]).groups():
+                        self._keep(each)
+            is_day = person.birth_date in parse_birth_dates(person.birth_date, self._today())
+            born, doubt = search_by_birth_date(self._ehr, person.birth_date, person.name) if is_day else ([], "")
+        except EhrError as error:
+            log.debug("the EHR has not answered a search for another hospital's patient: %s", error.code)
             return False
+        if doubt:
+            log.warning("the EHR's result for another hospital's patient may be incomplete; try: caretrace source test")
+        for patient in born:
+            if not is_replaced(patient) and name_edit_distance(person.name, demographics_of([patient])) == 0:
+                self._keep(EhrPerson((patient,), self._ehr.base))
+        return True
+
+    def _today(self) -> date:
+        return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
 
     def _learn(self, query: PatientQuery) -> bool:
-        today = datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
-        is_complete = True
+        today, is_complete = self._today(), True
         try:
             for day in parse_birth_dates(query.birth_date, today) if query.name else ():
                 born, doubt = search_by_birth_date(self._ehr, day, query.name)
@@ -68,20 +110,21 @@ class EhrPatientDirectory:
         return is_complete
 
     def _keep(self, person: EhrPerson) -> bool:
-        """Store a name under its MRN, and tell whether the patient has one.
-
-        Nothing is stored if the hospital has a name for one of the MRNs, or must not register the patient.
-        """
-        numbers, stated, registrar = person.mrns(self._system), demographics_of(person.resources), self._registrar
+        """Report a patient to the index. Return False if they have no MRN, or their MRN is held."""
+        store, numbers = self._index.store, person.mrns(self._system)
         # Each search reads the labels again, so the other members need not be told at once.
-        registrar.protections.set_flags(numbers, protection_flags_from_ehr(person.resources))
-        is_closed = registrar.protections.policy_for(numbers) == "closed" or registrar.is_forgotten(numbers)
+        store.registrar.protections.set_flags(numbers, protection_flags_from_ehr(person.resources))
         if not numbers:
-            log.warning("an emergency search skipped an EHR patient who has no MRN in patient_number_system")
-        elif not (is_closed or registrar.objections.find(numbers) or self._has_name(numbers)):
-            self._names.store_typed(numbers[0], stated)
-        return bool(numbers)
-
-    def _has_name(self, numbers: Sequence[str]) -> bool:
-        """A chart may have an MRN without a name: a manually entered name does not move with its MRN."""
-        return any(known and known.person.name for known in map(self._names.by_mrn, numbers))
+            log.warning("a search skipped an EHR patient who has no MRN in patient_number_system")
+            return False
+        entries = [*map(store.load, numbers)]
+        entry, patient = (
+            next((each for each in entries if each.chart), entries[0]),
+            min(person.resources, key=is_replaced),
+        )
+        is_retired = is_replaced(patient) and bool(entry.person.name)
+        if not is_retired and (entry.chart or all(each.may_store for each in entries)):
+            is_merged = len(store.mrns_of(entry.chart) if entry.chart else ()) > 1 or len(numbers) > 1
+            report = store.report_of(entry.mrn, patient)
+            self._effects += store.apply(replace(report, is_read=True, may_hold=not (is_merged and entry.person.name)))
+        return not (entry.chart and store.is_held(entry.chart))

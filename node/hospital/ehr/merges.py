@@ -5,18 +5,24 @@ patient is *separated*: the chart loses their MRN and their records, and has a g
 """
 
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from shlex import quote
+
+from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demographics_of, traits_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
 from node.hospital.ehr.merged_restrictions import MergedRestrictions
+from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, is_replaced
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.mpi import MrnsRelated
+from node.hospital.people.mrn_index import DESK_SYSTEM
+from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.records.ingest_planner import IngestError, IngestErrorKind
 
 STRANGER, UNMERGED = "source.stranger", "source.unmerged"
 _ANYBODY_ELSE = IdentityTraits((NameTokens(frozenset("?"), frozenset("?")),), (("?",),), ("?",))
@@ -34,16 +40,15 @@ class MergeReconciler:
 
     def __init__(
         self,
-        system: str,
-        numbers: MrnIndex,
-        names: DemographicsStore,
+        index: MasterPatientIndex,
         intake: EhrIngester,
         targets: ChartLocks,
         progress: SyncStateStore,
         restrictions: MergedRestrictions,
     ) -> None:
-        """``system`` is the hospital's MRN system."""
-        self._system, self._numbers, self._names = system, numbers, names
+        """Use a node's components."""
+        self._index, store = index, index.store
+        self._system, self._numbers, self._names = store.system, store.numbers, store.names
         self._intake, self._targets, self._progress = intake, targets, progress
         self.restrictions = restrictions
 
@@ -53,6 +58,11 @@ class MergeReconciler:
         Raises:
             PatientIdentityError: none is, or that is not certain.
         """
+        with _as_ingest_errors():
+            await self._report_to_index(patient, found)
+        await self._require_no_hold(patient)
+        if not (await self._without_matches(patient, found)).ids:
+            return NOBODY, []
         async with self._targets.lock(patient, found, is_live=True) as target:
             own, strangers = await self._sort(target)
             current = {each.patient for each in target.copies.entries.values() if not each.is_withdrawn}
@@ -61,11 +71,46 @@ class MergeReconciler:
             left = tuple(each for group in (*own, *strangers) for each in group.resources)
             EhrPerson(left, found.server).require_one(target.copies.numbers)
             person = target.person.without({*target.person.ids} - {each for group in own for each in group.ids})
+            if not (person := await self._without_matches(patient, person)).mrns(self._system):
+                return NOBODY, self._unchecked(target)
             target.copies.number = person.mrns(self._system)[0]
             person, problems = await self._without_other_files(target, person)
             problems += [self._stranger(target, group) for group in strangers]
             await in_thread(self._names.record_death, patient, demographics_of(person.resources).death)
             return person, problems + self._unchecked(target)
+
+    async def is_merged_away(self, patient: bytes) -> bool:
+        """Tell whether a chart is merged with another one here. Some EHRs then delete its patient."""
+        return bool(await in_thread(self._index.matched_mrns, patient))
+
+    async def _report_to_index(self, patient: bytes, found: EhrPerson) -> None:
+        """Report the demographics of a chart's current patient, and the merges of two charts that are new."""
+        index, own = self._index, await self._targets.mrns_of(patient)
+        current = {
+            found.mrn_of(str(each["id"]), self._system): each for each in found.resources if not is_replaced(each)
+        }
+        if sum(not is_replaced(each) for each in found.resources) != 1:
+            return
+        ((survivor, resource),) = current.items()
+        if survivor in own:
+            is_alone = len(own) == len(found.resources) == 1
+            await index.apply(replace(index.store.report_of(survivor, resource), is_read=True, may_hold=is_alone))
+        chart = await index.chart_of(survivor)
+        for duplicate in {found.mrn_of(each, self._system) for each in found.ids} - {survivor}:
+            other = await index.chart_of(duplicate)
+            is_pair = chart and other and other != chart and len(found.groups()) == 1
+            if chart and other and is_pair and not (await in_thread(index.relations.relations, chart)).link_to(other):
+                await index.apply(MrnsRelated(survivor, duplicate, "merge"))
+
+    async def _require_no_hold(self, patient: bytes) -> None:
+        if await in_thread(self._index.store.is_held, patient):
+            detail = "the EHR has reported another person under this MRN. Decide it with: caretrace patient worklist"
+            raise PatientIdentityError("patient.unconfirmed", detail)
+
+    async def _without_matches(self, patient: bytes, person: EhrPerson) -> EhrPerson:
+        """Leave out the EHR's patients who are copied into a matched chart."""
+        matched = await in_thread(self._index.matched_mrns, patient)
+        return person.without({each for each in person.ids if person.mrn_of(each, self._system) in matched})
 
     async def require_own(self, target: SyncTarget) -> list[SyncProblem]:
         """Check the patient of an export, and return the chart's open problems.
@@ -75,6 +120,7 @@ class MergeReconciler:
         """
         if not target.person.ids:
             raise PatientIdentityError(UNMERGED, "this patient of the export was separated from the chart")
+        await self._require_no_hold(target.patient)
         await self._require_no_other_file(target, target.person)
         if differences := await self._differences(target.patient, target.person, IdentityTraits()):
             raise _unconfirmed(differences)
@@ -148,7 +194,8 @@ class MergeReconciler:
         return person, problems
 
     async def _require_no_other_file(self, target: SyncTarget, person: EhrPerson) -> None:
-        if await self._numbers.compare(target.patient, person.mrns(self._system)) == "another":
+        matched = await in_thread(self._index.matched_mrns, target.patient)
+        if await self._numbers.compare(target.patient, [*{*person.mrns(self._system)} - {*matched}]) == "another":
             detail = f"the EHR's patient also has an MRN of another patient here. {_JOIN}"
             raise PatientIdentityError("patient.another", detail)
 
@@ -158,10 +205,13 @@ class MergeReconciler:
         gone = {*ids, *(each for each, number in copies.patients.items() if number in numbers)}
         await self._withdraw_copies(target, gone)
         leaving = await in_thread(self._with_companions, target.patient, numbers)
-        for record in await self._intake.delivered_by(target.patient, leaving):
+        delivered = await self._intake.delivered_by(target.patient, leaving)
+        for record in delivered:
             await self._intake.withdraw(target.patient, record, NO_FILE)
         await self.restrictions.undo_merge(numbers, {*copies.numbers} - {*numbers})
         await in_thread(self._unlink, leaving)
+        with _as_ingest_errors():
+            await self._index.undo_merge(target.patient, numbers, delivered)
         copies.numbers = await self._targets.mrns_of(target.patient)
         copies.merged = [[each for each in group if each not in gone] for group in copies.merged]
         if new := [each for each in numbers if each not in copies.separated]:
@@ -213,6 +263,15 @@ class MergeReconciler:
             )
             problems.append(self._intake.problem(_entry(number), UNMERGED, detail, records))
         return problems
+
+
+@contextmanager
+def _as_ingest_errors() -> Iterator[None]:
+    """A sync is tried again if the ledger has not taken the change of a treatment."""
+    try:
+        yield
+    except RegistrationError as error:
+        raise IngestError(IngestErrorKind.BUSY, error.code, str(error)) from None
 
 
 def _were_merged(target: SyncTarget, one: EhrPerson, other: EhrPerson) -> bool:

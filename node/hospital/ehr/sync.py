@@ -245,7 +245,8 @@ class ChartSynchroniser:
             person, questions = await self._merges.identify(patient, found)
             await self._store_labels(await self.numbers_of(patient), person)
         except (PatientIdentityError, EhrRefusedError) as error:
-            person, questions = NOBODY, [self._intake.problem(WHOLE_CHART, error.code, error)]
+            is_retired = error.code == "source.no_patient" and await self._merges.is_merged_away(patient)
+            person, questions = NOBODY, [] if is_retired else [self._intake.problem(WHOLE_CHART, error.code, error)]
         async with self._progress.change(patient) as progress:
             ids = tuple(sorted(person.ids))
             if ids and ids != progress.searched_ids:

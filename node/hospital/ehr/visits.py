@@ -25,7 +25,7 @@ _FORMER_KEYS = b"keys of adopted visits"
 log = logging.getLogger("caretrace.source")
 
 
-class Visit(msgspec.Struct, frozen=True, array_like=True):
+class Visit(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """A visit after its last message. ``event_s`` is the sender's time of that event, or 0. ``seen_ms`` is ours."""
 
     state: Literal["open", "ended", "cancelled"]
@@ -34,6 +34,10 @@ class Visit(msgspec.Struct, frozen=True, array_like=True):
     seen_ms: int
     began_s: int = 0
     """When it was admitted again after an end; 0 if it was not."""
+    mrn: str = ""
+    """The digest of the MRN under which it began, which it follows after an unmerge. Release 0.7.0 stored none."""
+    account: str = ""
+    """The digest of its account number (PID-18)."""
 
 
 class VisitHistory(msgspec.Struct):
@@ -61,6 +65,11 @@ class VisitHistory(msgspec.Struct):
             return event_s < known.event_s
         return known.state == "ended"
 
+    def open_reason(self, since_ms: int) -> Reason | None:
+        """Return the kind of treatment that the open visits with a message ``since_ms`` need."""
+        reasons = [each.reason for each in self.visits.values() if each.state == "open" and each.seen_ms >= since_ms]
+        return "inpatient" if "inpatient" in reasons else next(iter(reasons), None)
+
     def admit(self, key: str, visit: Visit) -> None:
         """Record an admission. An inpatient visit stays inpatient until it ends, like its treatment."""
         known = self.visits.pop(key, None)
@@ -87,7 +96,7 @@ class VisitHistory(msgspec.Struct):
         # A patient has one stay at a time, so an earlier stay has ended, with or without a message.
         rivals = keys[keys.index(key) + 1 :] if known and reason == "inpatient" else [e for e in keys if e != key]
         self.visits.pop(key, None)
-        self.visits[key] = msgspec.structs.replace(visit, reason=reason)
+        self.visits[key] = msgspec.structs.replace(visit, reason=reason, mrn=(known or visit).mrn)
         others = (self.visits[each] for each in rivals)
         is_needed = any(each.state == "open" and each.reason == reason and each.seen_ms >= since_ms for each in others)
         return None if is_needed else reason
@@ -135,14 +144,15 @@ class VisitHistoryStore:
         found = [self._read(self._digest(each, key).encode()) for key in keys for each in dict.fromkeys(numbers)]
         visits = sorted((pair for each in found for pair in each.visits.items()), key=lambda pair: pair[1].seen_ms)
         messages = sorted((pair for each in found for pair in each.messages.items()), key=lambda pair: pair[1])
+        mrns = {"", *(self._digest(each, key) for key in keys for each in numbers)}
         return VisitHistory(
-            {own.get(key, key): each for key, each in visits},
+            {own.get(key, key): each for key, each in visits if each.mrn in mrns},
             {own.get(key, key): each for key, each in messages},
             max(each.protected_s for each in found),
         )
 
     def store(self, numbers: Sequence[str], history: VisitHistory) -> None:
-        """Store a history under the MRNs of a message."""
+        """Store a history under a person's MRNs."""
         visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
         newest = VisitHistory(dict(visits), dict(messages), history.protected_s)
         with self._rows.store.transaction():

@@ -1,6 +1,7 @@
 """Wires the components that read a hospital's EHR, and reports their status."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from node.config import Config
@@ -10,21 +11,31 @@ from node.hospital.ehr.chart_locks import ChartLocks
 from node.hospital.ehr.client import EhrClient, sleep_blocking
 from node.hospital.ehr.coverage import CoverageReporter
 from node.hospital.ehr.directory import EhrPatientDirectory
+from node.hospital.ehr.discovery import DiscoveryWorker
+from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.exports import UNKNOWN_SERVER, BulkImporter
 from node.hospital.ehr.former_copies import FormerCopyIndexes
 from node.hospital.ehr.gaps import GapExchange
 from node.hospital.ehr.ingest import EhrIngester
 from node.hospital.ehr.inventories import ExportReconciler
+from node.hospital.ehr.matched_charts import MatchedChartFinder
 from node.hospital.ehr.merged_restrictions import MergedRestrictions
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.mllp import MllpListener
+from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, SyncProblem, SyncStateStore
 from node.hospital.ehr.sync import ChartSynchroniser
+from node.hospital.ehr.treatments import VisitTreatments
 from node.hospital.ehr.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
+from node.hospital.ehr.worklist import DeskWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.lost_mrns import LostMrnScanner
+from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
+from node.hospital.people.possible_matches import PatientMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.ingest_request import IngestComponents
 
@@ -52,6 +63,7 @@ class EhrConnector:
         search: PatientSearch,
         registrar: PatientRegistrar,
         forgetting: PatientErasureService,
+        notices: PatientMatchWorker,
         gaps: GapExchange,
         sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
@@ -63,28 +75,53 @@ class EhrConnector:
         former = FormerCopyIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
         targets = ChartLocks(context, system, numbers, intake, progress, former)
         restrictions = MergedRestrictions(registrar, forgetting)
-        self.merges = merges = MergeReconciler(system, numbers, search.names, intake, targets, progress, restrictions)
+        entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
+        relations = ChartRelationStore(data_keys)
+        treatments = VisitTreatments(context, relations, settings.treatment_days)
+        self.discovery = DiscoveryWorker(context, config, data_keys, entries, treatments, notices)
+        self.index = index = MasterPatientIndex(
+            context, entries, relations, restrictions, treatments, self.discovery, progress.histories
+        )
+        self.merges = merges = MergeReconciler(index, intake, targets, progress, restrictions)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, registrar, intake, targets, merges, progress)
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
         self.refreshes = PeriodicSyncWorker(context, pulls, progress, ehr, system)
         inventories = ExportReconciler(data_keys, targets, progress)
         self.coverage = CoverageReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
-        self.upkeep = ProblemExpiry(context, progress, numbers, () if settings.fhir else (EXPORT_FAILED,))
+        self.upkeep = ProblemExpiry(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.followers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.followers += [self.coverage.rereads] if settings.fhir else []
         self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
-        self.admissions = AdtHandler(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
+        self.admissions = AdtHandler(context, config, index, pulls, progress, self._want)
         self.listener = MllpListener(
             settings.mllp_senders, self.admissions.handle_message, self.admissions.report_disconnect
         )
-        if settings.fhir:
-            gaps.own = self.coverage.of
-            if registrar.is_on:
-                search.look_up = EhrPatientDirectory(context, ehr, system, search.names, registrar).look_up
-        elif system:
-            gaps.own = self.coverage.of_exports
+        self._connect_index(context, config, search, gaps)
+
+    def _connect_index(self, context: MemberContext, config: Config, search: PatientSearch, gaps: GapExchange) -> None:
+        """Let the desk, readers and other hospitals use the master patient index."""
+        index, registrar = self.index, self.index.store.registrar
+        index.resync, index.separate_records = self._resync, self.merges.separate
+        directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
+        self.lost_mrns = LostMrnScanner(context, registrar.lost_mrns)
+        self.worklist = DeskWorklist(context, index, self.merges, self.progress, self.lost_mrns)
+        self.matches = MatchedChartFinder(context, index, self.pulls.occasions)
+        self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
+        if self.system:
+            coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
+            gaps.own = partial(self.matches.add_identity_gaps, coverage)
+            self.followers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
+        if registrar.is_on:
+            self.followers.append(self.lost_mrns)
+            search.look_up = directory.look_up if directory else None
+
+    async def _resync(self, patient: bytes) -> None:
+        if await self.pulls.due_types(patient) is not None:
+            async with self.progress.change(patient) as progress:
+                progress.mark_changed(self.pulls.kinds)
+            self._want(patient)
 
     async def request_sync(self, patient: bytes, answers: dict[str, str]) -> None:
         """Request a full sync of a chart, even if nobody may read it. ``answers`` resolve ambiguous matches."""

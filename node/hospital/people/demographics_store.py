@@ -5,7 +5,8 @@ crash loses nobody. All methods block on the disk.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, date, datetime
 from threading import RLock, local
 from typing import NamedTuple
@@ -102,7 +103,12 @@ class DemographicsStore:
         dates = (day, day[:7], day[:4])
         numbers = [number for each in dates for number in self._listed(_index("born", each))]
         found = self._patients(sorted(numbers, key=lambda each: not each.startswith(f"{self._system}|")))
-        return [each for each in found if each.person.birth_date in dates]
+        return [each for each in found if any(version.birth_date in dates for version in each.person.versions)]
+
+    def by_national_id(self, national_id: str) -> list[NamedPatient]:
+        """Return the patients with a normalised national identifier."""
+        found = self._patients(self._listed(_index("national", national_id)))
+        return [each for each in found if each.person.national_id == national_id]
 
     def by_family_word(self, word: str) -> list[NamedPatient]:
         """Return the patients who have or had a family name, given as one of ``Demographics.family_tokens``."""
@@ -131,6 +137,19 @@ class DemographicsStore:
             entry = _Entry(person, newest.revision + (person != newest.person))
             for number in own:
                 self._keep(number, entry)
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Make this thread's changes one transaction, during which no other thread changes demographics."""
+        with self._changing, self._data_keys.store.transaction():
+            yield
+
+    def store_reported(self, number: str, person: Demographics) -> None:
+        """Store what the master patient index has accepted. An empty person yields to the chart's other MRNs."""
+        with self.transaction():
+            known = self.by_mrn(number)
+            revision = self._newest(known.numbers if known else ()).revision + 1
+            self._keep(number, _Entry(person, 0 if person == Demographics() else revision))
 
     def record_death(self, did: bytes, death: str) -> None:
         """Store what the EHR says now of a patient's death. Nothing is stored of one whose name is forgotten."""
@@ -193,6 +212,7 @@ class DemographicsStore:
                         self._unlist(index, number)
                 self._numbers.forget_traits(number)
                 self._data_keys.erase_value(_index("person", number))
+                self._data_keys.erase_value(mrn_state_name(number))
                 if self._numbers.owner(number) is None:
                     self._unlist(_value_index(number), number)
                 self.removals += 1
@@ -328,6 +348,11 @@ def _index(kind: str, text: str) -> bytes:
     return f"{kind} {text}".encode()
 
 
+def mrn_state_name(number: str) -> bytes:
+    """Return the name of the value with an MRN's state in the master patient index. It is erased with the name."""
+    return _index("state", number)
+
+
 def normalise_mrn(number: str) -> str:
     """Return an MRN without its system, letter case, separators and leading zeros."""
     return re.sub(r"[\W_]", "", number.rpartition("|")[2].casefold()).lstrip("0")
@@ -343,5 +368,6 @@ def _value_index(number: str) -> bytes:
 
 
 def _indexes(person: Demographics) -> set[bytes]:
-    born = {_index("born", person.birth_date)} if person.birth_date else set()
-    return born | {_index("named", word) for word in person.family_tokens}
+    born = {_index("born", each.birth_date) for each in person.versions if each.birth_date}
+    national = {_index("national", person.national_id)} if person.national_id else set()
+    return born | national | {_index("named", word) for word in person.family_tokens}

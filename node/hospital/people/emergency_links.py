@@ -5,7 +5,7 @@ that hospital's node, which responds while the emergency is open on its own ledg
 patient, and releases no record.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from caretrace.keys.encryption import read_link
@@ -14,6 +14,7 @@ from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
 from node.ledger.contracts.entries import PEOPLE, acts_for, current_member_name
@@ -59,10 +60,12 @@ class LinkedChartFinder:
     def __init__(self, context: MemberContext) -> None:
         """Use a node's components."""
         self._context = context
+        self.matches: Callable[[bytes], list[bytes]] = lambda _: []
+        """Returns the charts that the master patient index has matched with one. It blocks."""
 
     async def find(self, case: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
         """Return the DIDs of the patient's other charts, and the name of the member that did not answer, if any."""
-        found = self._known(entry.patient)
+        found = await self._known(entry.patient)
         patient = PEOPLE.get(self._context.state, entry.patient)
         assert patient is not None, "an emergency is about a patient"
         member, hospital = self._context.member, current_member_name(patient.member, self._context.state)
@@ -86,8 +89,9 @@ class LinkedChartFinder:
             or not emergency_permits_reads(entry, self._context.wall_ms())
         ):
             return None
-        return tuple(self._known(entry.patient))
+        return tuple(await self._known(entry.patient))
 
-    def _known(self, patient: bytes) -> list[bytes]:
+    async def _known(self, patient: bytes) -> list[bytes]:
         links = decrypt_chart_links(self._context.custodian, self._context.state, patient)
-        return [link.other for link in links if link.other is not None]
+        linked = [link.other for link in links if link.other is not None]
+        return [*dict.fromkeys((*linked, *await in_thread(self.matches, patient, reads_only=True)))]

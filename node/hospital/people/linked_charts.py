@@ -1,25 +1,54 @@
 """Stores which other charts are, or may be, the same person's, so that their exclusions apply here.
 
 ``possible_matches`` finds charts that may be the same person's, and ``links`` those that are (docs/adr/0079).
+The master patient index adds graded links, across which clinicians read (docs/adr/0080).
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from threading import Lock
-from typing import Annotated, NamedTuple
+from threading import RLock
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
+from node.hospital.people.identity_rules import Trait
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
-from node.ledger.contracts.people import LINKS
+from node.ledger.contracts.people import LINKS, was_registered_without_key
+from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.rendering import walk_linked_list
+
+LinkGrade = Literal["match", "possible", "distinct", "ended"]
+"""One person, perhaps one person, two people; or one chart has lost its MRNs to another."""
+
+
+class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How the master patient index relates a chart to another ``chart``.
+
+    Attributes:
+        by: who has decided it at this hospital; empty if a rule or the other hospital has.
+        is_confirmed_there: the other hospital's desk has identified the person.
+        is_review: this hospital's desk must decide it.
+        traits: for each trait that both have, whether it agrees.
+    """
+
+    chart: bytes
+    grade: LinkGrade
+    by: str = ""
+    is_confirmed_there: bool = False
+    is_review: bool = False
+    traits: tuple[tuple[Trait, bool], ...] = ()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether a desk has decided it."""
+        return bool(self.by) or self.is_confirmed_there
 
 
 class ProvenLink(Value, frozen=True):
@@ -58,6 +87,11 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         told_of: the hospitals whose unclaimed chart this patient's list names already.
         former: the charts whose MRN has moved to this one, each with a hospital that has it as a possible match.
         announced: those of them whose hospital has learned of the move.
+        graded: the links of the master patient index. Each is stored under both of its charts.
+        to_ask, discovered_at: the hospitals that must compare the chart, and those that have done so once.
+        revision: counts the requests for that, so that an outdated response settles none.
+        extended_to: the charts on which this hospital has declared a treatment only because of this one's.
+        follows_restore: it was registered while ``lost_mrns`` listed patients.
     """
 
     links: tuple[ProvenLink, ...] = ()
@@ -69,12 +103,45 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     told_of: frozenset[str] = frozenset()
     former: frozenset[tuple[bytes, str]] = frozenset()
     announced: frozenset[tuple[bytes, str]] = frozenset()
+    graded: tuple[ChartLink, ...] = ()
+    to_ask: frozenset[str] = frozenset()
+    discovered_at: frozenset[str] = frozenset()
+    revision: int = 0
+    extended_to: frozenset[bytes] = frozenset()
+    follows_restore: bool = False
+
+    @property
+    def matched(self) -> list[bytes]:
+        """The charts that the index takes for the same person's."""
+        return [each.chart for each in self.graded if each.grade == "match"]
+
+    @property
+    def is_unsettled(self) -> bool:
+        """Whether it waits for another hospital, or for the desk."""
+        return bool(self.to_ask) or any(each.is_review for each in self.graded)
+
+    def link_to(self, chart: bytes) -> ChartLink | None:
+        """Return the index's link to a chart. One that staff have ``separated`` is distinct."""
+        separated = (ChartLink(did, "distinct", cause.by or "operator") for did, cause in self.separated)
+        return next((each for each in (*self.graded, *separated) if each.chart == chart), None)
+
+    def grade_of(self, chart: bytes) -> LinkGrade | None:
+        """Return the grade of the index's link to a chart."""
+        return link.grade if (link := self.link_to(chart)) else None
+
+    def with_link(self, link: ChartLink, *, restricts: bool) -> "ChartRelations":
+        """Return them with a new or changed link. If it ``restricts``, the other chart's exclusions apply."""
+        graded = (*(each for each in self.graded if each.chart != link.chart), link)
+        if not restricts or link.grade not in ("match", "possible"):
+            return msgspec.structs.replace(self, graded=graded)
+        namesakes = tuple(dict.fromkeys((*self.namesakes, link.chart)))
+        separated = tuple(each for each in self.separated if each[0] != link.chart)
+        return msgspec.structs.replace(self, graded=graded, namesakes=namesakes, separated=separated)
 
     @property
     def possible_charts(self) -> list[bytes]:
         """The charts that may be the same person's."""
-        separated = {did for did, _ in self.separated}
-        return [did for did in self.namesakes if did not in separated]
+        return [did for did in self.namesakes if self.grade_of(did) != "distinct"]
 
     @property
     def unanswered(self) -> frozenset[str]:
@@ -94,8 +161,9 @@ class RelatedCharts(NamedTuple):
     moved: tuple[tuple[bytes, bytes], ...] = ()
 
 
+_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "extended_to")
 _NONE = ChartRelations()
-_CHANGING = Lock()
+_CHANGING = RLock()
 
 
 class ChartRelationStore:
@@ -103,7 +171,7 @@ class ChartRelationStore:
 
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
-        self._rows = data_keys.rows("otherfiles")
+        self._rows, self._unsettled = data_keys.rows("otherfiles"), data_keys.rows("unsettled")
 
     def relations(self, patient: bytes) -> ChartRelations:
         """Return what is stored about one chart."""
@@ -116,10 +184,30 @@ class ChartRelationStore:
 
     def change(self, patient: bytes, changed: Callable[[ChartRelations], ChartRelations]) -> None:
         """Replace what is stored about a chart by the result of a function."""
-        with _CHANGING:
+        with _CHANGING, self._rows.store.transaction():
             before = self.relations(patient)
             if (after := changed(before)) != before:
                 self._rows.put(patient, msgspec.msgpack.encode(after))
+            if after.is_unsettled and not before.is_unsettled:
+                self._unsettled.put(patient, b"\x01")
+            elif before.is_unsettled and not after.is_unsettled:
+                self._unsettled.remove(patient)
+
+    def set_link(self, state: StateReader, chart: bytes, link: ChartLink) -> None:
+        """Store a link of the index under both charts. It restricts only a chart that began without a key."""
+        back = msgspec.structs.replace(link, chart=chart, is_review=False)
+        with _CHANGING, self._rows.store.transaction():
+            for did, each in ((chart, link), (link.chart, back)):
+                restricts = was_registered_without_key(state, did)
+                self.change(did, partial(ChartRelations.with_link, link=each, restricts=restricts))
+
+    def unsettled_charts(self) -> list[bytes]:
+        """Return the charts that wait for another hospital, or for the desk."""
+        return [did for did, _ in self._unsettled.items()]
+
+    def links_to_review(self) -> list[tuple[bytes, ChartLink]]:
+        """Return the links that the desk must decide, each with this hospital's chart."""
+        return [(did, each) for did in self.unsettled_charts() for each in self.relations(did).graded if each.is_review]
 
     def add_link(self, link: ProvenLink) -> None:
         """Store a link under both of its charts."""
@@ -182,7 +270,8 @@ class ChartRelationStore:
             return RelatedCharts()
         linked, _ = self.linked(state, patient)
         possible = {did for namesake in own.possible_charts for did in self.linked(state, namesake)[0]}
-        return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered, own.moved)
+        undiscovered = own.to_ask - own.discovered_at if is_unclaimed(state, patient) else frozenset()
+        return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered | undiscovered, own.moved)
 
 
 def has_exclusion(state: StateReader, patient: bytes) -> bool:
@@ -204,7 +293,8 @@ def copy_predecessor_relations(old: DataKeyStore, own: DataKeyStore) -> None:
                 name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
                 for name in ("links", "namesakes", "separated", "moved")
             }
-            sets = {name: getattr(known, name) | getattr(theirs, name) for name in ("told_of", "former")}
+            sets = {name: getattr(known, name) | getattr(theirs, name) for name in _JOINED_SETS}
+            more["graded"] = (*known.graded, *(each for each in theirs.graded if not known.link_to(each.chart)))
             return msgspec.structs.replace(known, search=known.search or theirs.search, **more, **sets)
 
         files.change(patient, joined)

@@ -185,7 +185,7 @@ class MrnIndex:
 
     async def learn(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
         """Store the traits of a patient with those of the MRNs that are theirs."""
-        await in_thread(self._learn, patient, numbers, traits)
+        await in_thread(self.store_traits, patient, numbers, traits)
 
     async def find_patient(self, *, number: str = "", patient_id: str = "", did: bytes = b"") -> IndexedPatient | None:
         """Return a patient by MRN, id or DID; None if no MRN of the patient is known here.
@@ -205,6 +205,13 @@ class MrnIndex:
         """Do what ``record_delivery`` does, as a part of this thread's transaction."""
         if records and numbers:
             self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(numbers)))
+
+    def check_traits(self, patient: bytes, number: str, traits: IdentityTraits) -> Literal["", "known", "contradicted"]:
+        """Tell whether exactly this name and birth date came with an MRN before, or contradict all that did."""
+        stored, stated = self._traits(patient, [number]), self._hidden(traits)
+        if stored.differences(stated):
+            return "contradicted"
+        return "known" if {*stated.names} & {*stored.names} and {*stated.births} & {*stored.births} else ""
 
     def owner(self, number: str) -> bytes | None:
         """Return the patient that an MRN belongs to."""
@@ -259,7 +266,7 @@ class MrnIndex:
         """Link a predecessor's ``number`` of a patient with some traits, under the name that it has here."""
         with self._changing:
             self._link(patient, [renamed], None)
-            self._learn(patient, [renamed], traits)
+            self.store_traits(patient, [renamed], traits)
             if renamed == number and (former := old._about(number).replaces):
                 self.record_renumbering(former, number)
             if renamed == number and (survivor := old._about(number).merged_into):
@@ -366,7 +373,8 @@ class MrnIndex:
     def _hidden(self, traits: IdentityTraits) -> IdentityTraits:
         return traits.blinded(self._data_keys.digest)
 
-    def _learn(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
+    def store_traits(self, patient: bytes, numbers: Sequence[str], traits: IdentityTraits) -> None:
+        """Do what ``learn`` does, as a part of this thread's transaction."""
         with self._changing:
             known = self._traits(patient, numbers).joined(self._hidden(traits))
             for number in numbers:

@@ -264,11 +264,12 @@ class PatientSearch:
                 differs = query.name and name_edit_distance(query.name, each.person) != 0
                 ranked.append((1 if differs else -1, each))
         for each in (each for day in days if query.name for each in self.names.by_birth_date(day)):
-            wrong = name_edit_distance(query.name, each.person, needs_given=is_for_others)
-            is_whole = each.person.birth_date in days
-            # With only a year, a vague name would fit too many.
-            if wrong is not None and (is_whole or name_edit_distance(query.name, each.person, needs_given=True) == 0):
-                ranked.append((wrong + (not is_whole), each))
+            for person in (one for one in each.person.versions if any(day.startswith(one.birth_date) for day in days)):
+                wrong = name_edit_distance(query.name, person, needs_given=is_for_others)
+                is_whole = person.birth_date in days
+                # With only a year, a vague name would fit too many.
+                if wrong is not None and (is_whole or name_edit_distance(query.name, person, needs_given=True) == 0):
+                    ranked.append((wrong + (not is_whole or person is not each.person), each))
         ranked.sort(key=lambda each: each[0])
         needs_did = is_for_others and not self._files.is_on
         matches = (self._match(each, is_exact=wrong <= 0) for wrong, each in ranked if each.did or not needs_did)

@@ -260,9 +260,19 @@ class PatientMatchWorker(Worker[bytes]):
             if is_unclaimed(state, did):
                 if isinstance(person, Patient) and acts_for(member, person.member, state):
                     self._files.add_source(did, file)
-            elif member not in self._files.relations(did).told_of:
-                self._tell(did, member)
-                self._files.change(did, lambda known: replace(known, told_of=known.told_of | {member}))
+            else:
+                self._log_once(did, member)
+
+    async def notify_patient(self, patient: bytes, member: str) -> None:
+        """Tell a patient that a member has an unclaimed chart that may be theirs. A repetition adds nothing."""
+        await in_thread(self._log_once, patient, member)
+        if self.send_notice and not is_unclaimed(self._context.state, patient):
+            await self.send_notice(patient, member)
+
+    def _log_once(self, patient: bytes, member: str) -> None:
+        if member not in self._files.relations(patient).told_of:
+            self._tell(patient, member)
+            self._files.change(patient, lambda known: replace(known, told_of=known.told_of | {member}))
 
 
 def _with_answer(member: str, files: set[bytes], known: ChartRelations) -> ChartRelations:

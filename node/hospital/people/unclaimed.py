@@ -8,6 +8,7 @@ import hmac
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 from hashlib import sha256
 from threading import Lock
 from typing import NamedTuple
@@ -28,6 +29,7 @@ from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, Withhe
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
 from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.lost_mrns import LostMrnStore
 from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeCause, MrnIndex
 from node.hospital.people.patient_search import MatchedPatient
 from node.hospital.people.protections import PROTECTED, PatientProtections
@@ -235,17 +237,24 @@ class PatientRegistrar:
         self.is_on = is_on
         self.objections = ObjectionStore(data_keys)
         self.protections = protections
+        self.lost_mrns = LostMrnStore(data_keys)
         self.checks = IdentityCheckStore(data_keys)
         self.tombstones_replayed: trio.Event | None = None
         self._changing = trio.Lock()
 
     async def register(
-        self, numbers: Sequence[str], person: Demographics, timeout_s: float = COMMIT_TIMEOUT_S
+        self,
+        numbers: Sequence[str],
+        person: Demographics,
+        timeout_s: float = COMMIT_TIMEOUT_S,
+        *,
+        is_admitted: bool = False,
     ) -> RegisteredChart:
         """Return the chart of the patient with these MRNs (``system|value``), and register it if there is none.
 
         A patient gets one chart, even if requests run at the same time, or the node is killed. A chart that exists is
         returned whatever the setting is. If it began without a key and its patient has objected, it is refused.
+        A patient who ``is_admitted`` needs no name and no birth date.
 
         Raises:
             RegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
@@ -259,7 +268,7 @@ class PatientRegistrar:
             if did is not None:
                 await self._link(did, numbers, person)
                 return RegisteredChart(did, is_new=False)
-            self._require_possible(person)
+            self._require_possible(person, is_admitted=is_admitted)
             if await in_thread(self.protections.policy_for, numbers) == "closed":
                 raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no unclaimed chart")
             seed = await in_thread(self._seed_for, numbers, person)
@@ -268,6 +277,9 @@ class PatientRegistrar:
             # Meanwhile, another request may have finished this, or the desk may have linked the patient's own key.
             owner = await in_thread(self._owner, numbers)
             did = owner or public_key_of(seed)
+            if owner is None and await in_thread(self.lost_mrns.is_open):
+                marked = partial(msgspec.structs.replace, follows_restore=True)
+                await in_thread(ChartRelationStore(self._data_keys).change, did, marked)
             await self._link(did, numbers, person)
         if owner is None:
             log.info("registered %s without a key", encode_did(did))
@@ -286,6 +298,13 @@ class PatientRegistrar:
             else:
                 await self._numbers.link(did, [number])
         return did
+
+    async def register_second_chart(self, number: str, person: Demographics) -> bytes:
+        """Return an unclaimed chart for an MRN that another chart has. Move the MRN to it, then call ``register``."""
+        async with self._changing:
+            seed = await in_thread(self._seed_for, [number], person)
+        await self._commit(seed, COMMIT_TIMEOUT_S)
+        return public_key_of(seed)
 
     async def register_in_place_of(self, wrong: bytes) -> bytes:
         """Return an unclaimed chart for the patient whose chart somebody else has claimed. It has no MRN yet.
@@ -463,10 +482,10 @@ class PatientRegistrar:
         ):
             raise RegistrationError(OBJECTED, "the patient has objected to an unclaimed chart")
 
-    def _require_possible(self, person: Demographics) -> None:
+    def _require_possible(self, person: Demographics, *, is_admitted: bool) -> None:
         if obstacle := self.why_unavailable():
             raise obstacle
-        if not (person.name and person.birth_date):
+        if not (is_admitted or (person.name and person.birth_date)):
             detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the chart"
             raise RegistrationError("registration.incomplete", detail)
 

@@ -24,6 +24,7 @@ from node.config import ProtectionPolicy
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
+from node.hospital.people.lost_mrns import LostMrnStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.people.unclaimed import OBJECTED, ObjectionStore
@@ -283,6 +284,7 @@ class ReleasePolicy:
         self._context = context
         self._data_keys = data_keys
         self._numbers, self._objections = MrnIndex(data_keys), ObjectionStore(data_keys)
+        self._lost_mrns = LostMrnStore(data_keys)
         self.closures = closures
         self.other_files = files
         self.protections = protections
@@ -315,7 +317,8 @@ class ReleasePolicy:
 
     def _of_chart(self, patient: bytes) -> _ChartFacts:
         state = self._context.state
-        numbers, is_keyless = self._numbers.mrns_of(patient), is_unclaimed(state, patient)
+        relations, is_keyless = self.other_files.relations(patient), is_unclaimed(state, patient)
+        numbers = [each for chart in (patient, *relations.matched) for each in self._numbers.mrns_of(chart)]
         objection, protection = (
             self._objections.for_chart(state, patient, numbers),
             self.protections.policy_for(numbers),
@@ -323,6 +326,8 @@ class ReleasePolicy:
         if protection == "closed" and not is_keyless:
             protection = "emergency"  # A patient with a key decides about emergencies herself.
         files = self.other_files.related_charts(state, patient)
+        if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
+            files = files._replace(unanswered=files.unanswered | {self._context.member})
         return _ChartFacts(
             bool(self.closures.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
         )

@@ -92,6 +92,7 @@ from node.servers.api.treatment import TreatmentRoutes
 from node.servers.api.unclaimed import UnclaimedChartRoutes
 from node.servers.api.vault import RefusedRecordRoutes
 from node.servers.api.web_pages import ListCompressionMiddleware, WebPagesMiddleware
+from node.servers.api.worklist import WorklistRoutes
 from storage.database import DatabaseError, HistoryIncompleteError
 
 REQUESTS_MAX = 128
@@ -108,6 +109,7 @@ ROUTE_GROUPS = (
     *(PeopleRoutes, KeyRecoveryRoutes, AttestationRoutes, KeyBoxRoutes, MailRoutes, StaffListRoutes),
     *(MrnRoutes, PatientNameRoutes, MrnMoveRoutes),
     UnclaimedChartRoutes,
+    WorklistRoutes,
     ChartHoldRoutes,
     *(ConsentRoutes, LabelRuleRoutes, ConsentRequestRoutes),
     TreatmentRoutes,

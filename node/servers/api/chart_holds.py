@@ -19,7 +19,7 @@ from node.ledger.contracts.entries import PEOPLE, current_member_name
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import attribute_change, require_patient_did
+from node.servers.api.patient_index import attribute_change, require_patient_did, translate_index_errors
 from node.servers.api.responses import PatientDid, ProblemError, read_body
 from node.servers.api.routes import JSON, Reveals, route
 
@@ -104,12 +104,13 @@ class ChartHoldRoutes:
         """The charts that may belong to the same person as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
         known = await in_thread(self._files.relations, require_patient_did(self._services, patient), reads_only=True)
-        separated = dict(known.separated)
+        links = filter(None, map(known.link_to, known.namesakes))
+        separated = {each.chart: each.by or "the EHR or another hospital" for each in links if each.grade == "distinct"}
         files = [
             OtherFile(
                 patient=encode_did(did),
                 member=current_member_name(person.member, state),
-                separated_by=separated[did].by if did in separated else None,
+                separated_by=separated.get(did),
             )
             for did in known.namesakes
             if (person := PEOPLE.get(state, did))
@@ -131,5 +132,8 @@ class ChartHoldRoutes:
         if other in known.possible_charts:
             new = other, attribute_change(self._services, request, wish.by, wish.reason)
             await in_thread(self._files.change, did, lambda now: replace(now, separated=(*now.separated, new)))
+            if known.link_to(other):
+                with translate_index_errors():
+                    await self._services.source.index.link_charts(did, other, "distinct", new[1].by or "operator")
             log.warning("%s says that %s and %s are different people", new[1].by, wish.patient, wish.other)
         return await self.other_files(wish.patient)

@@ -21,13 +21,13 @@ from caretrace.operations import source as operations
 from caretrace.operations.source import DeletedResources, FileToPull, ResourceName
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.adt import find_chart_by_mrns
 from node.hospital.ehr.client import NAME, EhrError, relative_reference_of
 from node.hospital.ehr.ingest import NEW
 from node.hospital.ehr.inventories import ExportReport, Inventory
 from node.hospital.ehr.merges import UNMERGED
 from node.hospital.ehr.progress import SyncProblem
 from node.hospital.member.threads import in_thread
+from node.hospital.people.mpi_store import find_chart_by_mrns
 from node.hospital.people.unclaimed import RegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.views.rendering import format_time_ms

@@ -1,6 +1,7 @@
 """The routes of this hospital's patient index: MRNs (``numbers`` in paths and JSON) and demographics."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import date
 from functools import partial
 from itertools import islice
@@ -39,6 +40,7 @@ from node.formats.fhir.patient_matching import (
     traits_of,
 )
 from node.hospital.access_log.days import hospital_zone_name, local_date, zone_of
+from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.threads import in_thread
 from node.hospital.people import patient_search
 from node.hospital.people.demographics_store import NamedPatient, normalise_mrn
@@ -46,6 +48,7 @@ from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
 from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.search_log import SearchLogEntry
+from node.hospital.people.unclaimed import RegistrationError
 from node.hospital.records.ingest import require_same_person
 from node.hospital.records.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.services import NodeServices
@@ -118,6 +121,14 @@ class MrnRoutes:
         """
         did, numbers = parse_did_param(patient, "patient"), self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
+        if keep and confirmed:
+            index = self._services.source.index
+            chart = await index.chart_of(*filter(None, map(index.store.own_mrn, number)))
+            if chart and chart != did and await index.may_match_shown_code(chart, did):
+                if not stated.same_person:
+                    await require_same_person(self._services.filing, chart, number, traits_of(stated.people))
+                await _match_shown_code(self._services, request, stated.by, chart, did)
+                did = chart
         standing = await numbers.compare(did, number, is_confirmed=confirmed)
         if standing == "another":
             detail = "an MRN in the file belongs to another patient at this member"
@@ -131,8 +142,10 @@ class MrnRoutes:
             )
             await numbers.remember(did, number, cause if confirmed else None)
             await self._learn(did, number, stated.people)
+            if stated.same_person and stated.people:
+                await _confirm_person(self._services, number, demographics_of(stated.people))
         ignored = [each for each in number if not numbers.may_identify(each)]
-        return NumberComparison(patient=patient, standing=standing, ignored=ignored or UNSET)
+        return NumberComparison(patient=encode_did(did), standing=standing, ignored=ignored or UNSET)
 
     @route(
         "POST /v1/patient-numbers/check",
@@ -181,7 +194,35 @@ class MrnRoutes:
         if known is None or (number and number not in numbers.identifying([number, *beside])):
             detail, hint = "this member knows no such patient", "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
+        index = self._services.source.index
+        if not patient and await in_thread(index.store.is_held, known.did):
+            detail, hint = "the EHR has reported another person under this MRN", "ask the registration desk"
+            raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
         return PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
+
+
+@contextmanager
+def translate_index_errors() -> Iterator[None]:
+    """Turn the errors of the master patient index into responses. The request can be repeated."""
+    try:
+        with translate_custody_errors():
+            yield
+    except RegistrationError as error:
+        status = 503 if error.is_passing else 409
+        raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
+
+
+async def _match_shown_code(services: NodeServices, request: Request, by: str, chart: bytes, shown: bytes) -> None:
+    """Match an unclaimed chart with the DID that its patient has shown."""
+    who = attribute_change(services, request, by, "").by or "operator"
+    with translate_index_errors():
+        await services.source.index.link_charts(chart, shown, "match", who)
+
+
+async def _confirm_person(services: NodeServices, numbers: Sequence[str], person: Demographics) -> None:
+    with translate_index_errors():
+        for number in numbers:
+            await services.source.index.confirm_person(number, person)
 
 
 def require_patient_did(services: NodeServices, text: str) -> bytes:
@@ -245,17 +286,36 @@ class MrnMoveRoutes:
         wish = await read_body(request, NumbersToMove)
         target = require_patient_did(self._services, wish.patient)
         async with self._moving:
-            with translate_custody_errors():
+            with translate_index_errors():
                 cause = attribute_change(self._services, request, wish.by, wish.reason)
                 numbers = await in_thread(lambda: tuple(map(self._whole_number, wish.numbers)))
                 asked = MrnMoveRequest(
                     numbers=numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
                 )
+                sources = {each: await self._mover.owner(each) for each in numbers}
+                await self._require_writable(asked, target, cause)
                 await self._services.registrar.keep_objections(() if wish.dry_run else numbers)
                 try:
                     return await self._mover.move(asked, target, cause)
                 finally:
                     self._services.patient_search.on_move(target)
+                    for number, source in sources.items():
+                        if source != await self._mover.owner(number):
+                            await self._services.source.index.follow_move([number], source, target)
+
+    async def _require_writable(self, asked: MrnMoveRequest, target: bytes, cause: ChangeCause) -> None:
+        """Refuse a move before it begins, if the ledger would refuse its records."""
+        services = self._services
+        if may_add_records(services.ledger.state, target, services.custodian.member, services.wall_ms()):
+            return
+        plan, owner = await self._mover.move(replace(asked, dry_run=True), target, cause), self._mover.owner
+        detail = "nothing was moved: this hospital may not add records to that patient's chart"
+        if plan.numbers and await services.source.index.may_match_shown_code(await owner(plan.numbers[-1]), target):
+            hint = "match both charts instead: caretrace patient name MRN --patient DID"
+            raise ProblemError(409, "patient.unclaimed", detail, field="patient", hint=hint)
+        if plan.left:
+            hint = "ask the patient for a consent with the action correct, for this hospital"
+            raise ProblemError(409, "record.not_permitted", detail, field="patient", hint=hint)
 
     def _whole_number(self, typed: str) -> str:
         """Qualify an MRN with its system, as the registration desk does. An unknown MRN stays as typed.
@@ -316,8 +376,7 @@ class PatientNameRoutes:
         async with self._stating:
             number = await in_thread(names.qualify_mrn, sanitise_text(stated.number))
             known = await in_thread(names.by_mrn, number)
-            self._require_free(known.did if known else None, did)
-            did = did or (known.did if known else None)
+            did, shown = await self._chart_to_name(known.did if known else None, did)
             own = await in_thread(names.by_did, did) if did else None
             if found := tuple({each.number: None for each in (known, own) if each and each.person.name}):
                 await self._note_found(request, stated, found)
@@ -336,6 +395,10 @@ class PatientNameRoutes:
             for each in mistyped:
                 await in_thread(self._numbers.unlink, each)
             await in_thread(names.forget, mistyped)
+            await _confirm_person(self._services, [number] * stated.same_person, typed)
+            if did and shown:
+                await _match_shown_code(self._services, request, stated.by, did, shown)
+            self._services.source.lost_mrns.rescan()
         member = self._services.custodian.member
         return _show_match(
             MatchedPatient(
@@ -348,6 +411,13 @@ class PatientNameRoutes:
                 address=typed.address,
             )
         )
+
+    async def _chart_to_name(self, owner: bytes | None, did: bytes | None) -> tuple[bytes | None, bytes | None]:
+        """Return the chart for an MRN that has an ``owner``, and the shown DID if that must be matched with it."""
+        if owner and did and owner != did and await self._services.source.index.may_match_shown_code(owner, did):
+            return owner, did
+        self._require_free(owner, did)
+        return did or owner, None
 
     def _require_free(self, owner: bytes | None, did: bytes | None) -> None:
         """Refuse to link an MRN to a DID if it has another owner."""
@@ -497,6 +567,10 @@ class PatientNameRoutes:
         )
         did = parse_did_param(wish.patient, "patient") if wish.patient else found and found.did
         numbers = found.numbers if found else ()
+        for chart in (await in_thread(self._services.source.index.relations.relations, did)).matched if did else ():
+            if merged := await in_thread(self._numbers.mrns_of, chart):
+                await self._forgetting.forget("names", chart, merged)
+                found = found or await in_thread(names.by_did, chart)
         done = await self._forgetting.forget("names", did or b"", numbers) if did or found else None
         if done is None or not (found or done.found):
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient")

@@ -210,8 +210,9 @@ async def test_messages_are_read_as_systems_write_them(town, text, encoding):
         (message("ADT^A01", UNA.replace(OWN, "^^^^SS")), "no MRN of this hospital"),
         (message("ADT^A01", UNA.replace("^MR", "^AN")), "mllp_number_types"),
         (message("ADT^A01", UNA.replace("5007", "UNKNOWN")), "no MRN of this hospital"),
-        (message("ADT^A01", UNA.replace("19510209", "")), "birth date"),
-        (message("ADT^A01", UNA.replace("5007", "4711")), "with another"),
+        (message("ADT^A43", UNA, f"MRG|4711{OWN}"), "not supported"),
+        (message("ADT^A40", UNA, f"MRG|4711{OWN}", UNA, "MRG|1^^^OTHER^MR"), "MRG-1 has no MRN"),
+        (message("ADT^A37", UNA), "two patients"),
         (message("ADT^A01", UNA, header="T|2.5"), "training"),
         (message("ADT^A01"), "no PID"),
         (message("ADT^A01", "PID"), "no fields"),
@@ -228,6 +229,7 @@ async def test_a_message_that_is_refused_is_named_to_its_sender_and_to_the_opera
 
     ((_, problem),) = await town.source.problems()
     assert (code, words in said, words in problem.detail, town.chain.kept.head.height) == ("AE", True, True, height)
+    assert owner(town, "5007") is None
     town.chain.time_ms += 8 * 86_400_000
     assert await town.problems() == []
 

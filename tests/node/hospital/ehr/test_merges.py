@@ -93,9 +93,10 @@ async def test_a_patient_whose_name_a_person_confirms_is_copied(town):
     await know_her_name(town)
     town.ehr.put(BRUNO)
     await send(town, "A40", pid(BRUNO), "MRG|4711")
-    assert await send(town, "A01", pid(BRUNO)) == "AE"
+    assert (await send(town, "A01", pid(BRUNO)), await compared(town)) == ("AA", ([], True))
 
-    await town.north.patient_numbers.learn(PIA.key, [f"{SYSTEM}|4800"], traits_of([BRUNO]))
+    (task,) = (await town.source.worklist.show_tasks()).tasks
+    await town.source.worklist.decide_task(task.task, "same", "desk")
 
     assert (await compared(town), await send(town, "A01", pid(BRUNO))) == (BOTH, "AA")
 

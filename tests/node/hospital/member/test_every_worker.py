@@ -62,6 +62,9 @@ OWN_TESTS = {
     # This one needs a long file.
     "search_index": "test_a_home_without_an_index_gets_it_in_the_background_once",
     # These need an EHR.
+    "discovery": "test_a_private_topic_covers_the_other_hospitals_chart_also_while_hers_is_offline",
+    "consenting_patients": "test_a_consenting_namesake_is_a_gap_and_one_task_for_the_desk",
+    "lost_mrns": "test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lost",
     "source_files": "test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed",
     "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",
     "source_refresh": "test_a_file_is_kept_in_step_until_nobody_may_read_it",

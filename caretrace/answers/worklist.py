@@ -1,0 +1,42 @@
+"""The registration desk's worklist: the questions of identity that only a person can decide."""
+
+from msgspec import Struct
+
+from caretrace.answers.fields import Id
+
+
+class WorklistPerson(Struct, kw_only=True):
+    """One side of a task, as the hospital ``member`` knows it. Other hospitals tell no MRN and no address."""
+
+    member: str
+    patient: str | None = None
+    number: str | None = None
+    name: str | None = None
+    birth_date: str | None = None
+    sex: str | None = None
+    address: str | None = None
+
+
+class WorklistTask(Struct, kw_only=True):
+    """Whether ``first`` and ``second`` are one person.
+
+    The ``kind`` is ``match``, ``merge``, ``overlay``, ``link``, ``unmerge``, ``account`` or ``lost_mrn``. ``agrees``
+    and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the possible
+    ones, of ``same``, ``different`` and ``done``.
+    """
+
+    task: str
+    kind: str
+    first: WorklistPerson
+    second: WorklistPerson | None = None
+    agrees: list[str] = []
+    differs: list[str] = []
+    records: list[Id] = []
+    decisions: list[str]
+
+
+class Worklist(Struct, kw_only=True):
+    """The first open tasks, the most urgent first, and the count of all."""
+
+    tasks: list[WorklistTask]
+    total: int

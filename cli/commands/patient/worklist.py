@@ -1,0 +1,69 @@
+"""The command for the registration desk's worklist."""
+
+import click
+import msgspec
+
+from caretrace.answers.worklist import WorklistPerson, WorklistTask
+from caretrace.client.errors import usage_error
+from caretrace.client.lookup import call_operation
+from caretrace.client.session import Session
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.worklist import DECIDE_TASK, WORKLIST, Decision, TaskDecision
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_table, printable
+from cli.options import reading_command, user_name
+from cli.summary import format_count
+
+_QUESTIONS = {
+    "overlay": "The EHR reports another person under this MRN. If they differ, repair the EHR first.",
+    "match": "Another hospital may know this patient. Check a photo ID, and ask the patient.",
+    "merge": "The EHR has merged two patients with charts. If both have keys, use: caretrace patient move-number",
+    "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
+    "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
+    "account": "The EHR has moved a visit between two patients. Check the first chart.",
+    "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
+}
+_TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
+
+
+@click.command("worklist", cls=CliCommand, example="caretrace patient worklist --node south")
+@click.option("--same", metavar="TASK", help="Decide that both entries are the same person.")
+@click.option("--different", metavar="TASK", help="Decide that they are different people.")
+@click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
+@reading_command
+def worklist(session: Session, same: str | None, different: str | None, done: str | None) -> CommandResult:
+    """List the questions of identity that wait for the desk, or decide one.
+
+    Until a question is decided, clinicians see that the chart may be incomplete.
+    """
+    options: dict[Decision, str | None] = {"same": same, "different": different, "done": done}
+    decisions = [TaskDecision(task, decision, user_name()) for decision, task in options.items() if task is not None]
+    if len(decisions) > 1:
+        raise usage_error("choose --same, --different or --done")
+    if decisions:
+        found, _ = call_operation(session, DECIDE_TASK, decisions[0])
+    else:
+        found, _ = call_operation(session, WORKLIST, NoQuestion())
+    waiting = format_count(found.total, "task waits", "tasks wait") if found.total else "No task waits"
+    sentence = f"{'The task is decided. ' * len(decisions)}{waiting} for the desk."
+    text = "\n\n".join(map(_format_task, found.tasks))
+    return CommandResult(msgspec.to_builtins(found), text or "no task is open").with_sentence(sentence, body=text)
+
+
+def _format_task(task: WorklistTask) -> str:
+    lines = [f"{task.task}  {_QUESTIONS.get(task.kind, task.kind)}"]
+    if task.second:
+        rows = [[*row] for row in zip(_TRAITS, _column_of(task.first), _column_of(task.second), strict=True)]
+        lines.append(format_table(["", "FIRST", "SECOND"], rows, ""))
+    else:
+        lines.append(f"patient: {task.first.patient}")
+    lists = {"agrees": task.agrees, "differs": task.differs, "records": task.records}
+    lines += [f"{name}: {', '.join(values)}" for name, values in lists.items() if values]
+    choices = " or ".join(f"--{each} {task.task}" for each in task.decisions)
+    return "\n".join((*lines, f"decide: caretrace patient worklist {choices}"))
+
+
+def _column_of(person: WorklistPerson) -> list[str]:
+    mrn = (person.number or "").rpartition("|")[2]
+    values = (person.member, mrn, person.name, person.birth_date, person.sex, person.address)
+    return [printable(each or "-") for each in values]

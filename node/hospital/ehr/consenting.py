@@ -1,0 +1,137 @@
+"""Remembers other hospitals' patients who have given this hospital a consent, as digests of name and birth date.
+
+If such a person is admitted, their hospital is asked for the chart, even if it is no discovery partner.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+
+import msgspec
+from typing_extensions import override
+
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.consent import ConsentGranted, Provision
+from caretrace.protocol.declaring import StateReader
+from node.formats.fhir.patient_matching import Demographics, name_tokens
+from node.hospital.ehr.discovery_messages import TRAITS_SERVICE, ChartRequest
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.mrn_index import load_patient_value
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, acts_for
+from node.ledger.contracts.signers import active_member_name
+from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.ledger.views.people import all_patients
+from node.ledger.views.rendering import walk_linked_list
+
+_SCANNED = b"the consents of earlier releases are indexed"
+
+
+def has_consented_to(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
+    """Tell whether a patient's consent for treatment names a member, one of its roles, or one of its practitioners."""
+
+    def names_member(provision: Provision) -> bool:
+        if provision.purposes and "TREAT" not in provision.purposes:
+            return False
+        staff = (person.member for did in provision.practitioners if (person := PEOPLE.get(state, did)))
+        named = (*provision.members, *(role.partition("/")[0] for role in provision.roles), *staff)
+        is_named = provision.effect == "permit" and any(acts_for(member, each, state) for each in named)
+        return is_named or any(map(names_member, provision.provisions))
+
+    entry = PEOPLE.get(state, patient)
+    newest = entry.newest_consent if isinstance(entry, Patient) else None
+    rules = (each for _, each in walk_linked_list(newest, partial(CONSENTS.get, state), 1 << 40))
+    granted = (each.provision for each in rules if not each.is_exclusion and each.ended_ms is None)
+    return any(names_member(each) for each in granted if each.period.end is None or now_ms // 1000 <= each.period.end)
+
+
+class ConsentingPatientIndex(PatientWorker):
+    """Fetches the name of each such patient from their hospital, and stores only keyed digests of it."""
+
+    name = "consenting_patients"
+    stored_as = b"consenting patients to index"
+    needs_current_ledger = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeyStore,
+        names: DemographicsStore,
+        on_namesake: Callable[[bytes], Awaitable[None]],
+    ) -> None:
+        """``on_namesake`` gets this hospital's charts that have the name and birth date of a consenting patient."""
+        super().__init__(context, data_keys)
+        self._names, self._on_namesake = names, on_namesake
+
+    def hospitals_for(self, person: Demographics) -> set[str]:
+        """Return the hospitals of the consenting patients with a name and birth date. This blocks."""
+        return {self._hospital_of(did) for name in _row_names(person) for did in self._listed(name)} - {""}
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the patients with a new consent."""
+        return (event.patient for _, event in block.events("consent.") if isinstance(event, ConsentGranted))
+
+    @override
+    async def pending_jobs(self) -> set[bytes]:
+        """Return the unfinished patients. Once, add those who consented before this worker first ran."""
+        if await in_thread(self._data_keys.get_value, _SCANNED, reads_only=True):
+            return await super().pending_jobs()
+        patients = (did for did, _ in all_patients(self._context.ledger))
+        self.enqueue(*await in_thread(lambda: [*filter(self._hospital_of, patients)], reads_only=True))
+        due = await super().pending_jobs()
+        await in_thread(self._data_keys.put_value, _SCANNED, b"\x01")
+        return due
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Index these patients. Return those whose hospital has not answered."""
+        silent, left = set[str](), []
+        for patient in patients:
+            member = self._hospital_of(patient)
+            if member and (member in silent or not await self._index_patient(patient, member)):
+                silent.add(member)
+                left.append(patient)
+        return left
+
+    async def _index_patient(self, patient: bytes, member: str) -> bool:
+        request = ChartRequest(patient, self._context.ledger.head.height)
+        try:
+            traits = await TRAITS_SERVICE.request(self._context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            return str(error) == NO_SUCH_SERVICE
+        for chart in await in_thread(self._store_digests, patient, traits.to_demographics()) if traits else ():
+            await self._on_namesake(chart)
+        return traits is not None
+
+    def _store_digests(self, patient: bytes, person: Demographics) -> list[bytes]:
+        """Return this hospital's other charts with the same name and birth date."""
+        names = _row_names(person)
+        for name in names:
+            self._data_keys.put_value(name, msgspec.msgpack.encode(sorted({*self._listed(name), patient})))
+        born = self._names.by_birth_date(person.birth_date) if names else []
+        return [each.did for each in born if each.did and each.did != patient and names & _row_names(each.person)]
+
+    def _listed(self, name: bytes) -> list[bytes]:
+        return load_patient_value(self._data_keys, name, list[bytes]) or []
+
+    def _hospital_of(self, patient: bytes) -> str:
+        """Return the hospital of a patient who has consented to this one; empty for any other patient."""
+        context, person = self._context, PEOPLE.get(self._context.state, patient)
+        member = (active_member_name(person.member, context.state) if person else "") or ""
+        is_other = member not in ("", context.member)
+        return (
+            member if is_other and has_consented_to(context.state, patient, context.member, context.wall_ms()) else ""
+        )
+
+
+def _row_names(person: Demographics) -> set[bytes]:
+    """The store keeps the name of a value only as a keyed hash."""
+    givens = name_tokens(person.given)[:1] if person.birth_date else []
+    return {
+        f"consenting {person.birth_date} {one} {other}".encode() for one in givens for other in person.family_tokens
+    }

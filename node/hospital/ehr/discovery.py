@@ -1,0 +1,225 @@
+"""Asks other hospitals for their charts of an admitted patient, and tells them the desk's decisions.
+
+An admission never waits for this. Until a hospital has answered once, the chart has a gap.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.treatment import TreatmentDeclared, TreatmentEnded
+from node.config import Config
+from node.formats.fhir.patient_matching import TEXT_MAX, Demographics
+from node.hospital.ehr.consenting import ConsentingPatientIndex
+from node.hospital.ehr.discovery_messages import (
+    DISCOVERY_SERVICE,
+    LINKS_MAX,
+    DiscoveryRequest,
+    DiscoveryResponse,
+    PatientTraits,
+    name_traits_of,
+)
+from node.hospital.ehr.treatments import VisitTreatments
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.people.linked_charts import ChartLink, ChartRelations, ChartRelationStore
+from node.hospital.people.mpi_store import MpiStore
+from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, acts_for, current_member_name
+from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.treatment import other_treating_members
+from node.ledger.network.peers import NO_SUCH_SERVICE
+
+log = logging.getLogger("caretrace.source")
+
+
+def hospital_of_chart(state: StateReader, chart: bytes) -> str:
+    """Return the member that sponsors a chart; empty if the ledger does not have the chart."""
+    person = PEOPLE.get(state, chart)
+    return current_member_name(person.member, state) if isinstance(person, Patient) else ""
+
+
+def keeps_chart(state: StateReader, member: str, chart: bytes) -> bool:
+    """Tell whether a member sponsors a chart, or has records in it. It may link no other."""
+    sponsor = hospital_of_chart(state, chart)
+    return bool(sponsor) and any(acts_for(member, each, state) for each in (sponsor, *CUSTODIANS.get(state, chart)))
+
+
+async def discoverable_person(store: MpiStore, chart: bytes) -> Demographics | None:
+    """Return a chart's real demographics; None if it is held, or its patient is protected, objects or is forgotten."""
+
+    def load() -> Demographics | None:
+        known = store.names.by_did(chart)
+        if not known or not known.person.name or store.is_held(chart):
+            return None
+        is_open = store.registrar.protections.policy_for(known.numbers) == "open"
+        return store.real_traits(known.person) if is_open else None
+
+    return None if await store.registrar.has_objected(chart) else await in_thread(load, reads_only=True)
+
+
+class DiscoveryWorker(PatientWorker):
+    """Keeps the links of this hospital's charts current, and extends their treatments to the matches."""
+
+    name = "discovery"
+    stored_as = b"charts to discover"
+    needs_current_ledger = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        config: Config,
+        data_keys: DataKeyStore,
+        store: MpiStore,
+        treatments: VisitTreatments,
+        notices: PatientMatchWorker,
+    ) -> None:
+        """``notices`` tells patients of another chart."""
+        super().__init__(context, data_keys)
+        self._config, self._index, self._treatments, self._notices = config, store, treatments, notices
+        self._relations = ChartRelationStore(data_keys)
+        self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
+
+    async def request(self, chart: bytes, *, is_visit: bool, is_first: bool = False) -> None:
+        """Store which hospitals must compare a chart: those of its links, and for a visit also the partners.
+
+        With ``is_first``, leave out those that have compared it before.
+        """
+        state, relations = self._context.state, await in_thread(self._relations.relations, chart)
+        members = {hospital_of_chart(state, each.chart) for each in relations.graded}
+        if is_visit and (traits := await self._traits_of(chart)):
+            members |= {current_member_name(each, state) for each in self._config.discovery_partners}
+            members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
+        members &= {*other_treating_members(state, self._context.member)}
+        members -= relations.discovered_at | relations.to_ask if is_first else set()
+        if members and keeps_chart(state, self._context.member, chart):
+
+            def marked(now: ChartRelations) -> ChartRelations:
+                return replace(now, to_ask=now.to_ask | members, revision=now.revision + 1)
+
+            await in_thread(self._relations.change, chart, marked)
+            self.enqueue(chart)
+
+    async def on_linked(self, chart: bytes, link: ChartLink) -> None:
+        """Have the members keep a new link's restrictions, and tell this hospital's patient of their other chart."""
+        state, member = self._context.state, self._context.member
+        if link.grade in ("match", "possible"):
+            self._notices.on_found()
+            for own, other in ((chart, link.chart), (link.chart, chart)):
+                if hospital_of_chart(state, own) == member and is_unclaimed(state, other):
+                    await self._notices.notify_patient(own, hospital_of_chart(state, other))
+
+    def warning(self) -> str:
+        """Name the configured partners that cannot be asked; empty if there is none."""
+        state, member = self._context.state, self._context.member
+        hospitals = {member, *other_treating_members(state, member)}
+        unknown = [
+            each for each in self._config.discovery_partners if current_member_name(each, state) not in hospitals
+        ]
+        return f"discovery_partners names no member that treats patients: {', '.join(unknown)}" if unknown else ""
+
+    def on_connected(self, _member: str) -> None:
+        """Ask a hospital at once when it is back."""
+        self.enqueue(*self.pending)
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the charts whose treatment by this hospital has changed, also without an ADT message."""
+        for _, event in block.events("treatment."):
+            if isinstance(event, TreatmentDeclared | TreatmentEnded) and event.member == self._context.member:
+                yield event.patient
+
+    @override
+    async def pending_jobs(self) -> set[bytes]:
+        """Return the unfinished charts, and those that a hospital must still compare."""
+        return await super().pending_jobs() | {*await in_thread(self._relations.unsettled_charts, reads_only=True)}
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Work on the newest charts first. A hospital that does not respond is asked once in a round."""
+        silent = set[str]()
+        return [chart for chart in reversed(patients) if not await self._update_chart(chart, silent)]
+
+    async def _update_chart(self, chart: bytes, silent: set[str]) -> bool:
+        is_own = bool(await in_thread(self._index.mrns_of, chart))
+        if is_own and self._treatments.current(chart):
+            await self.request(chart, is_visit=True, is_first=True)
+        relations = await in_thread(self._relations.relations, chart)
+        left = await run_jobs_concurrently(sorted(relations.to_ask), partial(self._ask, chart, relations, silent))
+        try:
+            if is_own and not await in_thread(self._index.is_held, chart):
+                await self._treatments.extend_to_matches(chart)
+        except RegistrationError as error:
+            log.warning("a treatment cannot be extended to a matched chart now; the node retries: %s", error)
+            return False
+
+        def settled(now: ChartRelations) -> ChartRelations:
+            to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
+            return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | (relations.to_ask - {*left}))
+
+        await in_thread(self._relations.change, chart, settled)
+        return not left
+
+    async def _ask(self, chart: bytes, relations: ChartRelations, silent: set[str], member: str) -> bool:
+        """Store one hospital's response. Return whether it is complete."""
+        context = self._context
+        if member in silent or member not in other_treating_members(context.state, context.member):
+            return member not in silent
+        links = (each for each in relations.graded if keeps_chart(context.state, member, each.chart))
+        decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
+        request = DiscoveryRequest(
+            chart, context.ledger.head.height, await self._traits_of(chart), decided[-LINKS_MAX:]
+        )
+        if not (request.traits or decided):
+            return True
+        try:
+            response = await DISCOVERY_SERVICE.request(context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            log.debug("%s has not compared an admitted patient: %s", member, error)
+            # Releases up to 0.7.0 cannot compare, and must not keep sensitive records withheld.
+            silent.update(() if str(error) == NO_SUCH_SERVICE else (member,))
+            return member not in silent
+        if response is None or not await context.catch_up(response.height):
+            return False
+        if (await in_thread(self._relations.relations, chart)).revision != relations.revision:
+            return False
+        await self._store_links(chart, relations, member, response)
+        return response.is_complete
+
+    async def _store_links(
+        self, chart: bytes, relations: ChartRelations, member: str, response: DiscoveryResponse
+    ) -> None:
+        state = self._context.state
+        for found in response.charts:
+            before = relations.link_to(found.chart)
+            is_refused = before is not None and before.grade == "distinct" and bool(before.by)
+            if is_refused or found.chart == chart or not keeps_chart(state, member, found.chart):
+                continue
+            kept = before if before and before.grade == found.grade else ChartLink(found.chart, found.grade)
+            link = replace(kept, traits=found.traits, is_review=found.grade == "possible")
+            await in_thread(self._relations.set_link, state, chart, link)
+            if before is None:
+                await self.on_linked(chart, link)
+
+    async def _traits_of(self, chart: bytes) -> PatientTraits | None:
+        """Return what other hospitals compare; None if the patient is unidentified, or must not be named."""
+        person, system = await discoverable_person(self._index, chart), self._config.national_identifier_system
+        if person is None or not (person.family and person.birth_date):
+            return None
+        return replace(
+            name_traits_of(person),
+            birth_order=person.birth_order,
+            address=person.address,
+            national_id=f"{system}|{person.national_id}"[:TEXT_MAX] if person.national_id else "",
+            other_mrns=person.other_mrns,
+        )

@@ -1,0 +1,201 @@
+"""Answers other hospitals that look for the charts of a patient whom they have admitted."""
+
+import logging
+from collections import defaultdict
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from caretrace.keys.did import encode_did
+from node.config import Config
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.ehr.consenting import has_consented_to
+from node.hospital.ehr.directory import EhrPatientDirectory
+from node.hospital.ehr.discovery import DiscoveryWorker, discoverable_person, keeps_chart
+from node.hospital.ehr.discovery_messages import (
+    DISCOVERY_SERVICE,
+    LINKS_MAX,
+    TRAITS_SERVICE,
+    ChartRequest,
+    DiscoveredChart,
+    DiscoveryRequest,
+    DiscoveryResponse,
+    PatientTraits,
+    name_traits_of,
+)
+from node.hospital.ehr.patient_index import MasterPatientIndex
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people.demographics_store import NamedPatient
+from node.hospital.people.identity_rules import grade_match
+from node.hospital.people.linked_charts import ChartLink, LinkGrade
+from node.hospital.people.patient_search import PatientSearch
+from node.hospital.people.search_log import SearchLogEntry
+from node.hospital.people.unclaimed import EMERGENCY_WAIT_S, RegistrationError
+from node.hospital.records.guardian_limits import ADULT_AGE, age_on
+from node.ledger.contracts.people import was_registered_without_key
+from node.ledger.contracts.signers import DELEGATES
+from node.ledger.contracts.treatment import treats_patients
+
+PEOPLE_PER_DAY = 20_000
+"""How many different people one hospital may ask for in a day."""
+
+log = logging.getLogger("caretrace.source")
+
+
+class DiscoveryResponder:
+    """Compares another hospital's patient with this one's index and EHR. Without a hit, it stores nothing."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        config: Config,
+        index: MasterPatientIndex,
+        discovery: DiscoveryWorker,
+        search: PatientSearch,
+        directory: EhrPatientDirectory | None,
+    ) -> None:
+        """There is no ``directory`` without an EHR connection."""
+        self._context, self._config, self._discovery, self._directory = context, config, discovery, directory
+        self._store, self._relations, self._search = index.store, index.relations, search
+        self._day, self._asked = search.today, defaultdict[str, set[int]](set)
+
+    @TRAITS_SERVICE.handler
+    async def on_traits_request(self, peer: str, request: ChartRequest) -> PatientTraits | None:
+        """Tell a patient's name. The traits are empty if the peer may not learn it, and None if this node is behind."""
+        if not await self._context.catch_up(request.height):
+            return None
+        state, links = self._context.state, (await in_thread(self._relations.relations, request.chart)).graded
+        # A peer can state a link by itself. Only one with compared traits shows that it knows the person.
+        is_linked = any(keeps_chart(state, peer, each.chart) and each.traits for each in links)
+        may_learn = is_linked or has_consented_to(state, request.chart, peer, self._context.wall_ms())
+        person = await discoverable_person(self._store, request.chart) if may_learn else None
+        return name_traits_of(person) if person else PatientTraits()
+
+    @DISCOVERY_SERVICE.handler
+    async def on_discovery_request(self, peer: str, request: DiscoveryRequest) -> DiscoveryResponse | None:
+        """Link this hospital's charts of a person with the peer's, and return them. None means: ask again later."""
+        context = self._context
+        if not await context.catch_up(request.height) or not keeps_chart(context.state, peer, request.chart):
+            return None
+        if not treats_patients(peer, context.state) or not self._is_within_quota(peer, request):
+            return None
+        if await self._store.registrar.lacks_tombstones():
+            return None
+        asked = request.traits.to_demographics(self._config.national_identifier_system) if request.traits else None
+        found, is_complete = await self._find_charts(asked) if asked else ([], True)
+        before, decided = await in_thread(self._relations.relations, request.chart), dict(request.decided)
+        links = list[ChartLink]()
+        for chart in dict.fromkeys((*decided, *(each.chart for each in before.graded), *found)):
+            if self._may_link(chart, request.chart):
+                links += filter(None, [await self._grade(chart, asked, before.link_to(chart), decided.get(chart))])
+        links = await in_thread(lambda: self._with_duplicates(self._for_one_person(links), request.chart)[:LINKS_MAX])
+        for link in links:
+            await self._store_link(peer, request.chart, link, before.link_to(link.chart))
+        charts = tuple(DiscoveredChart(each.chart, each.grade, each.traits) for each in links)
+        return DiscoveryResponse(charts, context.ledger.head.height, is_complete)
+
+    def _is_within_quota(self, peer: str, request: DiscoveryRequest) -> bool:
+        if self._day != self._search.today:
+            self._day, self._asked = self._search.today, defaultdict(set)
+        asked, person = self._asked[peer], hash((request.traits, request.decided))
+        if len(asked) < PEOPLE_PER_DAY:
+            asked.add(person)
+            if len(asked) == PEOPLE_PER_DAY:
+                log.warning("%s has asked for %d patients today, and gets no further responses", peer, PEOPLE_PER_DAY)
+        return person in asked
+
+    def _may_link(self, own: bytes, other: bytes) -> bool:
+        """Only their owner links two charts that both began with a key."""
+        state = self._context.state
+        is_keyless = was_registered_without_key(state, own) or was_registered_without_key(state, other)
+        return own != other and is_keyless and keeps_chart(state, self._context.member, own)
+
+    def _own_mrns_in(self, asked: Demographics) -> list[str]:
+        systems = {self._store.system, self._config.source.mllp_authority} - {""}
+        stated = (each.rpartition("|") for each in asked.other_mrns)
+        return [f"{self._store.system}|{value}" for system, _, value in stated if system in systems]
+
+    async def _find_charts(self, asked: Demographics) -> tuple[list[bytes], bool]:
+        """Return the charts that may be a person's, and whether that is all. Register those who have none."""
+        mrns, registrar, charts = self._own_mrns_in(asked), self._store.registrar, []
+        national = f"{self._config.national_identifier_system}|{asked.national_id}" if asked.national_id else ""
+        is_complete = await self._directory.look_up_person(asked, national, mrns) if self._directory else True
+        for known in await in_thread(self._find_candidates, asked, mrns):
+            try:
+                if known.did:
+                    charts.append(known.did)
+                elif await in_thread(registrar.protections.policy_for, known.numbers) == "open":
+                    charts.append((await registrar.register(known.numbers, known.person, EMERGENCY_WAIT_S)).did)
+            except RegistrationError as error:
+                log.debug("a patient whom another hospital has admitted gets no chart here: %s", error.code)
+                is_complete &= not error.is_passing
+        return charts, is_complete
+
+    def _find_candidates(self, asked: Demographics, mrns: Sequence[str]) -> list[NamedPatient]:
+        names = self._store.names
+        found = (*names.by_national_id(asked.national_id), *names.by_birth_date(asked.birth_date))
+        return [
+            each
+            for each in (*filter(None, map(names.by_mrn, mrns)), *found)
+            if grade_match(asked, self._store.real_traits(each.person), has_mrn=bool({*mrns} & {*each.numbers})).grade
+        ]
+
+    async def _grade(
+        self, chart: bytes, asked: Demographics | None, before: ChartLink | None, decided: LinkGrade | None
+    ) -> ChartLink | None:
+        """Return the link to one of this hospital's charts. A match that stops fitting becomes possible."""
+        if decided in ("distinct", "ended"):
+            return before and ChartLink(chart, decided)
+        if before and before.grade == "distinct" and (before.by or not decided):
+            return before
+        is_confirmed = decided == "match" or bool(before and before.grade == "match" and before.is_confirmed)
+        link = ChartLink(chart, "match", by=before.by if before else "", is_confirmed_there=is_confirmed)
+        if asked is None or (own := await discoverable_person(self._store, chart)) is None:
+            return link if is_confirmed else before
+        has_mrn = bool({*self._own_mrns_in(asked)} & {*await in_thread(self._store.mrns_of, chart)})
+        grade, traits = grade_match(asked, own, has_mrn=has_mrn, is_confirmed=is_confirmed)
+        # A peer can claim a confirmation for any chart, and must not learn traits by guessing them one at a time.
+        link = replace(link, traits=(*traits.items(),) if grade_match(asked, own, has_mrn=has_mrn).grade else ())
+        if grade == "match" and (is_confirmed or not self._has_watching_guardian(chart, own)):
+            return link
+        if grade is None and (before is None or before.grade == "ended"):
+            return before
+        return ChartLink(chart, "possible", traits=link.traits)
+
+    def _has_watching_guardian(self, chart: bytes, person: Demographics) -> bool:
+        """A guardian would see the other hospital's treatment, which an adolescent may want to keep private."""
+        age = age_on(self._search.today, person.birth_date, at_most=True)
+        return self._config.private_from_age <= age < ADULT_AGE and bool(DELEGATES.get(self._context.state, chart))
+
+    def _for_one_person(self, links: list[ChartLink]) -> list[ChartLink]:
+        """Leave it to the desk if several people match. Merged charts are one person."""
+        matched = {each.chart for each in links if each.grade == "match"}
+        if any(matched <= {chart, *self._relations.relations(chart).matched} for chart in matched):
+            return links
+        return [replace(e, grade="possible") if e.chart in matched and not e.is_confirmed else e for e in links]
+
+    def _with_duplicates(self, links: list[ChartLink], asking: bytes) -> list[ChartLink]:
+        """Add the charts that this hospital has merged with a match."""
+        found = {each.chart: each for each in links}
+        for link in (each for each in links if each.grade == "match"):
+            for other in self._relations.relations(link.chart).matched:
+                is_open = other not in found or found[other].grade == "possible"
+                if is_open and self._may_link(other, asking) and self._store.mrns_of(other):
+                    found[other] = ChartLink(other, "match")
+        return [*found.values()]
+
+    async def _store_link(self, peer: str, asking: bytes, link: ChartLink, before: ChartLink | None) -> None:
+        """Log a new hit for the privacy officer and the patient, before the peer learns of it."""
+        own = replace(link, chart=asking)
+        if before is None:
+            found = await in_thread(self._store.mrns_of, link.chart) or (encode_did(link.chart),)
+            entry = SearchLogEntry(time_ms=self._context.wall_ms(), who="admission", member=peer, found=found[:1])
+            await in_thread(self._search.notes.add, entry)
+        elif link.grade == "possible":
+            stored = (await in_thread(self._relations.relations, link.chart)).link_to(asking)
+            own = replace(own, is_review=bool(stored and stored.is_review))
+        await in_thread(self._relations.set_link, self._context.state, link.chart, own)
+        if before is None or before.grade != link.grade:
+            await self._discovery.on_linked(link.chart, own)
+            self._discovery.enqueue(link.chart)

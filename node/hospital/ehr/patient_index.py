@@ -1,0 +1,220 @@
+"""Feeds events into the master patient index, and carries out their effects."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import assert_never
+
+from caretrace.protocol.treatment import Reason
+from node.formats.fhir.patient_matching import Demographics, IdentityTraits
+from node.hospital.ehr.discovery import DiscoveryWorker
+from node.hospital.ehr.merged_restrictions import MergedRestrictions
+from node.hospital.ehr.sync_triggers import may_add_records
+from node.hospital.ehr.treatments import VisitTreatments
+from node.hospital.ehr.visits import VisitHistoryStore
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people import mpi
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
+from node.hospital.people.mpi_store import MpiStore, as_typed_mrn, find_chart_by_mrns
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.unclaimed import OBJECTED, RegistrationError
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, acts_for
+from node.ledger.contracts.signers import is_unclaimed
+
+
+class MasterPatientIndex:
+    """One hospital's index. Its methods raise ``RegistrationError`` and ``VaultError``; they can be repeated.
+
+    Attributes:
+        resync: has a chart copied from the EHR again.
+        separate_records: removes MRNs from a chart, with the records that came under them.
+    """
+
+    resync: Callable[[bytes], Awaitable[None]]
+    separate_records: Callable[[bytes, Sequence[str]], Awaitable[object]]
+
+    def __init__(
+        self,
+        context: MemberContext,
+        store: MpiStore,
+        relations: ChartRelationStore,
+        restrictions: MergedRestrictions,
+        treatments: VisitTreatments,
+        discovery: DiscoveryWorker,
+        visits: VisitHistoryStore,
+    ) -> None:
+        """Use a node's components."""
+        self._context, self._registrar, self._numbers = context, store.registrar, store.numbers
+        self.store, self.relations, self.treatments = store, relations, treatments
+        self._restrictions, self._discovery, self._visits = restrictions, discovery, visits
+
+    async def apply(self, event: mpi.IndexEvent) -> None:
+        """Store an event, and carry out its effects."""
+        await self.run_effects(await in_thread(self.store.apply, event))
+
+    async def run_effects(self, effects: Iterable[mpi.IndexEffect]) -> None:
+        """Carry out the effects of a stored event."""
+        for effect in effects:
+            match effect:
+                case mpi.OpenVisit(admission):
+                    await self._open_visit(admission)
+                case mpi.CloseVisit(chart, reason):
+                    await self.treatments.end(chart, reason)
+                case mpi.RefreshChart(chart, was_held):
+                    await self._discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
+                    if was_held:
+                        await self.resync(chart)
+                case mpi.CopyRestrictions(old, new, is_merge):
+                    await self._restrictions.copy_restrictions(old, new, is_merge=is_merge)
+                case mpi.AttachMrn():
+                    await self._attach_mrn(effect)
+                case mpi.LinkCharts():
+                    await self._link_merged(effect)
+                case mpi.SeparateMrns():
+                    await self._separate_mrns(effect)
+                case _:
+                    assert_never(effect)
+
+    async def chart_of(self, *mrns: str) -> bytes | None:
+        """Return the chart with one of these MRNs."""
+        return await in_thread(find_chart_by_mrns, self._numbers, mrns)
+
+    def matched_mrns(self, chart: bytes) -> list[str]:
+        """Return the MRNs of this hospital's other charts of the same person. This blocks."""
+        return [mrn for other in self.relations.relations(chart).matched for mrn in self.store.mrns_of(other)]
+
+    async def confirm_person(self, number: str, person: Demographics) -> None:
+        """Take demographics that staff have confirmed as the baseline of an MRN."""
+        if mrn := self.store.own_mrn(number):
+            await self.apply(mpi.DeskConfirmed(mrn, person, self.store.real_traits(person)))
+
+    async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
+        """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
+        link = ChartLink(other, grade, by=by, is_review=grade == "possible")
+        await in_thread(self.relations.set_link, self._context.state, chart, link)
+        await self._discovery.on_linked(chart, link)
+        for each in (chart, other):
+            if await in_thread(self.store.mrns_of, each):
+                await self._discovery.request(each, is_visit=False)
+                await self.resync(each)
+            await self.treatments.extend_to_matches(each)
+
+    async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:
+        """Tell whether an unclaimed chart can be matched with the DID that its patient shows.
+
+        This hospital's own patients claim it instead, unless a restore has lost their MRN.
+        """
+        state, person = self._context.state, PEOPLE.get(self._context.state, shown)
+        own, theirs = [await in_thread(self.store.mrns_of, each) for each in (chart, shown)]
+        if person is None or theirs or not own:
+            return False
+        if shown in (await in_thread(self.relations.relations, chart)).matched:
+            return True
+        is_foreign = not acts_for(self._context.member, person.member, state)
+        return is_unclaimed(state, chart) and (
+            is_foreign or shown in await in_thread(self._registrar.lost_mrns.patients)
+        )
+
+    async def undo_merge(self, chart: bytes, mrns: Iterable[str], withdrawn: Sequence[str]) -> None:
+        """End what a merge has shared between a chart and MRNs that have left it, and report ``withdrawn`` records."""
+        own = await in_thread(self.store.mrns_of, chart)
+        for mrn in mrns:
+            other = await self.chart_of(mrn)
+            if other and (await in_thread(self.relations.relations, chart)).grade_of(other) in ("match", "possible"):
+                await self.link_charts(chart, other, "distinct")
+            if withdrawn and own and self.store.own_mrn(mrn):
+                await self.apply(mpi.ReviewChanged(mrn, mpi.MrnReview("unmerge", own[0], (*withdrawn,)), is_open=True))
+
+    async def follow_move(self, numbers: Iterable[str], source: bytes, target: bytes) -> None:
+        """Let visits and links follow the MRNs that staff have moved to another chart."""
+        if not (mrns := [*filter(None, map(self.store.own_mrn, numbers))]):
+            return
+        for mrn in mrns:
+            await in_thread(self.store.reset_state, mrn)
+        is_empty, treatment = not await in_thread(self.store.mrns_of, source), self.treatments.current(source)
+        relations = await in_thread(self.relations.relations, source)
+        if treatment and (relations.grade_of(target) in ("match", "possible") or await self.open_visit_reason(mrns)):
+            await self._open_visit(mpi.PatientAdmitted(mrns[0], treatment.reason))
+        for link in relations.graded if is_empty else ():
+            await self.link_charts(source, link.chart, "ended")
+            if link.chart != target and link.grade in ("match", "possible"):
+                await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
+        if is_empty:
+            await self._discovery.request(source, is_visit=False)
+
+    async def open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
+        """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""
+        return (await in_thread(self._visits.of, mrns)).open_reason(self.treatments.lapsed_before_ms())
+
+    async def _open_visit(self, admission: mpi.PatientAdmitted) -> None:
+        """Register the patient and declare the treatment, unless the hospital or the patient has decided otherwise."""
+        entry, stated = await in_thread(self.store.load, admission.mrn), [admission.mrn, *admission.aliases]
+        person = admission.person if entry.person == mpi.NOBODY else entry.person
+        mrns = [*stated, *(await in_thread(self.store.mrns_of, entry.chart) if entry.chart else ())]
+        if await in_thread(self._registrar.protections.policy_for, mrns) != "open":
+            return
+        try:
+            chart, _ = await self._registrar.register(stated, person, is_admitted=True)
+        except RegistrationError as error:
+            if error.code in ("registration.off", OBJECTED):
+                return
+            raise
+        await in_thread(self._registrar.record_readmission, chart, stated, person)
+        chart = await self._writable_chart(chart, entry.mrn, person)
+        await self._discovery.request(chart, is_visit=True)
+        await self.treatments.begin(chart, admission.reason)
+
+    async def _writable_chart(self, chart: bytes, mrn: str, person: Demographics) -> bytes:
+        """Return the chart for this hospital's records. Another hospital's patient gets one that is matched to theirs.
+
+        A patient who has let this hospital add records, and has withdrawn that, gets none.
+        """
+        state, member, registrar = self._context.state, self._context.member, self._registrar
+        if may_add_records(state, chart, member, self._context.wall_ms()) or registrar.why_unavailable():
+            return chart
+        has_withdrawn = any(acts_for(member, each, state) for each in CUSTODIANS.get(state, chart))
+        objection = await in_thread(registrar.objections.find, [mrn])
+        if has_withdrawn or objection or await registrar.is_closed(chart):
+            return chart
+        own, numbers = await registrar.register_second_chart(mrn, person), await in_thread(self._numbers.mrns_of, chart)
+        link = ChartLink(chart, "match", by="the registration desk")
+        await in_thread(self.relations.set_link, state, own, link)
+        await in_thread(self.store.names.learn, chart, numbers, person)
+        cause = ChangeCause(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
+        await self._numbers.link(own, numbers, cause)
+        await registrar.register([mrn], person, is_admitted=True)
+        await self._discovery.on_linked(own, link)
+        return own
+
+    async def _attach_mrn(self, effect: mpi.AttachMrn) -> None:
+        chart, mrn, known, role = effect
+        await self._numbers.link(chart, [mrn])
+        await self._numbers.learn(chart, [mrn, known, as_typed_mrn(known)], IdentityTraits())
+        if role == "renumbered":
+            await in_thread(self._numbers.record_renumbering, known, mrn)
+        elif role == "duplicate":
+            await in_thread(self._numbers.record_merge, mrn, known)
+
+    async def _link_merged(self, effect: mpi.LinkCharts) -> None:
+        """Link the charts of a merge. A merge that contradicts the desk opens a review."""
+        chart, other = effect.duplicate, effect.survivor
+        before = (await in_thread(self.relations.relations, chart)).link_to(other)
+        if before and before.by and before.grade == "match":
+            return
+        await self.link_charts(chart, other, "possible" if before and before.by else effect.grade)
+        for each in (chart, other):
+            await self._discovery.request(each, is_visit=self.treatments.current(each) is not None)
+
+    async def _separate_mrns(self, effect: mpi.SeparateMrns) -> None:
+        """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""
+        one, other, misfits = effect
+        await self._restrictions.undo_merge([one], [other])
+        for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
+            own, treatment = await in_thread(self.store.mrns_of, chart), self.treatments.current(chart)
+            staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
+            leaving = other if staying == one else one
+            await self.separate_records(chart, [leaving])
+            await self.undo_merge(chart, [leaving], ())
+            await self.resync(chart)
+            has_visit_left = leaving in own and await self.open_visit_reason([leaving])
+            if treatment and has_visit_left and not await self.open_visit_reason([*{*own} - {leaving}]):
+                await self.treatments.end(chart, treatment.reason)

@@ -1,0 +1,129 @@
+"""Decides whether two sets of demographics describe one person: under one MRN, or at two hospitals. Pure."""
+
+import re
+from collections.abc import Collection
+from typing import Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
+
+Trait = Literal["given name", "family name", "birth date", "birth order", "national identifier", "address", "MRN"]
+
+_UNIDENTIFIED = frozenset({"unknown", "unidentified", "unk", "trauma", "anonymous", "unbekannt", "notfall", "nn"})
+_UNNAMED = frozenset({"baby", "newborn", "infant", "twin", "male", "female", "bb", "bg"}) | frozenset(
+    {"neugeborenes", "säugling", "zwilling", "junge", "knabe", "mädchen", "männlich", "weiblich"}
+)
+_LAST_PLACEHOLDER_DAY = "1901-01-01"
+
+
+def _words_in(text: str) -> set[str]:
+    return {*re.findall(r"[^\W\d_]+", text.casefold().replace(".", ""))}
+
+
+def without_placeholders(person: Demographics, placeholder_names: Collection[str] = ()) -> Demographics:
+    """Blank the parts that only stand in for unknown ones. An unidentified patient's birth date is an estimate."""
+    words = _words_in(person.name)
+    aliases = filter(None, map(_words_in, ("John Doe", "Jane Doe", *placeholder_names)))
+    if words & _UNIDENTIFIED or any(each <= words for each in aliases):
+        return replace(person, given="", family="", birth_date="")
+    # Newborns are also called after their mothers, such as Wendysgirl.
+    is_unnamed = any(each in _UNNAMED or each.endswith(("girl", "boy")) for each in _words_in(person.given))
+    return replace(
+        person,
+        given="" if is_unnamed else person.given,
+        birth_date=person.birth_date if person.birth_date > _LAST_PLACEHOLDER_DAY else "",
+    )
+
+
+def _same_given_name(one: Demographics, other: Demographics) -> bool | None:
+    """Compare the first given names. Anne-Marie is also written Annemarie."""
+    first, second = name_tokens(one.given), name_tokens(other.given)
+    if not (first and second):
+        return None
+    return not {first[0], "".join(first[:2])}.isdisjoint({second[0], "".join(second[:2])})
+
+
+def compare_traits(one: Demographics, other: Demographics) -> dict[Trait, bool]:
+    """Return, for each trait that both have, whether it agrees. A year agrees with each of its days."""
+    found: dict[Trait, bool | None] = {"given name": _same_given_name(one, other)}
+    if one.family and other.family:
+        found["family name"] = not one.family_tokens.isdisjoint(other.family_tokens)
+    if one.birth_date and other.birth_date:
+        found["birth date"] = one.birth_date[: len(other.birth_date)] == other.birth_date[: len(one.birth_date)]
+    exact: dict[Trait, tuple[str, str]] = {
+        "birth order": (one.birth_order, other.birth_order),
+        "national identifier": (one.national_id, other.national_id),
+        "address": (normalise_identifier(one.address), normalise_identifier(other.address)),
+    }
+    found |= {trait: first == second for trait, (first, second) in exact.items() if first and second}
+    return {trait: agrees for trait, agrees in found.items() if agrees is not None}
+
+
+def normalise_identifier(text: str) -> str:
+    """Return an identifier without letter case and separators."""
+    return re.sub(r"[\W_]", "", text.casefold())
+
+
+def conflicting_traits(one: Demographics, other: Demographics) -> list[Trait]:
+    """Return the traits that differ, of those that a person keeps for life."""
+    lasting: tuple[Trait, ...] = ("given name", "birth date", "birth order", "national identifier")
+    compared = compare_traits(one, other)
+    return [trait for trait in lasting if compared.get(trait) is False]
+
+
+def is_mistyped_date(one: str, other: str) -> bool:
+    """Tell whether two dates differ in one component, or in swapped day and month."""
+    first, second = one.split("-"), other.split("-")
+    if not len(first) == len(second) == 3:
+        return False
+    return sum(a != b for a, b in zip(first, second, strict=True)) == 1 or first == [second[0], second[2], second[1]]
+
+
+def fill_blanks(known: Demographics, new: Demographics) -> Demographics:
+    """Return the lasting traits of ``known``, with those of ``new`` where it has none."""
+    return Demographics(
+        given=known.given if name_tokens(known.given) else new.given,
+        birth_date=new.birth_date if new.birth_date.startswith(known.birth_date) else known.birth_date,
+        birth_order=known.birth_order or new.birth_order,
+        national_id=known.national_id or new.national_id,
+    )
+
+
+def apply_update(known: Demographics, new: Demographics) -> Demographics:
+    """Return demographics after an accepted update. The replaced name and birth date still find the patient."""
+    person = replace(known, former=(), earlier=()).updated(new)
+    # "Baby Girl" has no tokens, and is replaced only by a name.
+    person = replace(person, given=person.given or (known.given if new.family in ("", known.family) else ""))
+    former = (each for each in (*known.former, *person.former) if each != person.family)
+    earlier = (each for each in (*known.earlier, known.version) if each != person.version and each[2])
+    return replace(person, former=(*dict.fromkeys(former),)[-KEPT_MAX:], earlier=(*dict.fromkeys(earlier),)[-KEPT_MAX:])
+
+
+class MatchResult(NamedTuple):
+    """How two hospitals' patients compare. ``grade`` is None if nothing suggests that they are one person."""
+
+    grade: Literal["match", "possible"] | None
+    traits: dict[Trait, bool]
+
+
+def grade_match(
+    one: Demographics, other: Demographics, *, has_mrn: bool = False, is_confirmed: bool = False
+) -> MatchResult:
+    """Grade two patients without placeholders. Name and birth date alone never give a match.
+
+    ``has_mrn``: one hospital has the other's MRN. ``is_confirmed``: a registration desk has identified the person,
+    which waives one difference, unless it is in the national identifier.
+    """
+    traits, conflicts = compare_traits(one, other), conflicting_traits(one, other)
+    if has_mrn:
+        traits["MRN"] = True
+    if is_confirmed:
+        is_waived = len(conflicts) <= 1 and "national identifier" not in conflicts
+        return MatchResult("match" if is_waived else "possible", traits)
+    has_identifier = has_mrn or traits.get("national identifier", False)
+    has_birth = one.birth_date == other.birth_date and one.birth_date.count("-") == 2
+    if has_identifier and has_birth and traits.get("given name") and not conflicts:
+        return MatchResult("match", traits)
+    has_name = bool(traits.get("given name") and traits.get("family name"))
+    return MatchResult("possible" if has_name + has_birth + has_identifier >= 2 else None, traits)

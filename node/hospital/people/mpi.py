@@ -1,0 +1,350 @@
+"""The master patient index (MPI) of one hospital, as a pure state machine (docs/adr/0080).
+
+The ADT feed, the EHR's Patient resources and the registration desk supply events. ``step`` returns the changed entries
+and the effects, which ``node.hospital.ehr.patient_index`` carries out. Each effect is idempotent.
+"""
+
+from collections.abc import Mapping
+from typing import Literal, NamedTuple, assert_never
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from caretrace.protocol.treatment import Reason
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.people.identity_rules import (
+    apply_update,
+    compare_traits,
+    conflicting_traits,
+    fill_blanks,
+    is_mistyped_date,
+)
+from node.hospital.people.linked_charts import LinkGrade
+
+NOBODY = Demographics()
+
+# --- Entries ----------------------------------------------------------------------------------------------------------
+
+
+class MrnHold(Struct, frozen=True):
+    """An MRN seems overlaid with another ``person``. ``admission`` waits for the hold's end.
+
+    If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
+    """
+
+    person: Demographics
+    is_read: bool
+    admission: Reason | None = None
+
+
+class MrnReview(Struct, frozen=True):
+    """The desk must check an MRN together with an ``other`` one. ``records`` were withdrawn, and must be sent again."""
+
+    kind: Literal["unmerge", "account", "link"]
+    other: str
+    records: tuple[str, ...] = ()
+
+
+class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What only the index stores about an MRN.
+
+    Attributes:
+        baseline: the first real, or last confirmed, value of each lasting trait. So small edits cannot accumulate.
+        is_reported: the EHR has described this person before.
+        updated_s, linked_s: the event time of the newest update, and of the newest merge or unlink with each MRN.
+    """
+
+    baseline: Demographics = NOBODY
+    is_reported: bool = False
+    updated_s: int = 0
+    linked_s: dict[str, int] = {}
+    hold: MrnHold | None = None
+    reviews: tuple[MrnReview, ...] = ()
+
+
+class IndexEntry(Struct, frozen=True, kw_only=True):
+    """One MRN with its chart and its person. Unless it ``may_store``, no demographics are kept for it."""
+
+    mrn: str
+    chart: bytes | None = None
+    has_key: bool = False
+    may_store: bool = True
+    person: Demographics = NOBODY
+    state: MrnState = MrnState()
+
+    def changed(self, **state: object) -> "IndexEntry":
+        """Return the entry with other fields in its state."""
+        return replace(self, state=replace(self.state, **state))
+
+
+# --- Events -----------------------------------------------------------------------------------------------------------
+
+
+class PatientReported(Struct, frozen=True, kw_only=True):
+    """The EHR describes a patient: in an ADT message, or in a Patient resource (``is_read``).
+
+    Attributes:
+        real: ``person`` without placeholders.
+        may_hold: False within a merge, where the survivor may differ from the chart's person.
+        on_file: whether the name and birth date are among those of earlier deliveries, or contradict them all.
+        describes_another: another entry has this name and birth date.
+    """
+
+    mrn: str
+    person: Demographics
+    real: Demographics
+    event_s: int = 0
+    is_read: bool = False
+    may_hold: bool = True
+    on_file: Literal["", "known", "contradicted"] = ""
+    describes_another: bool = False
+
+
+class PatientAdmitted(Struct, frozen=True):
+    """A visit begins, or its discharge is cancelled. ``aliases`` are the patient's further MRNs without a chart."""
+
+    mrn: str
+    reason: Reason
+    person: Demographics = NOBODY
+    aliases: tuple[str, ...] = ()
+
+
+class PatientDischarged(Struct, frozen=True):
+    """The last visit that needs a kind of treatment ends."""
+
+    mrn: str
+    reason: Reason
+
+
+class DeskConfirmed(Struct, frozen=True):
+    """The desk has checked who has an MRN. Without a ``person``, the entry was right and the EHR is repaired."""
+
+    mrn: str
+    person: Demographics | None
+    real: Demographics = NOBODY
+
+
+class ReviewChanged(Struct, frozen=True):
+    """A review of an MRN is opened, or the desk has done it."""
+
+    mrn: str
+    review: MrnReview
+    is_open: bool
+
+
+class MrnsRelated(Struct, frozen=True):
+    """The EHR merges ``other`` into ``mrn``, renumbers it, links both, or says that they are two people.
+
+    ``misfits`` are those of both MRNs whose patient does not fit their present chart.
+    """
+
+    mrn: str
+    other: str
+    how: Literal["merge", "renumber", "link", "unlink"]
+    event_s: int = 0
+    misfits: tuple[str, ...] = ()
+
+
+IndexEvent = PatientReported | PatientAdmitted | PatientDischarged | DeskConfirmed | ReviewChanged | MrnsRelated
+
+# --- Effects ----------------------------------------------------------------------------------------------------------
+
+
+class OpenVisit(NamedTuple):
+    """Give the MRN a chart that this hospital can write, declare the treatment, and look for other charts."""
+
+    admission: PatientAdmitted
+
+
+class CloseVisit(NamedTuple):
+    """End the treatment on a chart and on its matches."""
+
+    chart: bytes
+    reason: Reason
+
+
+class RefreshChart(NamedTuple):
+    """Compare a chart with other hospitals' again. If it ``was_held``, also copy it from the EHR again."""
+
+    chart: bytes
+    was_held: bool = False
+
+
+class CopyRestrictions(NamedTuple):
+    """Give the MRN ``new`` the objection and the protections of ``old``."""
+
+    old: str
+    new: str
+    is_merge: bool
+
+
+class AttachMrn(NamedTuple):
+    """Add an MRN to the chart that has the ``known`` one."""
+
+    chart: bytes
+    mrn: str
+    known: str
+    role: Literal["survivor", "duplicate", "renumbered"]
+
+
+class LinkCharts(NamedTuple):
+    """Store how the charts of two of this hospital's entries are related."""
+
+    duplicate: bytes
+    survivor: bytes
+    grade: LinkGrade
+
+
+class SeparateMrns(NamedTuple):
+    """Take back the restrictions and the records that two MRNs have got from each other."""
+
+    one: str
+    other: str
+    misfits: tuple[str, ...]
+
+
+IndexEffect = OpenVisit | CloseVisit | RefreshChart | CopyRestrictions | AttachMrn | LinkCharts | SeparateMrns
+
+
+class IndexTransition(NamedTuple):
+    """The entries to store, and what to do afterwards."""
+
+    entries: tuple[IndexEntry, ...] = ()
+    effects: tuple[IndexEffect, ...] = ()
+
+
+# --- Rules ------------------------------------------------------------------------------------------------------------
+
+
+def step(entries: Mapping[str, IndexEntry], event: IndexEvent) -> IndexTransition:
+    """Apply an event to the entries of the MRNs that it names."""
+    entry = entries[event.mrn]
+    match event:
+        case PatientReported():
+            return _report_patient(entry, event)
+        case PatientAdmitted() | PatientDischarged():
+            return _follow_visit(entry, event)
+        case DeskConfirmed():
+            return _confirm_patient(entry, event)
+        case ReviewChanged(review=review, is_open=is_open):
+            others = [each for each in entry.state.reviews if (each.kind, each.other) != (review.kind, review.other)]
+            return IndexTransition((entry.changed(reviews=(*others, *[review] * is_open)),))
+        case MrnsRelated():
+            return _relate_mrns(entry, entries[event.other], event)
+        case _:
+            assert_never(event)
+
+
+def _report_patient(entry: IndexEntry, event: PatientReported) -> IndexTransition:
+    state, real = entry.state, event.real
+    if not entry.may_store or event.person == NOBODY or 0 < event.event_s < state.updated_s:
+        return IndexTransition()
+    is_overlay = _is_overlay(entry, event)
+    if is_overlay and entry.chart and event.on_file != "known":
+        return _hold_mrn(entry, event) if event.may_hold else IndexTransition()
+    has_no_baseline = entry.chart and entry.person == NOBODY and not event.may_hold
+    if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
+        return IndexTransition()
+    if entry.person == NOBODY or (is_overlay and not entry.chart):
+        person, baseline = event.person, NOBODY
+    elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
+        return _release_mrn(entry)
+    else:
+        person, baseline = apply_update(entry.person, real), state.baseline
+    # Without a birth date, a name may be an alias that no list has.
+    baseline = fill_blanks(baseline, real if real.birth_date or baseline.birth_date else replace(real, given=""))
+    updated = entry.changed(baseline=baseline, is_reported=True, updated_s=max(state.updated_s, event.event_s))
+    has_changed = replace(person, address="") != replace(entry.person, address="")
+    return _release_mrn(replace(updated, person=person), has_changed=has_changed)
+
+
+def _is_overlay(entry: IndexEntry, event: PatientReported) -> bool:
+    """Tell whether a report describes another person than the entry. An overlay keeps the EHR's Patient id."""
+    baseline, real = entry.state.baseline, event.real
+    if event.on_file == "contradicted" and not (entry.person.given or entry.state.is_reported):
+        return True
+    if (conflicts := conflicting_traits(baseline, real)) != ["birth date"]:
+        return bool(conflicts)
+    if real.birth_date == entry.person.birth_date:
+        return False
+    # At the first read, the desk may have typed the MRN of a namesake.
+    is_doubtful = event.describes_another or (event.is_read and not entry.state.is_reported)
+    has_other_name = compare_traits(entry.person, real).get("family name") is False
+    return is_doubtful or has_other_name or not is_mistyped_date(baseline.birth_date, real.birth_date)
+
+
+def _hold_mrn(entry: IndexEntry, event: PatientReported) -> IndexTransition:
+    before = entry.state.hold or MrnHold(NOBODY, is_read=True)
+    hold = replace(before, person=event.person, is_read=before.is_read and event.is_read)
+    return IndexTransition((entry.changed(hold=hold),))
+
+
+def _release_mrn(entry: IndexEntry, *, has_changed: bool = False) -> IndexTransition:
+    hold, effects = entry.state.hold, list[IndexEffect]()
+    if hold and hold.admission:
+        effects.append(OpenVisit(PatientAdmitted(entry.mrn, hold.admission)))
+    if entry.chart and (hold or has_changed):
+        effects.append(RefreshChart(entry.chart, was_held=hold is not None))
+    return IndexTransition((entry.changed(hold=None),), tuple(effects))
+
+
+def _confirm_patient(entry: IndexEntry, event: DeskConfirmed) -> IndexTransition:
+    if event.person is None:
+        # The admission that waits was the other person's.
+        return _release_mrn(entry.changed(hold=entry.state.hold and replace(entry.state.hold, admission=None)))
+    confirmed = entry.changed(baseline=fill_blanks(event.real, entry.state.baseline))
+    return _release_mrn(replace(confirmed, person=apply_update(entry.person, event.person)), has_changed=True)
+
+
+def _follow_visit(entry: IndexEntry, event: PatientAdmitted | PatientDischarged) -> IndexTransition:
+    hold, is_admission = entry.state.hold, isinstance(event, PatientAdmitted)
+    if hold and (is_admission or hold.admission):
+        return IndexTransition((entry.changed(hold=replace(hold, admission=event.reason if is_admission else None)),))
+    if isinstance(event, PatientAdmitted):
+        return IndexTransition(effects=(OpenVisit(event),))
+    return IndexTransition(effects=(CloseVisit(entry.chart, event.reason),) if entry.chart else ())
+
+
+def _relate_mrns(survivor: IndexEntry, duplicate: IndexEntry, event: MrnsRelated) -> IndexTransition:
+    pairs = (survivor, duplicate.mrn), (duplicate, survivor.mrn)
+    newest_s = max(entry.state.linked_s.get(other, 0) for entry, other in pairs)
+    if survivor.mrn == duplicate.mrn or 0 < event.event_s < newest_s:
+        return IndexTransition()
+    survivor, duplicate = (
+        entry.changed(linked_s=entry.state.linked_s | {other: max(newest_s, event.event_s)}) for entry, other in pairs
+    )
+    if event.how == "unlink":
+        return IndexTransition((survivor, duplicate), (SeparateMrns(survivor.mrn, duplicate.mrn, event.misfits),))
+    traits = compare_traits(survivor.state.baseline, duplicate.state.baseline)
+    if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
+        # Some EHRs link a mother with her baby, or twins.
+        review = ReviewChanged(survivor.mrn, MrnReview("link", duplicate.mrn), is_open=True)
+        return step({survivor.mrn: survivor}, review) if survivor.chart or duplicate.chart else IndexTransition()
+    has_two_ids = traits.get("national identifier") is False
+    return _merge_entries(survivor, duplicate, is_renumbering=event.how == "renumber", has_two_ids=has_two_ids)
+
+
+def _merge_entries(
+    survivor: IndexEntry, duplicate: IndexEntry, *, is_renumbering: bool, has_two_ids: bool
+) -> IndexTransition:
+    effects: list[IndexEffect] = [CopyRestrictions(duplicate.mrn, survivor.mrn, not is_renumbering)]
+    if duplicate.chart and not survivor.chart:
+        effects += [
+            AttachMrn(duplicate.chart, survivor.mrn, duplicate.mrn, "renumbered" if is_renumbering else "survivor")
+        ]
+        survivor = _join_chart(survivor, duplicate, is_held=has_two_ids)
+    elif survivor.chart and not duplicate.chart and not is_renumbering:
+        # The duplicate may keep its records, and not every EHR links it to the survivor.
+        effects += [AttachMrn(survivor.chart, duplicate.mrn, survivor.mrn, "duplicate")]
+        duplicate = _join_chart(duplicate, survivor, is_held=has_two_ids)
+    elif survivor.chart and duplicate.chart and survivor.chart != duplicate.chart:
+        needs_review = is_renumbering or has_two_ids or duplicate.has_key
+        effects += [LinkCharts(duplicate.chart, survivor.chart, "possible" if needs_review else "match")]
+    return IndexTransition((survivor, duplicate), tuple(effects))
+
+
+def _join_chart(new: IndexEntry, known: IndexEntry, *, is_held: bool) -> IndexEntry:
+    """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
+    hold = MrnHold(new.person, is_read=False) if is_held else None
+    joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
+    return replace(joined, person=NOBODY)

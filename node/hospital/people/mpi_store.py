@@ -1,0 +1,186 @@
+"""Loads and stores the entries of the master patient index. All methods block on the disk.
+
+An entry joins three rows: the MRN's chart, its demographics, and its ``MrnState``. Releases up to 0.7.0 stored no
+state. For their MRNs, the stored demographics are the baseline of the overlay check, or else their digests are.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from node.config import Config
+from node.formats.fhir.elements import values_at
+from node.formats.fhir.patient_matching import (
+    KEPT_MAX,
+    Demographics,
+    demographics_of,
+    identifier_pairs_of,
+    is_placeholder_identifier,
+    sanitise_text,
+    traits_of,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.people.demographics_store import DemographicsStore, mrn_state_name
+from node.hospital.people.identity_rules import (
+    compare_traits,
+    fill_blanks,
+    normalise_identifier,
+    without_placeholders,
+)
+from node.hospital.people.mpi import (
+    NOBODY,
+    IndexEffect,
+    IndexEntry,
+    IndexEvent,
+    MrnsRelated,
+    MrnState,
+    PatientReported,
+    step,
+)
+from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
+from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.signers import is_unclaimed
+
+MRN_TYPE = {"coding": [{"code": "MR"}]}
+"""The type of an Identifier that is some hospital's MRN."""
+
+
+def find_chart_by_mrns(known: MrnIndex, numbers: Sequence[str]) -> bytes | None:
+    """Return the chart with one of these MRNs, even if it was entered without its system."""
+    return next(filter(None, map(known.owner, (*numbers, *map(as_typed_mrn, numbers)))), None)
+
+
+def as_typed_mrn(mrn: str) -> str:
+    """Return an MRN as it was stored if somebody typed it before the hospital's system was configured."""
+    return f"{DESK_SYSTEM}|{mrn.partition('|')[2]}"
+
+
+class MpiStore:
+    """The entries of one hospital's index. MRNs are written with the hospital's ``system``."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        config: Config,
+        data_keys: DataKeyStore,
+        numbers: MrnIndex,
+        names: DemographicsStore,
+        registrar: PatientRegistrar,
+    ) -> None:
+        """Store them with the data keys, so that every backup has them."""
+        self._context, self._config, self._data_keys = context, config, data_keys
+        self.numbers, self.names, self.registrar = numbers, names, registrar
+        self.system = config.patient_number_system
+        self._with_tasks = data_keys.rows("mrntasks")
+
+    def apply(self, event: IndexEvent) -> tuple[IndexEffect, ...]:
+        """Store what an event changes, in one transaction. Return its effects."""
+        with self.names.transaction():
+            mrns = (event.mrn, event.other) if isinstance(event, MrnsRelated) else (event.mrn,)
+            before = {mrn: self.load(mrn) for mrn in mrns}
+            if isinstance(event, PatientReported):
+                event = self._with_stored_facts(before[event.mrn], event)
+            entries, effects = step(before, event)
+            for entry in entries:
+                self._save(before[entry.mrn], entry)
+        return effects
+
+    def load(self, mrn: str) -> IndexEntry:
+        """Return the entry of an MRN. It is empty if the MRN is unknown."""
+        known = self.names.by_mrn(self._stored_spelling(mrn))
+        chart, person = (known.did, known.person) if known else (None, NOBODY)
+        real = self.real_traits(person)
+        is_alias = bool(person.birth_date) and not real.birth_date
+        return IndexEntry(
+            mrn=mrn,
+            chart=chart,
+            has_key=chart is not None and not is_unclaimed(self._context.state, chart),
+            may_store=not self.registrar.is_forgotten([mrn]) and (known is not None or self._may_register(mrn)),
+            person=person,
+            state=self.state_of(mrn) or MrnState(baseline=NOBODY if is_alias else fill_blanks(NOBODY, real)),
+        )
+
+    def state_of(self, mrn: str) -> MrnState | None:
+        """Return the stored state of an MRN."""
+        return load_patient_value(self._data_keys, mrn_state_name(self._stored_spelling(mrn)), MrnState)
+
+    def reset_state(self, mrn: str) -> None:
+        """Take the baseline of an MRN that has moved to another chart from that chart."""
+        self._data_keys.erase_value(mrn_state_name(self._stored_spelling(mrn)))
+
+    def own_mrn(self, number: str) -> str:
+        """Return an identifier as an MRN of this index; empty if it is of another system."""
+        system, _, value = number.rpartition("|")
+        is_own = self.system and system in (self.system, DESK_SYSTEM) and self.numbers.may_identify(number)
+        return f"{self.system}|{value}" if is_own else ""
+
+    def mrns_of(self, chart: bytes) -> tuple[str, ...]:
+        """Return a chart's MRNs in the EHR."""
+        return tuple(dict.fromkeys(filter(None, map(self.own_mrn, self.numbers.mrns_of(chart)))))
+
+    def is_held(self, chart: bytes) -> bool:
+        """Tell whether one of a chart's MRNs seems overlaid with another person."""
+        return any(state and state.hold for state in map(self.state_of, self.mrns_of(chart)))
+
+    def entries_with_tasks(self) -> Iterator[IndexEntry]:
+        """Yield the entries that may have a hold or a review."""
+        return (self.load(mrn.decode()) for _, mrn in self._with_tasks.items())
+
+    def real_traits(self, person: Demographics) -> Demographics:
+        """Return demographics without this hospital's placeholders."""
+        return without_placeholders(person, self._config.source.placeholder_names)
+
+    def report_of(self, mrn: str, patient: dict[str, Any]) -> PatientReported:
+        """Return the event for a Patient resource."""
+        national = self._config.national_identifier_system
+        pairs = [each for each in sorted(identifier_pairs_of(patient)) if not is_placeholder_identifier("|".join(each))]
+        listed = [each for each in values_at(patient, "identifier") if isinstance(each, dict)]
+        mrns = identifier_pairs_of({"identifier": [e for e in listed if "MR" in values_at(e, "type.coding.code")]})
+        others = (each for each in pairs if each in mrns and each[0] not in ("", national, self.system))
+        national_id = next((value for system, value in pairs if national and system == national), "")
+        person = replace(
+            demographics_of([patient]),
+            birth_order=sanitise_text(str(patient.get("multipleBirthInteger") or "")),
+            national_id=sanitise_text(normalise_identifier(national_id)),
+            other_mrns=tuple(sanitise_text("|".join(each)) for each in others)[:KEPT_MAX],
+        )
+        return PatientReported(mrn=mrn, person=person, real=self.real_traits(person))
+
+    def _stored_spelling(self, mrn: str) -> str:
+        return as_typed_mrn(mrn) if not self.numbers.owner(mrn) and self.numbers.owner(as_typed_mrn(mrn)) else mrn
+
+    def _may_register(self, mrn: str) -> bool:
+        registrar = self.registrar
+        is_closed = registrar.protections.policy_for([mrn]) == "closed" or registrar.objections.find([mrn])
+        return registrar.is_on and not is_closed
+
+    def _with_stored_facts(self, entry: IndexEntry, event: PatientReported) -> PatientReported:
+        real = event.real
+        if entry.chart is None or event.person.version == entry.person.version:
+            return event
+        is_new_date = real.birth_date not in ("", entry.person.birth_date)
+        born = self.names.by_birth_date(real.birth_date) if is_new_date else []
+        others = (compare_traits(each.person, real) for each in born if each.did != entry.chart)
+        return replace(
+            event,
+            on_file=self.numbers.check_traits(entry.chart, entry.mrn, traits_of([real.resource()])),
+            describes_another=any(each.get("given name") and each.get("family name") for each in others),
+        )
+
+    def _save(self, before: IndexEntry, entry: IndexEntry) -> None:
+        if entry == before:
+            return
+        spelling, state = self._stored_spelling(entry.mrn), entry.state
+        if entry.person != before.person:
+            self.names.store_reported(spelling, entry.person)
+            if entry.chart:
+                self.numbers.store_traits(entry.chart, [spelling], traits_of([entry.person.resource()]))
+        self._data_keys.put_value(mrn_state_name(spelling), msgspec.msgpack.encode(state))
+        name = self._data_keys.digest(entry.mrn).encode()
+        if state.hold or state.reviews:
+            self._with_tasks.put(name, entry.mrn.encode())
+        elif before.state.hold or before.state.reviews:
+            self._with_tasks.remove(name)

@@ -1,0 +1,55 @@
+"""Searches all charts of one person: the one that a request names, and those that are matched with it."""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.keys.did import encode_did
+from node.hospital.ehr.discovery import hospital_of_chart
+from node.hospital.ehr.matched_charts import LINKED
+from node.hospital.services import NodeServices
+from node.hospital.sso.access import find_search_candidates
+from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
+from node.hospital.sso.users import LoggedInPerson
+
+
+async def find_person_candidates(services: NodeServices, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+    """List the next records of a search. A matched chart that the caller may not read is a gap.
+
+    Raises:
+        SsoRequestError: the caller may read none of these charts, or the request is not valid.
+    """
+    finder, named = services.source.matches, parse_did_field(asked.patient, "patient")
+    found = dict[bytes, Candidates]()
+    if finder.may_read(who.did, named):
+        found[named] = await find_search_candidates(services, who, asked)
+    matches = {named: await finder.find(named, who.did, found[named].gaps if found else ())}
+    charts = [*dict.fromkeys((named, *(each for some in matches[named].values() for each in some)))]
+    for chart in (each for each in charts[1:] if finder.may_read(who.did, each)):
+        found[chart] = await find_search_candidates(services, who, replace(asked, patient=encode_did(chart)))
+        matches[chart] = await finder.find(chart, who.did, found[chart].gaps)
+    if not found:
+        return await find_search_candidates(services, who, asked)
+
+    def is_followed(chart: bytes, gap: RecordGap) -> bool:
+        """A match of a match is not read, so it stays a gap."""
+        return gap.cause == LINKED and gap.member in matches[chart] and {*matches[chart][gap.member]} <= {*charts}
+
+    gaps = [gap for chart, each in found.items() for gap in each.gaps if not is_followed(chart, gap)]
+    closed = (hospital_of_chart(services.ledger.state, each) for each in charts if each not in found)
+    gaps += [RecordGap(member=member, cause="not_permitted", types=[]) for member in closed]
+    return replace(_merge_pages([*found.values()], asked.limit), gaps=tuple(gaps))
+
+
+def _merge_pages(pages: Sequence[Candidates], limit: int) -> Candidates:
+    """Return the first records of several charts in one order."""
+    if len(pages) == 1:
+        return pages[0]
+    merged = sorted((each for page in pages for each in page.sorted), key=lambda each: (each.position, each.record))
+    return Candidates(
+        sorted=tuple(merged[:limit]),
+        unsorted=tuple(each for page in pages for each in page.unsorted),
+        goes_on=len(merged) > limit or any(page.goes_on for page in pages),
+        ehr_copies=tuple(each for page in pages for each in page.ehr_copies),
+    )

@@ -1,0 +1,160 @@
+"""New names, newborns, unidentified patients, merges and overlays, as the ward and the desk see them."""
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from node.formats.fhir.patient_matching import Demographics, traits_of
+from tests.support.mock_ehr import entry
+from tests.support.small_ledger import Actor
+from tests.support.sso_hospital import LABORATORY
+from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, HIV, in_region
+
+pytestmark = pytest.mark.slow
+CHANGES = {
+    "marriage": (("Ida Alt", "1991-02-01"), ("Ida Neu", "1991-02-01")),
+    "birth date": (("Ida Alt", "1991-02-01"), ("Ida Alt", "1991-01-02")),
+    "newborn": (("Babygirl Miller", "2026-01-28"), ("Emma Miller", "2026-01-28")),
+    "identified": (("Alpha Trauma", "1970-01-01"), ("Uwe Kern", "1971-07-07")),
+}
+
+
+@pytest.mark.parametrize(("change", "event"), [*((each, "A08") for each in CHANGES), ("marriage", "")])
+@in_region
+async def test_a_patient_with_new_demographics_is_found_by_both_and_is_readmitted(north, change, event):
+    old, new = CHANGES[change]
+    await north.admit("183", *old)
+    north.put_patient("183", *new)
+    north.put_fact("183", "Latex")
+    if event:
+        await north.report(event, "183")
+    assert [await north.region.find_in_emergency(*each) for each in (new, old)] == [[north.chart("183")]] * 2
+
+    await north.report("A03", "183")
+    await north.report("A01", "183", "again")
+    assert (await north.see("183"), await north.tasks()) == (["Latex"], [])
+
+
+@in_region
+async def test_an_unidentified_patient_gets_a_chart_by_the_mrn_alone(north):
+    await north.admit("139", "Unknown Male", "", allergy="Latex")
+
+    assert await north.see("139") == ["Latex"]
+
+
+@pytest.mark.parametrize("decision", ["same", "different"])
+@in_region
+async def test_an_overlaid_mrn_is_held_until_the_desk_has_decided(north, decision):
+    await north.admit("150", "Thomas Berg", allergy="Latex")
+    north.put_patient("150", "Paul Thomas")
+    await north.report("A08", "150")
+    north.start()
+    assert (await north.see("150"), await north.region.find_in_emergency("Paul Thomas", "1960-01-02")) == (
+        409,
+        "incomplete",
+    )
+    assert [(each["first"]["name"], each["second"]["name"]) for each in await north.tasks()] == [
+        ("Thomas Berg", "Paul Thomas")
+    ]
+
+    if decision == "different":
+        north.put_patient("150", "Thomas Berg")
+    await north.decide("overlay", decision)
+
+    assert (await north.see("150"), await north.tasks()) == (["Latex"], [])
+
+
+@pytest.mark.parametrize("has_name", [True, False])
+@in_region
+async def test_what_an_earlier_release_has_stored_is_the_baseline(north, has_name):
+    ida, mrns, person = Actor("ida"), [f"{north.system}|183"], Demographics("Ida", "Alt", "1991-02-01")
+    north.region.chain.register(ida)
+    await north.node.patient_numbers.link(ida.key, mrns)
+    await north.node.patient_numbers.learn(ida.key, mrns, traits_of([person.resource()]))
+    if has_name:
+        north.node.patient_search.names.learn(ida.key, mrns, person)
+
+    await north.admit("183", "Bruno Klee")
+
+    assert ([each["kind"] for each in await north.tasks()], north.node.source.index.treatments.current(ida.key)) == (
+        ["overlay"],
+        None,
+    )
+
+
+@pytest.mark.parametrize(("event", "moves"), [("A40", False), ("A40", True), ("A39", False), ("", False)])
+@in_region
+async def test_the_stay_of_a_trauma_patient_follows_the_merge(north, event, moves):
+    uwe = await north.register_with_key("131", "Uwe Kern", allergy="Heparin")
+    await north.admit("132", "Alpha Trauma", "1900-01-01", allergy="Latex")
+    if event:
+        await north.region.settle()
+    await north.merge("132", "131", event)
+    if moves:
+        await north.desk(
+            "/v1/patient-numbers/moves", numbers=[f"{north.system}|132"], patient=encode_did(uwe.key), reason="merged"
+        )
+
+    assert [await north.see("131"), await north.see("132"), await north.tasks()] == [["Heparin", "Latex"]] * 2 + [[]]
+    await north.report("A03", "131", visit="132")
+    assert (await north.see("131"), await north.see("132")) == (403, 403)
+
+
+@in_region
+async def test_an_unmerge_ends_the_access_to_the_other_persons_chart(north):
+    await north.register_with_key("131", "Uwe Kern", allergy="Heparin")
+    await north.admit("132", "Alpha Trauma", "1900-01-01", allergy="Latex")
+    await north.merge("132", "131")
+    await north.region.settle()
+
+    await north.unmerge("131", "132")
+
+    assert (await north.see("131"), await north.see("132")) == (403, ["Latex", "source.identity"])
+    while await north.tasks():
+        await north.decide("unmerge", "done")
+    assert await north.see("132") == ["Latex"]
+
+
+@in_region
+async def test_a_record_that_came_under_a_wrongly_merged_mrn_is_a_gap_until_it_is_sent_again(north):
+    async def write():
+        sent = entry(ALLERGY, "lab-42000", "Latex", patient={"identifier": {"system": north.system, "value": "142"}})
+        assert (await (await north.gateway()).send(LABORATORY, "PUT", f"/{ALLERGY}/lab-42000", json=sent)).is_success
+
+    await (await north.gateway()).token(LABORATORY)
+    north.put_patient("142", "Anna Meier")
+    await north.admit("141", "Anna Meier")
+    await north.merge("142", "141")
+    await write()
+    await north.unmerge("141", "142")
+    await north.report("A01", "142")
+    await north.decide("unmerge", "done")
+    assert (await north.see("141"), await north.see("142")) == ([], ["source.identity"])
+    assert [len(each["records"]) for each in await north.tasks()] == [1]
+
+    await write()
+    await north.decide("unmerge", "done")
+    assert (await north.see("141"), await north.see("142")) == ([], ["Latex"])
+
+
+@pytest.mark.parametrize("is_kim", [True, False])
+@in_region
+async def test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lost(north, is_kim):
+    north.region.chain.register(Actor("an older patient without an MRN"))
+    await north.admit("100", "Ida Alt")
+    store, backup_ms = north.node.store, north.region.chain.wall_ms()
+    backup = dict(store.rows())
+    await north.keep_private(kim := await north.register_with_key("203", "Kim Key"))
+    store.change(dict.fromkeys(dict(store.rows())) | backup)
+    north.start()
+    north.node.source.lost_mrns.backup_ms = backup_ms
+    assert [each["first"]["patient"] for each in await north.tasks()] == [encode_did(kim.key)]
+    north.start()
+
+    north.put_fact("203", "Infection", DIAGNOSIS, meta=HIV)
+    await north.report("A01", "203")
+    assert await north.see("203", DIAGNOSIS) == ["record.in_doubt"]
+    assert "(1): caretrace patient worklist" in north.node.source.lost_mrns.warning()
+
+    await (north.scan_code("203", kim) if is_kim else north.decide("lost_mrn", "done"))
+    assert await north.see("203", DIAGNOSIS) == ["record.in_doubt" if is_kim else "Infection"]
+    assert (await north.tasks(), north.node.source.lost_mrns.warning()) == ([], "")

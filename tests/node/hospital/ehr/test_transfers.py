@@ -1,0 +1,133 @@
+"""A patient of north is admitted at south. Clinicians see both hospitals' charts, under the patient's exclusions."""
+
+from itertools import permutations
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.people.unclaimed import Objection
+from tests.support.ehr_network import FOR_SOUTH
+from tests.support.two_ehrs import DIAGNOSIS, HIV, in_region
+
+pytestmark = pytest.mark.slow
+BOTH = ["Contrast", "Penicillin"]
+
+
+async def transfer(north, south, name="Ada Berg", national="X123"):
+    """Ada has no key, and stays at north."""
+    south.start(discovery_partners=("north",))
+    await north.admit("101", "Ada Berg", national="x-123", allergy="Penicillin")
+    await south.admit("901", name, national=national, allergy="Contrast")
+
+
+@pytest.mark.parametrize("order", [*permutations(("admission", "consent", "link"))], ids="-".join)
+@in_region
+async def test_both_charts_are_read_in_any_order_of_admission_consent_and_link(north, south, order):
+    ada = await north.register_with_key("101", "Ada Berg", allergy="Penicillin")
+    south.put_patient("901", "Ada Berg")
+    south.put_fact("901", "Contrast")
+    for event in order:
+        if event == "consent":
+            north.region.chain.grant(ada, FOR_SOUTH)
+        else:
+            await (south.report("A01", "901") if event == "admission" else south.scan_code("901", ada))
+        await north.region.settle()
+
+    assert (await south.see("901"), await south.tasks(), south.chart("901") == ada.key) == (BOTH, [], False)
+
+
+@pytest.mark.parametrize(("decision", "seen"), [("same", BOTH), ("different", ["Contrast"])])
+@in_region
+async def test_a_consenting_namesake_is_a_gap_and_one_task_for_the_desk(north, south, decision, seen):
+    north.region.chain.grant(await north.register_with_key("101", "Ada Berg", allergy="Penicillin"), FOR_SOUTH)
+    await south.admit("901", "Ada Berg", allergy="Contrast")
+    assert await south.see("901") == ["Contrast", "source.possible_match"]
+    (task,) = await south.tasks()
+    assert (task["second"]["member"], task["second"]["name"], await north.tasks()) == ("north", "Ada Berg", [])
+
+    await south.decide("match", decision)
+    await south.report("A01", "901", "again")
+
+    assert (await south.see("901"), await south.tasks()) == (seen, [])
+
+
+@in_region
+async def test_a_national_identifier_matches_two_charts_without_a_key_until_the_discharge(north, south):
+    await transfer(north, south)
+    assert (await south.see("901"), await north.see("101"), await south.tasks()) == (BOTH, BOTH, [])
+    assert len([*north.node.patient_search.notes.read(*[north.node.patient_search.today] * 2)]) == 1
+
+    await south.report("A03", "901")
+    assert (await south.see("901"), await north.see("101")) == (403, BOTH)
+
+
+@in_region
+async def test_a_private_topic_covers_the_other_hospitals_chart_also_while_hers_is_offline(north, south):
+    south.start(discovery_partners=("north",))
+    await north.keep_private(await north.register_with_key("101", "Ada Berg", "X123"))
+    del north.region.nodes["north"]
+    south.put_fact("901", "Fracture", DIAGNOSIS)
+    south.put_fact("901", "Infection", DIAGNOSIS, meta=HIV)
+    await south.admit("901", "Ada Berg", national="X123")
+    assert await south.see("901", DIAGNOSIS) == ["Fracture", "record.in_doubt", "source.matching"]
+
+    north.start()
+    south.start(discovery_partners=("north",))
+    assert await south.see("901", DIAGNOSIS) == ["Fracture", "record.in_doubt"]
+
+
+@pytest.mark.parametrize("national", ["", "Y456"])
+@in_region
+async def test_name_and_birth_date_alone_join_no_charts(north, south, national):
+    await transfer(north, south, national=national)
+
+    assert await south.see("901") == ["Contrast", "source.possible_match"]
+    assert south.node.source.index.treatments.current(north.chart("101")) is None
+
+
+@in_region
+async def test_the_code_of_another_person_counts_only_until_her_hospital_has_compared_it(north, south):
+    ada = await north.register_with_key("101", "Ada Berg", allergy="Penicillin")
+    await south.admit("901", "Bruno Klee", "1981-11-30", allergy="Contrast")
+    await south.scan_code("901", ada)
+
+    assert await south.see("901") == ["Contrast", "source.possible_match"]
+    assert ((await south.tasks())[0]["second"]["name"], south.node.source.index.treatments.current(ada.key)) == (
+        None,
+        None,
+    )
+
+
+@pytest.mark.parametrize("reason", ["objection", "protection"])
+@in_region
+async def test_a_patient_who_objects_or_is_protected_is_not_named_to_another_hospital(north, south, reason):
+    await transfer(north, south)
+    if reason == "objection":
+        north.node.registrar.objections.add(Objection(f"{north.system}|101", ChangeCause(0, "desk", "")))
+    else:
+        await north.node.protections.learn([f"{north.system}|101"], {"PD1-12": True})
+
+    assert await south.see("901") == ["Contrast"]
+
+
+@in_region
+async def test_a_hospital_that_registers_nobody_reports_its_own_records_as_a_gap(north, south):
+    south.start(register_without_key=False)
+    ada = await north.register_with_key("101", "Ada Berg", allergy="Penicillin")
+    south.put_patient("901", "Ada Berg")
+    await south.scan_code("901", ada)
+    await south.report("A01", "901")
+
+    assert await south.see("901") == ["Penicillin", "source.not_copied"]
+
+
+@in_region
+async def test_an_mrn_does_not_move_to_a_chart_that_would_refuse_its_records(north, south):
+    ada = await north.register_with_key("101", "Ada Berg")
+    await south.admit("901", "Ada Berg", allergy="Contrast")
+    await south.region.settle()
+    move = {"numbers": [f"{south.system}|901"], "patient": encode_did(ada.key), "reason": "same"}
+
+    assert await south.desk("/v1/patient-numbers/moves", **move) == "patient.unclaimed"
+    assert await south.see("901") == ["Contrast"]

@@ -1,0 +1,143 @@
+"""The pure rules of the master patient index: the overlay check, late messages, merges, and grades."""
+
+import pytest
+
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.people import mpi
+from node.hospital.people.identity_rules import grade_match, without_placeholders
+
+
+def person(text):
+    """Read "given names,family,born,national identifier,birth order"."""
+    given, family, born, national, order, *_ = (*text.split(","), "", "", "")
+    return Demographics(given, family, born, national_id=national, birth_order=order)
+
+
+def after(*texts, entry=None, **facts):
+    """The entry after some reports."""
+    entry = entry or mpi.IndexEntry(mrn="1", chart=b"1")
+    for each in map(person, texts):
+        event = mpi.PatientReported(mrn=entry.mrn, person=each, real=without_placeholders(each, ["Zulu"]), **facts)
+        (entry,) = mpi.step({entry.mrn: entry}, event).entries or (entry,)
+    return entry
+
+
+IDA = "Ida,Alt,1991-02-01"
+
+
+@pytest.mark.parametrize(
+    "versions",
+    [
+        (IDA, "Ida,Neu,1991-02-01", IDA),
+        (IDA, "Ida Maria,Alt,1991-02-01"),
+        (IDA, "Ida,Alt,1919-02-01", "Ida,Neu,1919-02-01"),
+        (IDA, "Ida,Alt,1991-01-02,x1"),
+        ("Jürgen,Alt,1991", "JUERGEN,ALT,1991-02-01"),
+        ("Anne-Marie,Alt,1991-02-01", "Annemarie,Alt,1991-02-01"),
+        ("Baby Girl A,Alt,1991-02-01", IDA),
+        ("Wendysgirl,Neu,1991-02-01", IDA),
+        ("Jane,Doe,1980-01-01", IDA),
+        ("Seven,Zulu,1980-01-01", IDA),
+        ("Red,Falcon,", IDA),
+        ("Red,Falcon,1900-01-01", IDA),
+    ],
+)
+def test_an_ordinary_change_is_accepted(versions):
+    entry = after(*versions)
+
+    assert (entry.person.version, entry.state.hold) == (person(versions[-1]).version, None)
+
+
+@pytest.mark.parametrize(
+    "versions",
+    [
+        ("Thomas,Berg,1991-02-01", "Paul,Thomas,1991-02-01"),
+        (IDA, "Ida,Alt,1992-03-01"),
+        (IDA, "Ida,Neu,1992-02-01"),
+        (IDA, "Ida,Alt,1992-02-01", "Ida,Alt,1992-03-01"),
+        (IDA, "Babygirl,Alt,2026-01-28"),
+        (f"{IDA},x1", f"{IDA},x2"),
+        ("Baby,Alt,2026-01-28,,1", "Baby,Alt,2026-01-28,,2"),
+        (IDA, "Unknown,Female,", "Eva,Alt,1991-02-01"),
+    ],
+)
+def test_another_person_holds_the_mrn_and_changes_no_demographics(versions):
+    entry = after(*versions)
+
+    assert (entry.person, entry.state.hold.person) == (after(*versions[:-1]).person, person(versions[-1]))
+
+
+def test_a_corrected_birth_date_that_describes_another_entry_is_an_overlay():
+    assert after(IDA, "Ida,Alt,1961-02-01", describes_another=True).state.hold
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_a_fitting_read_ends_only_a_hold_that_a_read_has_begun(is_read):
+    held = after(IDA, "Eva,Alt,1991-02-01", is_read=is_read)
+
+    assert (after(IDA, entry=held, is_read=True).state.hold is None) == is_read
+
+
+@pytest.mark.parametrize(
+    ("text", "facts"), [(IDA, {"event_s": 1}), (IDA, {"is_read": True}), (",,", {}), ("Jane,Doe,", {})]
+)
+def test_late_stale_and_empty_reports_overwrite_nothing(text, facts):
+    married = after(IDA, "Ida,Neu,1991-02-01", event_s=2)
+
+    assert after(text, entry=married, **facts) == married
+
+
+@pytest.mark.parametrize("is_same", [True, False])
+def test_an_admission_waits_for_the_desk_and_counts_only_for_the_same_person(is_same):
+    held, admission = after(IDA, "Eva,Alt,1991-02-01"), mpi.PatientAdmitted("1", "inpatient")
+    (waiting,), effects = mpi.step({"1": held}, admission)
+
+    decided = mpi.step({"1": waiting}, mpi.DeskConfirmed("1", held.state.hold.person if is_same else None))
+
+    assert (effects, mpi.OpenVisit(admission) in decided.effects) == ((), is_same)
+
+
+@pytest.mark.parametrize(
+    ("how", "duplicate", "has_key", "grades"),
+    [
+        ("merge", "Jane,Doe,", False, ["match"]),
+        ("merge", f"{IDA},x2", False, ["possible"]),
+        ("merge", IDA, True, ["possible"]),
+        ("renumber", IDA, False, ["possible"]),
+        ("link", IDA, False, ["match"]),
+        ("link", "Babygirl,Alt,2026-01-28", False, []),
+    ],
+)
+def test_two_charts_are_matched_unless_the_desk_must_look(how, duplicate, has_key, grades):
+    entries = {
+        "1": after(f"{IDA},x1"),
+        "2": after(duplicate, entry=mpi.IndexEntry(mrn="2", chart=b"2", has_key=has_key)),
+    }
+
+    effects = mpi.step(entries, mpi.MrnsRelated("1", "2", how)).effects
+
+    assert [each.grade for each in effects if isinstance(each, mpi.LinkCharts)] == grades
+
+
+def test_a_merge_that_arrives_after_its_unlink_changes_nothing():
+    unlinked, _ = mpi.step({"1": after(IDA), "2": mpi.IndexEntry(mrn="2")}, mpi.MrnsRelated("2", "1", "unlink", 9))
+
+    assert mpi.step({each.mrn: each for each in unlinked}, mpi.MrnsRelated("1", "2", "merge", 8)) == ((), ())
+
+
+@pytest.mark.parametrize(
+    ("other", "evidence", "grade"),
+    [
+        ("Ida,Neu,1991-02-01,x1", {}, "match"),
+        (IDA, {"has_mrn": True}, "match"),
+        (IDA, {}, "possible"),
+        (f"{IDA},x2", {"has_mrn": True}, "possible"),
+        ("Eva,Alt,1991-02-01,x1", {}, "possible"),
+        ("Eva,Alt,1991-02-01", {}, None),
+        ("Eva,Neu,1960-05-05,x1", {}, None),
+        ("Ida,Alt,1991-02-02", {"is_confirmed": True}, "match"),
+        ("Eva,Alt,1991-02-02", {"is_confirmed": True}, "possible"),
+    ],
+)
+def test_a_match_between_hospitals_needs_an_identifier_or_the_desk(other, evidence, grade):
+    assert grade_match(person(f"{IDA},x1"), person(other), **evidence).grade == grade
