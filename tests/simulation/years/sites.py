@@ -26,6 +26,7 @@ from node.hospital.vault.vault import Vault
 from node.ledger.network.peers import Peer
 from node.runtime import process, wiring
 from node.runtime.ledger import open_ledger_and_vote_log
+from node.runtime.settings_watch import SettingsWatch
 from node.runtime.supervision import lock_home
 from storage import vote_log
 from tests.simulation.whole.disks import HALF_BYTES
@@ -159,7 +160,7 @@ class Site:
                     )
                     try:
                         with closing(node.trade), closing(node.capture), closing(node.own_log), closing(node.store):
-                            await process._run(home, config, genesis_file, node, heals=False)
+                            await process._run(home, SettingsWatch(home, {}), genesis_file, node, heals=False)
                     finally:
                         self.node = None
         self._ended.set()
