@@ -316,7 +316,7 @@ class TokenSocketRoutes:
 
     @route(f"POST {READINGS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
     async def readings(self, request: Request, confirm: bool = False) -> Readings:
-        """Read records: return permits, keys and contents together. The contents have at most 1 MiB together."""
+        """Read records: return permits, keys and contents together. Contents get 1 MiB for each 64 records."""
         asked = decode_json(await request.body(), ReadingRequest)
         found = await self._logins.joint_reads.read(await self._reader(request), asked, confirms=confirm)
         refused = tuple(map(_refused, found.refused))

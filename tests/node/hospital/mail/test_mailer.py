@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.access import RequestAccess, RequestReads, ServeAccess, ServeReads
+from caretrace.protocol.access import DiscloseRecords, RequestAccess, RequestReads, ServeAccess, ServeReads
 from caretrace.protocol.consent import AskForConsent, EndExclusion, Exclude, Provision
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, SetRecovery, StartRecovery
 from caretrace.protocol.transaction import derived_id
@@ -44,8 +44,8 @@ class Town(LiveChain):
         *(Glass.emergency_call, Glass.emergency),
     )
 
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder, version=2)
+    def __init__(self, folder: Path, version: int = 2) -> None:
+        super().__init__(folder, version=version)
         self.time_ms = int(time.time() * 1000) - 60_000
         for each in (PIA, DORA, EMIL):
             self.register(each)
@@ -95,8 +95,8 @@ class Town(LiveChain):
 
 
 @pytest.fixture
-def town(tmp_path: Path) -> Iterator[Town]:
-    town = Town(tmp_path)
+def town(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Town]:
+    town = Town(tmp_path, getattr(request, "param", 2))
     yield town
     town.smtp.stop()
     town.close()
@@ -169,6 +169,20 @@ async def test_each_kind_of_event_is_told_without_its_content(town: Town, langua
     assert [[line.startswith(who) for line in lines(text)] for ((_, text),) in told] == [[True]] * 3
     assert ("Zugang zu ersetzen" if language == "de" else "replace your sign-in") in recovery
     assert not re.search(r"(?i)laborator|south|TREAT|did:", str(told))
+
+
+@pytest.mark.parametrize("town", [6], indirect=True)
+async def test_a_disclosure_is_one_piece_of_news_unless_its_emergency_was_told(town: Town) -> None:
+    await town.subscribe()
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    records, case, told = (town.record, town.add_record("imaging")), town.break_glass(), []
+    await town.sent()
+
+    for call in (DiscloseRecords(records, "north", "ETREAT", case), DiscloseRecords(records, "north", "TREAT")):
+        assert town.do("access.disclose", call, [BEN, service("north")], "south").code == "ok"
+        told.append([len(lines(text)) for _, text in await town.sent()])
+
+    assert told == [[], [1]]
 
 
 async def test_a_reader_is_told_once_in_30_days_and_the_patient_never(town: Town) -> None:

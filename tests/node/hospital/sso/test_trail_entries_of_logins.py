@@ -48,6 +48,25 @@ def logins_in_journal(hospital: Hospital) -> int:
     return sum(len(path.read_text().splitlines()) for path in hospital.folder.glob("logins/journal-*"))
 
 
+@pytest.mark.parametrize("chain", [6], indirect=True)
+async def test_the_access_id_of_a_disclosure_works_for_its_reader_and_for_no_colleague(hospital: Hospital) -> None:
+    (record,) = await hospital.records()
+    hospital.grant()
+    ito, ana = hospital.as_("ito"), hospital.as_("ana")
+    async with hospital.client() as client:
+        access = (await read(client, ito, record)).read[0].permit.access
+        paths = (f"/v1/accesses/{access}", f"/v1/accesses/{access}/content")
+
+        async def statuses(login: dict[str, str]) -> list[int]:
+            got = [await client.get(path, headers=login) for path in paths]
+            posted = [await client.post(path, json={"accesses": [access]}, headers=login) for path in (KEYS, RECEIVED)]
+            return [each.status_code for each in (*got, *posted)]
+
+        assert (await statuses(ito), await statuses(ana)) == ([200] * 4, [403, 403, 404, 404])
+    assert (reads(hospital), repeats(hospital)) == (["served"], 1)
+
+
+@pytest.mark.parametrize("chain", [2, 6], indirect=True)
 async def test_three_logins_at_the_same_moment_are_three_lines_and_a_repeat_is_in_the_custodians_log(
     hospital: Hospital,
 ) -> None:

@@ -10,10 +10,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from caretrace.protocol.access import DiscloseRecords
+from caretrace.protocol.access import GROUNDS_MAX, DiscloseRecords
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import RegisterPatient
+from caretrace.protocol.record import HoldRecord
 from node.hospital.member.batching import run_both
 from node.hospital.member.custodian import PeerUnreachableError, WithheldError
 from node.hospital.records.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
@@ -214,3 +215,43 @@ async def test_a_reader_takes_no_key_whose_disclosure_is_not_on_the_ledger(
     codes = [code_of((await get(name)).json()) for name in names[:2]]
 
     assert codes == ["custodian.no_trace", "custodian.unreachable"]
+
+
+async def test_a_holder_of_a_copy_discloses_it_while_the_custodian_is_down(names, south, chain, nodes) -> None:
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    assert chain.do("record.hold", HoldRecord(record_of(names[0])), [service("south")], "south").code == "ok"
+    await nodes["south"].copies.fetch(record_of(names[0]))
+    del nodes["north"]
+
+    statuses = [(await get(name)).status_code for name in names[:2]]
+
+    assert (statuses, served_in(chain)) == ([200, 503], names[:1])
+
+
+async def test_a_page_that_needs_too_many_consents_is_split(north, south, chain) -> None:
+    names = await file(north, await north.create_patient("N-1"), range(GROUNDS_MAX + 1))
+    for name in names:
+        chain.grant(PIA, replace(OF_SOUTH, records=(record_of(name),)))
+
+    page = await (await login(south))(SEARCH)
+
+    assert matches_in(page) == served_in(chain) == sorted(names)
+
+
+async def test_a_read_that_is_repeated_while_the_ledger_stalls_spends_one_use(names, south, chain, monkeypatch) -> None:
+    chain.do("consent.grant", Grant(OF_SOUTH, 1), [PIA])
+    get, chain.is_holding = await login(south), True
+
+    async def give_up(scope: trio.CancelScope, _: object) -> None:
+        await until(lambda: chain.held)
+        scope.cancel()
+
+    with monkeypatch.context() as patch:
+        patch.setattr("node.hospital.sso.access._cancel_when_stalled", give_up)
+        patch.setattr("node.hospital.sso.users.PATIENCE_S", 0)
+        statuses = [(await get(names[0])).status_code for _ in range(2)]
+    chain.order_held()
+    statuses.append((await get(names[0])).status_code)
+
+    assert (statuses, [each["served"] for each in reads_in(chain)]) == ([504, 504, 200], [True])
