@@ -156,4 +156,5 @@ class Hospitals(Struct, kw_only=True):
     service_key: Hex
     hospitals: list[Hospital]
     notice: str | None = None
+    registers_without_key: bool = False
     desk_recovery: Omittable[bool] = UNSET

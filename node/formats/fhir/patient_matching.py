@@ -381,7 +381,17 @@ def traits_of(people: Iterable[dict[str, Any]]) -> IdentityTraits:
 
 def trait_elements(person: dict[str, Any]) -> dict[str, Any]:
     """Return a Patient with only the elements that a node compares or stores."""
-    names = ("name", "birthDate", "gender", "address", _ORDER, "deceasedBoolean", "deceasedDateTime")
+    names = (
+        "name",
+        "birthDate",
+        "gender",
+        "address",
+        "telecom",
+        "contact",
+        _ORDER,
+        "deceasedBoolean",
+        "deceasedDateTime",
+    )
     labels = [{"code": each} for each in sorted(security_labels([person]))]
     return {name: person[name] for name in names if name in person} | ({"meta": {"security": labels}} if labels else {})
 

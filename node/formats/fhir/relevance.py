@@ -64,6 +64,9 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
         case "ServiceRequest":
             names = texts("code.coding.code", "code.coding.display", "code.text")
             return holds and bool(resource.get("doNotPerform") or any(map(_NO_RESUSCITATION.search, names)))
+        case "Specimen":
+            # Its note may say that a result cannot be trusted.
+            return bool(resource.get("note") or resource.get("condition") or "unsatisfactory" in texts("status"))
         case "Encounter":
             return bool(texts("status") & _GOING_ON and texts("class.code") & _STAYS)
         case "MedicationRequest" | "MedicationStatement":

@@ -208,6 +208,7 @@ class NodeRoutes:
             service_key=custodian.service_key.hex(),
             hospitals=hospitals,
             notice=self._services.patient_notice or None,
+            registers_without_key=self._services.registrar.why_unavailable() is None,
             desk_recovery=version_in_force(self._services.ledger.state) >= DESK_RECOVERY_SINCE or UNSET,
         )
 

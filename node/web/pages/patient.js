@@ -1,6 +1,6 @@
 // A clinician's patients, and the records of one: those that the patient lets them read, or all in an emergency.
 import { Trouble } from '../js/errors.js';
-import { get } from '../js/node.js';
+import { get, nowS } from '../js/node.js';
 import { splitByConsent } from '../js/records.js';
 import { canAsk, requestsOf } from '../js/requests.js';
 import { isTestNetwork, testPerson } from '../js/testpeople.js';
@@ -187,6 +187,10 @@ async function asking(here, patient, isForMore = false) {
       return last;
     }, ({ error }) => (error ? troubleWords(error) : words('ask.waits', { time: time(last.time), day: day(last.ends) })));
     return waiting;
+  }
+  // The ledger takes no second request until the declined one has ended.
+  if (last?.status === 'declined' && Date.parse(last.ends) > nowS() * 1000) {
+    return h('p', {}, words('ask.wasDeclined', { time: time(last.answered) }), ' ', words('ask.againFrom', { time: time(last.ends) }));
   }
   return [
     last?.status === 'declined' && h('p', {}, words('ask.wasDeclined', { time: time(last.answered) })),

@@ -392,7 +392,7 @@ export default {
   'matches.some': 'Das sind die ersten {count}. Ein weiteres Wort grenzt die Suche ein.',
   'matches.unopened': { one: '{count} Eintrag ist nicht geöffnet und wurde nicht durchsucht.', other: '{count} Einträge sind nicht geöffnet und wurden nicht durchsucht.' },
   'matches.unread': { one: 'Die Suche kann {count} Datei nicht lesen, etwa ein PDF oder einen Scan.', other: 'Die Suche kann {count} Dateien nicht lesen, etwa PDFs oder Scans.' },
-  'matches.older': 'Auch ältere Einträge durchsuchen ({count})',
+  'matches.older': 'Auch ältere Einträge durchsuchen',
   'plain.danger': 'Wichtig',
   'plain.section.alerts': 'Wichtig zu wissen',
   'plain.section.medicines': 'Medikamente',

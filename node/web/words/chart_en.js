@@ -392,7 +392,7 @@ export default {
   'matches.some': 'These are the first {count}. Add a word to find others.',
   'matches.unopened': { one: '{count} older record was not searched.', other: '{count} older records were not searched.' },
   'matches.unread': { one: 'The search cannot read {count} file, such as a PDF or a scan.', other: 'The search cannot read {count} files, such as PDFs or scans.' },
-  'matches.older': 'Search older records too ({count})',
+  'matches.older': 'Search older records too',
   'plain.danger': 'Important',
   'plain.section.alerts': 'Important to know',
   'plain.section.medicines': 'Medicines',

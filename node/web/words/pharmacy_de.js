@@ -81,7 +81,7 @@ export default {
   'counter.scanned': 'Gescannte Packungen',
   'counter.noPacks': 'Hier erscheinen die Packungen, die Sie scannen.',
   'counter.moreRecalls': { one: 'Ein weiterer Rückruf hat offene Aufgaben', other: '{count} weitere Rückrufe haben offene Aufgaben' },
-  'counter.patient': 'Patientennummer oder Name',
+  'counter.patient': 'Nummer oder Name',
   'counter.choose': 'Auswählen',
   'counter.toNobody': 'Ohne Patientenzuordnung',
   'counter.notChosen': 'Niemand ausgewählt: Ein Rückruf würde niemanden erreichen.',

@@ -81,7 +81,7 @@ export default {
   'counter.scanned': 'Scanned packs',
   'counter.noPacks': 'The packs that you scan appear here.',
   'counter.moreRecalls': { one: 'One more recall has open tasks', other: '{count} more recalls have open tasks' },
-  'counter.patient': 'Patient: MRN or name',
+  'counter.patient': 'MRN or name',
   'counter.choose': 'Choose',
   'counter.toNobody': 'No patient',
   'counter.notChosen': 'No patient chosen: a recall would reach nobody.',

@@ -80,7 +80,7 @@ const cards = (page) => page.all('article').map((card) => card.all('p').map((eac
 const heard = () => document.getElementById('heard').wording;
 
 function assertClaimsNothing(page, warning) {
-  assert.doesNotMatch(page.wording, /Checked|No entry is missing|None is missing/);
+  assert.doesNotMatch(page.wording, /history verified|No entry is missing|None is missing/);
   assert.match(page.all('.alarm')[0].wording, warning);
 }
 
@@ -113,7 +113,7 @@ test('a patient is told that another hospital takes over, and that their exclusi
 
 test('a patient sees everybody who read, looked or was refused, and that nothing is missing', async () => {
   const page = await seen(week);
-  assert.match(byId(page, 'checked').wording, /Checked today.*No entry is missing, from the registration/);
+  assert.match(byId(page, 'checked').wording, /verified today.*No entry is missing, from the registration/);
   assert.equal(byId(page, 'misstated'), undefined);
   const said = cards(page).join('\n');
   for (const sentence of [
@@ -128,11 +128,11 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
 });
 
 test('a patient whose records nobody has read is told only that', async () => {
-  assert.match((await seen(samples.unread)).wording, /Checked today.*No reading by others through CareTrace/);
+  assert.match((await seen(samples.unread)).wording, /verified today.*No access by others through CareTrace/);
 });
 
 test('somebody who acts for a patient gets the same proof', async () => {
-  assert.match(byId(await seen(week, { did: 'did:key:tim' }), 'checked').wording, /Checked today/);
+  assert.match(byId(await seen(week, { did: 'did:key:tim' }), 'checked').wording, /verified today/);
 });
 
 test('what a hospital hides or changes in its own list is shown all the same, and the page says so', async () => {
@@ -208,7 +208,7 @@ test('a head counts for ten minutes, by the clock of the hospital and by that of
 
 test('the first page has the people of the week, also those whom the hospital leaves out of its summary', async () => {
   const honest = await seen(week, { name: 'home' });
-  assert.match(byId(honest, 'week').wording, /2 people looked this week.*Checked today.*Emergency.*Dr Ben Osei read 1 laboratory result/);
+  assert.match(byId(honest, 'week').wording, /2 people looked this week.*verified today.*Emergency.*Dr Ben Osei read 1 laboratory result/);
   assert.deepEqual([byId(honest, 'misstated'), ...honest.all('.not-loaded')], [undefined]);
   const hiding = await seen({ ...week, cases: [], accesses: week.accesses.filter(({ actor }) => actor !== week.ben) }, { name: 'home' });
   assert.match(byId(hiding, 'week').wording, /2 people looked.*North Hospital left out .* about: Dr Ben Osei.*Emergency.*Dr Ben Osei read 1 lab/);
@@ -216,7 +216,7 @@ test('the first page has the people of the week, also those whom the hospital le
 });
 
 test('the first page says what it has not checked or could not load', async () => {
-  assert.match(byId(await seen(long, { name: 'home' }), 'checked').wording, /Checked in part/);
+  assert.match(byId(await seen(long, { name: 'home' }), 'checked').wording, /verified in part/);
   const summary = { groups: [], complete: true, patients: [week.patient], logs: [{ member: 'south', state: 'no-answer', logs: [] }] };
   const answers = { '/v1/looks/summary': summary, '/v1/treatments': () => refusal(500, 'internal') };
   const page = await seen(samples.unread, { name: 'home', answers });
@@ -225,7 +225,7 @@ test('the first page says what it has not checked or could not load', async () =
 
 test('a long trail is fetched and checked by days, however many entries they have', async () => {
   const page = await seen(long);
-  assert.match(page.wording, /Checked today.*from the registration.*looked at the list/);
+  assert.match(page.wording, /verified today.*from the registration.*looked at the list/);
   assert.equal(byId(page, 'misstated'), undefined);
   assert.equal(byId(page, 'older').hidden, true);
 });
@@ -255,21 +255,21 @@ test('older entries that are forged or missing are not shown, and the page says 
 test('on an upgraded network the page says since when nothing is missing, and still shows what was before', async () => {
   const expected = {
     before: /cannot prove that nothing is missing. The hospitals have not yet switched/,
-    quiet: /Checked in part.*nothing was recorded since the hospitals began to keep proofs/,
-    upgraded: /Checked in part.*Complete since 15 Jan 2027.*For the time before, nothing proves.*wanted to read/,
+    quiet: /verified in part.*nothing was recorded since the hospitals began to keep proofs/,
+    upgraded: /verified in part.*Complete since 15 Jan 2027.*For the time before, nothing proves.*wanted to read/,
   };
   for (const [name, sentence] of Object.entries(expected)) {
     const { wording } = await seen(samples[name]);
     assert.match(wording, sentence);
     assert.match(wording, /Dr Ben Osei read 1 laboratory result/);
-    assert.doesNotMatch(wording, /Checked today|left out/);
+    assert.doesNotMatch(wording, /verified today|left out/);
   }
 });
 
 test('with a linked key the page does not say complete', async () => {
   const { wording } = await seen(week, { answers: { '/v1/links': { links: [{ link: 'l-1' }] } } });
-  assert.match(wording, /Checked in part.*Another account is linked to this one/);
-  assert.doesNotMatch(wording, /Checked today/);
+  assert.match(wording, /verified in part.*Another account is linked to this one/);
+  assert.doesNotMatch(wording, /verified today/);
 });
 
 test('an event that the page does not know is a line, also beside a known one', async () => {

@@ -65,7 +65,7 @@ export class Contents {
     /** @type {import('./annotations.js').Recalls} */
     this.recalls = file.recalls ?? { recalls: [], unanswered: [] };
     this.hasSeveralSources = this.hospitals.length > 1 || file.failed.size > 0 || this.gaps.length > 0;
-    /** @type {{ warning: string, stays: Line[], documents: { category: string, unconverted?: string[] }[], sections: Section[] }} */
+    /** @type {{ warning: string, stays: Line[], documents: { record: string, category: string, unconverted?: string[] }[], sections: Section[] }} */
     this.summary = summarise(this.records, now);
   }
 
@@ -100,6 +100,7 @@ export class Contents {
     const byCause = [...grouped(causes, (/** @type {{ cause: string }} */ { cause }) => CAUSES[cause] ?? 'chart.why.missing')];
     // Custodians tell a clinician's summary which documents are alerts, so the rest are letters.
     const isSorted = id === 'alerts' && !this.isPlain && this.phase === 'loaded';
+    const quoted = new Set(this.summary.sections.find((each) => each.id === id)?.lines.filter(({ passage }) => passage).flatMap(({ records }) => records));
     const delayed = this.file.kinds.reduce((sum, { category, waiting = 0 }) => sum + (this.file.mayWait && categories.includes(category) ? waiting : 0), 0);
     const older = isSorted ? 0 : Math.max(0, this.unopened(...categories) - this.paperwork(...categories) - refused.length - delayed);
     const reasons = byCause.map(([key, same]) => {
@@ -108,7 +109,7 @@ export class Contents {
     }).sort();
     return {
       reasons, older, delayed, categories, isShared: this.isShared(categories[0]),
-      unread: LETTERS.includes(categories[0]) ? 0 : this.summary.documents.filter(({ category, unconverted }) => category === categories[0] && !unconverted).length,
+      unread: LETTERS.includes(categories[0]) ? 0 : this.summary.documents.filter(({ record, category, unconverted }) => category === categories[0] && !unconverted && !quoted.has(record)).length,
     };
   }
 

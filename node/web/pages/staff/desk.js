@@ -139,10 +139,10 @@ class Desk {
       <div class="row others">
         ${hasAccount ? html`<button id="add-child" @click=${addChild}>${words('family.add')}</button>
           <button id="lost-key" @click=${lost}>${words('desk.lostKey')}</button>`
-    : html`<button id="to-letter" @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
+    : html`<button id="to-letter" ?hidden=${!file && !this.here.hospitals.registers_without_key} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
         <button id="correct" @click=${correct}>${words('desk.correct')}</button>
       </div>
-      ${file ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}`);
+      ${file || !this.here.hospitals.registers_without_key ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}`);
     this.#step.querySelector('input').focus();
   }
 

@@ -31,7 +31,7 @@ export function notes(entries, find) {
     const [newest] = same;
     const { resource, title, text, fileType } = newest;
     return line(same, {
-      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text), stressed: [words('chart.outdated')],
+      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title ? '' : opening(text), stressed: [words('chart.outdated')],
       notes: [byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
         newest.isOutdated && words('chart.outdated'), !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });
