@@ -185,6 +185,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     mllp_number_types: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ("MR", "MRN", "PI", "PT")
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
+    follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0
 
 
 LogColumn = Literal["time", "patient", "who", "name", "role", "act", "what", "purpose", "outcome"]

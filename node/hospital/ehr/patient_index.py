@@ -57,8 +57,8 @@ class MasterPatientIndex:
             match effect:
                 case mpi.OpenVisit(admission):
                     await self._open_visit(admission)
-                case mpi.CloseVisit(chart, reason):
-                    await self.treatments.end(chart, reason)
+                case mpi.CloseVisit(chart, reason, has_died):
+                    await self.treatments.discharge(chart, reason, has_died=has_died)
                 case mpi.RefreshChart(chart, was_held):
                     await self._discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
                     if was_held:

@@ -24,9 +24,10 @@ DAY_S = 86_400
 class VisitTreatments:
     """The treatments of one hospital. Methods raise ``RegistrationError`` if the ledger does not take a transaction."""
 
-    def __init__(self, context: MemberContext, relations: ChartRelationStore, days: int) -> None:
-        """An admission declares a treatment of some ``days``; none with 0."""
+    def __init__(self, context: MemberContext, relations: ChartRelationStore, days: int, follow_up_days: int) -> None:
+        """An admission declares a treatment of some ``days``; none with 0. It outlasts its visit by the others."""
         self._context, self._relations, self._length_s = context, relations, days * DAY_S
+        self._follow_up_s = follow_up_days * DAY_S
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
     def current(self, chart: bytes) -> TreatmentEntry | None:
@@ -54,7 +55,17 @@ class VisitTreatments:
         if stay and stay.reason == "inpatient" and stay.end_s - self._context.now_s() < self._length_s / 2:
             await self.begin(chart, "inpatient")
 
-    async def end(self, chart: bytes, reason: Reason) -> None:
+    async def discharge(self, chart: bytes, reason: Reason, *, has_died: bool) -> None:
+        """End a visit's treatment, after the time in which late reports arrive.
+
+        A dead patient cannot consent to those, so the treatment just runs out. The ledger thus shows no death.
+        """
+        if has_died and self._follow_up_s < self._length_s / 2:
+            await self.renew(chart)
+        else:
+            await self.end(chart, reason, after_s=self._follow_up_s)
+
+    async def end(self, chart: bytes, reason: Reason, *, after_s: int = 0) -> None:
         """End this hospital's treatments and those of its predecessors, unless one has another reason."""
         state, now_s = self._context.state, self._context.now_s()
         members = member_and_predecessors(self._context.member, state)
@@ -62,7 +73,11 @@ class VisitTreatments:
             for did in (chart, *relations.matched) if self._length_s else ():
                 reasons = {each.reason for name in members if (each := load_treatment(state, did, name, now_s))}
                 if reasons and (reason == "inpatient" or reasons == {reason}):
-                    await self._commit(EndTreatment(did), "treatment.not_found")
+                    if after_s and (running := self.current(did)):
+                        follow_up = DeclareTreatment(did, running.start_s, now_s + after_s, "outpatient")
+                        await self._commit(follow_up, "treatment.same")
+                    else:
+                        await self._commit(EndTreatment(did), "treatment.not_found")
 
     async def extend_to_matches(self, chart: bytes) -> None:
         """Give the matched charts a chart's treatment. End it on those that have lost the match or the treatment."""

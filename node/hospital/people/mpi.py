@@ -161,6 +161,7 @@ class CloseVisit(NamedTuple):
 
     chart: bytes
     reason: Reason
+    has_died: bool
 
 
 class RefreshChart(NamedTuple):
@@ -302,7 +303,9 @@ def _follow_visit(entry: IndexEntry, event: PatientAdmitted | PatientDischarged)
         return IndexTransition((entry.changed(hold=replace(hold, admission=event.reason if is_admission else None)),))
     if isinstance(event, PatientAdmitted):
         return IndexTransition(effects=(OpenVisit(event),))
-    return IndexTransition(effects=(CloseVisit(entry.chart, event.reason),) if entry.chart else ())
+    return IndexTransition(
+        effects=(CloseVisit(entry.chart, event.reason, entry.person.has_died),) if entry.chart else ()
+    )
 
 
 def _relate_mrns(survivor: IndexEntry, duplicate: IndexEntry, event: MrnsRelated) -> IndexTransition:

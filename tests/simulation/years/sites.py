@@ -97,6 +97,7 @@ def simulated(calendar: Calendar, names: tuple[str, ...], *, has_http: bool = Fa
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(wiring, "time", SimpleNamespace(time_ns=lambda: calendar.wall_ms() * 1_000_000))
         patch.setattr(wiring, "PeerNetwork", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
+        patch.setattr(process, "PeerNetwork", KeyedPort)
         if not has_http:
             patch.setattr(process, "_servers", lambda *_: ([], []))
         patch.setattr(process, "_handle_signals", _ignore_signals)

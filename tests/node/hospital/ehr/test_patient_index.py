@@ -3,6 +3,7 @@
 import pytest
 
 from caretrace.keys.did import encode_did
+from node.config import EhrSettings
 from node.formats.fhir.patient_matching import Demographics, traits_of
 from tests.support.mock_ehr import entry
 from tests.support.small_ledger import Actor
@@ -158,3 +159,19 @@ async def test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lo
     await (north.scan_code("203", kim) if is_kim else north.decide("lost_mrn", "done"))
     assert await north.see("203", DIAGNOSIS) == ["record.in_doubt" if is_kim else "Infection"]
     assert (await north.tasks(), north.node.source.lost_mrns.warning()) == ([], "")
+
+
+@pytest.mark.parametrize(("death", "follow_up_days", "days_left"), [("Y", 0, 14), ("N", 3, 3)])
+@in_region
+async def test_the_ward_reads_late_reports_after_a_death_and_during_the_follow_up(
+    north, death, follow_up_days, days_left
+):
+    north.start(source=EhrSettings(fhir=north.ehr.base, searches=(ALLERGY, DIAGNOSIS), follow_up_days=follow_up_days))
+    await north.admit("101", "Ada Berg")
+
+    assert await north.send("A03", f"{north.pid('101')}{'|' * 23}{death}", f"PV1|1|I{'|' * 17}101") == "AA"
+    north.put_fact("101", "Carcinoma", DIAGNOSIS)
+
+    assert await north.see("101", DIAGNOSIS) == ["Carcinoma"]
+    treatment = north.node.source.index.treatments.current(north.chart("101"))
+    assert round((treatment.end_s - north.region.chain.time_s) / 86_400) == days_left
