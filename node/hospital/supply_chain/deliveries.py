@@ -71,7 +71,6 @@ class PartnerMessageWorker(Worker[bytes]):
 
     name = "deliveries"
     retry_s = 5.0
-    ends_node = True
 
     def __init__(self, context: MemberContext, book: StockStore, stock: StockLocator, lists: SerialListWorker) -> None:
         """Send and receive messages as the member."""

@@ -329,7 +329,6 @@ class PharmacyHandoverWorker(Worker[Unit]):
 
     name = "handovers"
     retry_s = REPORT_EVERY_S
-    ends_node = True
 
     def __init__(
         self,

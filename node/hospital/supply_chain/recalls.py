@@ -64,7 +64,6 @@ class RecallReportWorker(Worker[bytes | Event]):
     """Keeps this member's reports about recalled lots current. A job is an event of a new block, or a lot id."""
 
     name = "recall_reports"
-    ends_node = True
 
     def __init__(
         self, context: MemberContext, book: StockStore, stock: StockLocator, deliveries: PartnerMessageWorker
@@ -87,6 +86,7 @@ class RecallReportWorker(Worker[bytes | Event]):
     @override
     async def pending_jobs(self) -> list[bytes]:
         """Return the lots that this member has packs of, or has reported about."""
+        self._deliveries.rescan()  # A round that has failed may have stored reports without queueing them.
         return list(await trio.to_thread.run_sync(self._series_by_lot))
 
     @override
@@ -222,7 +222,6 @@ class RecallDispatcher(Worker[CommittedRecall | MissedRecallPeriod]):
     name = "recall_answers"
     retry_s = 30.0
     rescan_s = 86_400.0  # So that a missed period never begins in blocks that were pruned while the node ran.
-    ends_node = True
 
     def __init__(
         self, context: MemberContext, book: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]

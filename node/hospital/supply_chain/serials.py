@@ -256,7 +256,6 @@ class SerialListWorker(Worker[str]):
 
     name = "serial_lists"
     rescan_s = 3600.0  # After a start from a snapshot, older blocks arrive later.
-    ends_node = True
 
     def __init__(self, context: MemberContext, serials: SerialListStore) -> None:
         """Store fetched lists in ``serials``."""
