@@ -78,6 +78,15 @@ def fetch_local_status(home: Home) -> Status:
     return CliNodeLocator(home_option=home.path).connect(_STATUS_S).get(STATUS.path(), Status)
 
 
+def is_node_answering(home: Home) -> bool:
+    """Tell whether a node answers on a home's own socket."""
+    try:
+        fetch_local_status(home)
+    except CareTraceError:
+        return False
+    return True
+
+
 def find_stop_risks(home: Home) -> Iterator[Risk]:
     """Yield what stopping a home's running node would break. A node that hangs can always be stopped."""
     try:

@@ -306,7 +306,11 @@ def test_keys_that_root_replaces_can_be_read_by_the_service_to_which_the_home_be
     network: Operated, home: Home
 ) -> None:
     with home_of_service(home.path) as place:
-        network.ask("members", "rekey", "--of", str(place), "--node", "south", "--key", f"{network.folder}/north.key")
+        rotating = ("members", "rekey", "--of", str(place), "--node", "south", "--key", f"{network.folder}/north.key")
+        # This home is a copy, and the original still runs.
+        assert network.refusal(*rotating, exit_code=4)["code"] == "node.runs_elsewhere"
+        assert not Home(place).next_key_file.exists()
+        network.ask(*rotating, "--force")
 
         assert load_key_file(Home(place).key_file).public["node"] == stated(network).node_key
         assert not_of_service(place) == []

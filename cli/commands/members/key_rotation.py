@@ -38,7 +38,7 @@ from cli.layout import format_fields
 from cli.lifecycle import format_restart_command
 from cli.options import FILE, FOLDER, INPUT, signing_command
 from cli.passphrases import CliPassphraseSource
-from cli.preflight import accept_risks, find_rekey_risks, force_option
+from cli.preflight import accept_risks, find_rekey_risks, force_option, is_node_answering
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from node.home import Home, load_config
@@ -131,7 +131,7 @@ def rekey(
     changed = None
     try:
         if differing := _await_ready(session, name, fresh, signer, proven):
-            status, runs = fetch_current_status(session), running_pid(home) is not None
+            status, runs = fetch_current_status(session), is_node_answering(home)
             accept_risks(find_rekey_risks(status, name, is_home_running=runs), force=force)
         changed = differing
         told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
