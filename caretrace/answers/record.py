@@ -37,6 +37,7 @@ class Record(Struct, kw_only=True):
     erasure: str | None
     waits_until: Time | None = None
     entered_in_error: bool = False
+    derived_from: Omittable[list[Id]] = UNSET
     transaction: Omittable[Hex | None] = UNSET
 
     @property
@@ -85,6 +86,8 @@ class OverviewRecord(Struct, kw_only=True):
     """What a reader needs to open a record, with its ``earlier`` versions.
 
     ``dispute`` is set if the patient has asked to correct this version: ``open``, or ``declined`` by the hospital.
+    A converted C-CDA document or HL7 v2 message has ``unconverted``: the FHIR types of which only it has some facts.
+    It is ``outdated`` if a later message has corrected or withdrawn one of its results.
     """
 
     record: Id
@@ -94,6 +97,8 @@ class OverviewRecord(Struct, kw_only=True):
     earlier: list[Id]
     dispute: Omittable[str] = UNSET
     paperwork: Omittable[bool] = UNSET
+    unconverted: Omittable[list[str]] = UNSET
+    outdated: Omittable[bool] = UNSET
 
 
 class RecordOverview(Struct, kw_only=True):
@@ -232,7 +237,8 @@ class FiledRecord(Struct, kw_only=True):
 
     ``answer`` says how the document relates to its record, such as ``different``, ``corrected`` or ``same``. ``first``
     is the record's stable id. ``candidates`` are the possible records if the match is ambiguous. ``status`` is the
-    outcome of the transaction, if the request has waited for it.
+    outcome of the transaction, if the request has waited for it. ``converts``: it is C-CDA or HL7 v2, and the node
+    derives records from it once it is committed.
     """
 
     answer: str = ""
@@ -248,6 +254,29 @@ class FiledRecord(Struct, kw_only=True):
     amends: Omittable[Id] = UNSET
     moved_from: Omittable[Id] = UNSET
     candidates: Omittable[list[Id]] = UNSET
+    converts: Omittable[bool] = UNSET
+
+
+class DerivedRecord(Struct, kw_only=True):
+    """The stable id and the FHIR type of a record that was converted from C-CDA or HL7 v2."""
+
+    record: Id
+    type: str
+
+
+class UnconvertedFacts(Struct, kw_only=True):
+    """A FHIR type of which an original may have more than its derived records show. ``*`` is any type."""
+
+    type: str
+    why: str
+
+
+class RecordConversion(Struct, kw_only=True):
+    """The records that were derived from an original, and what only the original has."""
+
+    record: Id
+    derived: list[DerivedRecord]
+    gaps: list[UnconvertedFacts]
 
 
 class FiledRecords(Struct, kw_only=True):
@@ -292,12 +321,16 @@ class UnreadableRecord(Struct, kw_only=True):
 
 
 class MisfiledPage(Struct, kw_only=True):
-    """The findings among the next records of a member. ``next`` is ``after`` of the next page."""
+    """The findings among the next records of a member. ``next`` is ``after`` of the next page.
+
+    ``originals`` are the current C-CDA documents and HL7 v2 messages among them.
+    """
 
     checked: int
     records: list[MisfiledRecord]
     unreadable: list[UnreadableRecord]
     patients: list[Did] = []
+    originals: Omittable[list[Id]] = UNSET
     next: Id | None
 
 

@@ -26,6 +26,13 @@ class MisfiledQuestion(Struct, frozen=True, omit_defaults=True):
     unstated: tuple[str, ...] = ()
 
 
+class Converting(Struct, frozen=True, omit_defaults=True):
+    """The original to convert. ``again``: also if it was converted before."""
+
+    record: str
+    again: bool = False
+
+
 class Refiling(Struct, frozen=True, omit_defaults=True):
     """A record to classify again. The person ``by`` states that it is ``not_about`` some topics."""
 
@@ -55,6 +62,7 @@ RETRY_REFUSED = Operation("POST /v1/vault/refused/retry", NoQuestion, answers.Re
 DISCARD_REFUSED = Operation("POST /v1/vault/refused/discard", NoQuestion, answers.RefusedRegistrations, in_url=True)
 MISFILED_RECORDS = Operation("GET /v1/misfiled-records", MisfiledQuestion, answers.MisfiledPage)
 REFILE = Operation("POST /v1/records/{record}/refile", Refiling, answers.FiledRecord, in_url=True)
+CONVERT = Operation("POST /v1/records/{record}/convert", Converting, answers.RecordConversion, in_url=True)
 REPAIR_MIXUPS = Operation("POST /v1/mixed-up-records", MixupRepair, answers.MixedUpRecords, in_url=True)
 LIST_RECORDS = Endpoint("GET /v1/records")
 FILE_RECORDS = Endpoint("POST /v1/records")

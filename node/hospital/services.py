@@ -27,6 +27,7 @@ from node.hospital.mail.mailer import Mailer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.older_clients import OlderClientCounter
+from node.hospital.member.threads import in_thread
 from node.hospital.messages.wiring import MessagingComponents
 from node.hospital.people.emergency_links import LinkedChartFinder
 from node.hospital.people.key_backups import KeyBackupService
@@ -36,8 +37,10 @@ from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.staff import StaffListService
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.classification import ClassificationReviewer
+from node.hospital.records.conversion_planner import read_or_rebuild
 from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.delayed_release import DelayedReleases
+from node.hospital.records.derivation_table import RecordRole
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
@@ -52,6 +55,7 @@ from node.hospital.research.study import StudyMatcher
 from node.hospital.research.wiring import ResearchComponents
 from node.hospital.supply_chain.epcis.capture import CaptureService
 from node.hospital.supply_chain.wiring import SupplyChain
+from node.ledger.contracts.entries import RECORDS
 from node.ledger.execution.includable import Submit, TransactionRejection
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
@@ -290,15 +294,29 @@ async def add_custodian_fields(services: NodeServices, shown: list[Record]) -> N
 
     ``waits_until`` is when the patient may read a record; None if its release is not delayed here.
     ``entered_in_error``: a correction says that the record should never have been there.
+    ``derived_from`` are the C-CDA documents or HL7 v2 messages that state a converted record.
     """
     own = [each for each in shown if each.present_custodian == services.custodian.member]
     until = await services.waiting.until([IdKind.RECORD.parse(each.record) for each in own])
     found = {each.record: format_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}
     corrections = {IdKind.RECORD.parse(each.record): IdKind.RECORD.parse(each.amends) for each in own if each.amends}
     withdrawals = {IdKind.RECORD.id(record) for record in await services.known.withdrawals(corrections)}
+    if own:
+        await in_thread(_add_originals, services, own, reads_only=True)
     for each in shown:
         each.waits_until = found.get(each.record)
         each.entered_in_error = each.record in withdrawals
+
+
+def _add_originals(services: NodeServices, own: list[Record]) -> None:
+    table = services.held.derivations
+    for each in own:
+        version = IdKind.RECORD.parse(each.record)
+        entry = RECORDS.get(services.ledger.state, version)
+        if entry and RecordRole.DERIVED in table.role_of(entry):
+            _, originals = read_or_rebuild(table.originals_of, version) or ("", [])
+            each.derived_from = [*map(IdKind.RECORD.id, originals)]
+            each.servable &= not table.is_destroyed(version, entry)
 
 
 async def find_creating_transaction(services: NodeServices, thing: bytes, height: int) -> str | None:

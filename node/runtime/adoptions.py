@@ -40,6 +40,7 @@ from node.hospital.people.staff import StaffListError
 from node.hospital.people.unclaimed import copy_predecessor_desk_data
 from node.hospital.records.classification import DeniedTopics
 from node.hospital.records.delayed_release import copy_predecessor_release
+from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.misfiled import link_related_records
@@ -214,6 +215,9 @@ class _Adoption:
             if key := await in_thread(self._keys.find_label_key, patient):
                 await parts.label_keys.adopt(patient, key)
             await parts.wholes.add(patient, set((await in_thread(load_part_links, self._keys, patient)).all))
+            await in_thread(
+                parts.held.derivations.adopt_chart, DerivationTable(self._keys), self._ledger.state, patient
+            )
         owed = {
             record
             for each in (await in_thread(load_pending_registrations, self._keys)).values()

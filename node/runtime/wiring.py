@@ -54,6 +54,7 @@ from node.hospital.people.staff import StaffListService
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.classification import ClassificationReviewer
+from node.hospital.records.conversion import ConversionWorker
 from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.disclosures import DisclosureService
 from node.hospital.records.erasure import ErasureWorker, RetentionPolicy
@@ -237,6 +238,7 @@ class NodeComponents(ReplicaComponents):
             self.staff,
             self.deposits.registrations,
             self.erasures,
+            self.conversions,
             self.stale_keys,
             self.migration,
             self.catalogue.index,
@@ -395,6 +397,8 @@ class NodeComponents(ReplicaComponents):
             turns=PatientLocks(),
             wall_ms=wall_ms,
         )
+        self.conversions = ConversionWorker(self.context, self.filing, self.vault)
+        self.erasures.before_destroying.append(self.conversions.destroy_derived)
         self.gaps = GapExchange(self.context, self.data_keys)
         self.network.on_connected(self.gaps.on_connected)
         people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)

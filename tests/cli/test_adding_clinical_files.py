@@ -133,7 +133,7 @@ def test_a_letter_that_cannot_be_parsed_is_refused_with_the_reason(shared):
         assert "it declares entities" in result.stderr
 
 
-@pytest.mark.parametrize(("file", "form"), [("result.hl7", "HL7 version 2"), ("ultrasound.dcm", "DICOM")])
+@pytest.mark.parametrize(("file", "form"), [("ultrasound.dcm", "DICOM")])
 def test_an_import_names_the_format_of_a_file_and_the_command_for_it(shared, file, form):
     result = shared.run("record", "import", str(FILES / file), *NORTH)
 
@@ -171,6 +171,7 @@ def test_a_review_labels_what_earlier_releases_did_not_look_into(network):
     exclude(network, "PSY", "V", "HIV", "PREGNANT")
     files = [(FILES / each).read_bytes() for each in ("letter.hl7", "ultrasound.dcm", "letter-of-another-patient.xml")]
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("node.hospital.records.ingest.is_convertible", lambda *_: False)
         patch.setattr("node.formats.analysis.contents._Reader._open", lambda *_: None)
         patch.setattr("node.formats.analysis.identity_keys.encounter_identifier_queries", lambda _: ())
         records = [record_of(add(network, written(network, each))) for each in (*files, letter(cda("V").encode()))]

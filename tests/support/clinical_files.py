@@ -20,6 +20,55 @@ def cda(level="N", number="880031", body=""):
     )
 
 
+def ccd(*sections, own_id="1", day="20260301", header="", level="N"):
+    """A summary of Pia Sommer. Each section is its LOINC code, followed by its entries or its ``<text>``."""
+    body = "".join(
+        f'<component><section><code code="{code}"/>'
+        + "".join(each if each.startswith("<text") else f"<entry>{each}</entry>" for each in parts)
+        + "</section></component>"
+        for code, *parts in sections
+    )
+    return (
+        '<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">'
+        f'<id root="2.999.7" extension="{own_id}"/><effectiveTime value="{day}"/><confidentialityCode code="{level}"/>'
+        '<recordTarget><patientRole><id root="2.999.1" extension="4711"/></patientRole></recordTarget>'
+        f"{header}<component><structuredBody>{body}</structuredBody></component></ClinicalDocument>"
+    ).encode()
+
+
+def cda_code(name, tag="code"):
+    stated = f'code="{name}" codeSystem="2.999.9" displayName="{name}"' if name else 'nullFlavor="NA"'
+    return f'<{tag} xsi:type="CD" {stated}/>'
+
+
+def cda_allergy(name, own_id="a", attributes="", more=""):
+    agent = f"<participantRole><playingEntity>{cda_code(name)}</playingEntity></participantRole>"
+    return (
+        f'<act><entryRelationship typeCode="SUBJ"><observation moodCode="EVN" {attributes}><id root="{own_id}"/>'
+        f'<value code="416098002"/><participant>{agent}</participant>{more}</observation></entryRelationship></act>'
+    )
+
+
+def cda_medicine(name, more="", attributes='moodCode="EVN"'):
+    product = f"<manufacturedMaterial>{cda_code(name)}</manufacturedMaterial>"
+    return (
+        f'<substanceAdministration {attributes}><id root="m"/><statusCode code="completed"/>{more}'
+        f"<consumable><manufacturedProduct>{product}</manufacturedProduct></consumable></substanceAdministration>"
+    )
+
+
+def hl7_message(kind, *segments, sent="20260301120000", person="4711^^^NORTH&2.999.1&ISO^MR||Sommer^Pia||19510209"):
+    header = f"MSH|^~\\&|LAB|NORTH|CT|NORTH|{sent}||{kind}|M{sent}|P|2.5.1"
+    return "\r".join((header, f"PID|1||{person}", *segments, "")).encode()
+
+
+def oru(*results, hour=12, drawn="202603010900", **more):
+    """The results of one order, each as test, value and status. ``hour`` is when the laboratory issued them."""
+    order = f"OBR|1||L77|Electrolytes|||{drawn}{'|' * 15}20260301{hour}00||CH|F"
+    lines = (f"OBX|1|NM|{test}^{test}||{value}|mmol/L|||||{status}" for test, value, status in results)
+    return hl7_message("ORU^R01", order, *lines, **more)
+
+
 def encoded(content):
     return b64encode(content).decode()
 

@@ -1,4 +1,4 @@
-"""Reads one patient's FHIR R4 Bundles, NDJSON files and CDA documents, and classifies their resources."""
+"""Reads one patient's FHIR R4 files, CDA documents and HL7 v2 messages, and classifies their resources."""
 
 import json
 import shlex
@@ -69,12 +69,12 @@ _LINES = (".ndjson", ".jsonl")
 _COMPRESSED = (b"\x1f\x8b", b"PK\x03\x04", b"7z\xbc\xaf", b"Rar!")
 _SINGLE_FILES: tuple[tuple[str, str, Callable[[bytes], bool]], ...] = (
     ("a DICOM file", "imaging", is_dicom),
-    ("HL7 version 2", "document", is_hl7),
     ("a PDF", "document", lambda content: content.startswith(b"%PDF-")),
 )
 _WHOLE = ("document", "message")
 """Bundles that belong together: within another Bundle each of them is one record."""
 _WRAPPER_DEPTH_MAX = 8
+_HL7_MESSAGE = "HL7v2"
 _decode_level = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw]).decode
 
 
@@ -109,6 +109,8 @@ class RawResource:
     @property
     def resource(self) -> dict[str, Any]:
         """The resource, parsed each time, because all parsed resources of a file would need much memory."""
+        if self.kind == _HL7_MESSAGE:
+            return {"resourceType": "Binary", "data": self.content}
         if is_markup(self.content):
             return xml_to_resource(self.content) or {}
         resource: dict[str, Any] = json.loads(self.content, parse_float=str, parse_constant=str)
@@ -141,15 +143,15 @@ class ParsedFhirFiles:
 
 
 def _read_entries(path: Path) -> ParsedFhirFiles:
-    """Read a file, or all JSON, NDJSON and XML files of a folder.
+    """Read a file, or all JSON, NDJSON, XML and HL7 v2 files of a folder.
 
     Raises:
         BundleError: there is none, it is too large, or one is neither FHIR nor CDA.
     """
-    suffixes = (".json", ".xml", *_LINES)
+    suffixes = (".json", ".xml", ".hl7", *_LINES)
     paths = sorted(each for each in path.iterdir() if each.suffix.lower() in suffixes) if path.is_dir() else [path]
     if not paths:
-        raise BundleError(f"{path} contains no .json, .ndjson or .xml file")
+        raise BundleError(f"{path} contains no .json, .ndjson, .xml or .hl7 file")
     if any(not each.is_file() for each in paths):
         raise BundleError(f"{next(each for each in paths if not each.is_file())} is not a file")
     if sum(each.stat().st_size for each in paths) > _BUNDLE_BYTES_MAX:
@@ -178,6 +180,8 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     found: list[RawResource | None]
     if is_markup(content):
         found, meta = _markup(path, content)
+    elif is_hl7(content):
+        found, meta = _hl7_messages(path, content), None
     else:
         data, guess = as_utf8(content)
         if guess:
@@ -192,6 +196,25 @@ def _read_file(path: Path, read: ParsedFhirFiles, *, is_alone: bool) -> None:
     )
     read.notes.extend(warning for each in entries for warning in _warnings(each))
     read.entries.extend(each for each in entries if each.kind != "OperationOutcome")
+
+
+def _hl7_messages(path: Path, content: bytes) -> list[RawResource | None]:
+    """Return each message of a file, and their patients. Only a file with one message keeps its bytes."""
+    # Imported late: few files need the library.
+    from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages, translate_parser_errors
+
+    try:
+        with translate_parser_errors():
+            texts = split_messages(decode_hl7(content))
+            people = [Hl7Message(each).patients() for each in texts]
+    except ValueError as error:
+        raise BundleError(f"{path} cannot be read: it is {error}") from None
+    if not all(people):
+        raise BundleError(f"{path} has a message without a PID segment, so its patient is unknown")
+    distinct = {json.dumps({k: value for k, value in each.items() if k != "id"}) for some in people for each in some}
+    messages = [content] if len(texts) == 1 else [f"{each}\r".encode() for each in texts]
+    patients = [RawResource("Patient", each.encode()) for each in sorted(distinct)]
+    return [*patients, *(RawResource(_HL7_MESSAGE, each) for each in messages)]
 
 
 def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:
@@ -428,7 +451,7 @@ def read_patient_bundle(path: Path) -> PatientBundle:
     records = [each for each in read.entries if each.kind not in PEOPLE_AND_PLACES]
     people, names = _patient_of_file(path, read.entries, records)
     person = people[0] if people else {}
-    records = _with_parts(path, records)
+    records = _with_parts(path, _without_dangling_provenance(records, read))
     displays = _authors(read.entries) | _medicines(records)
     records = [
         replace(each, content=add_display_names(each.content, displays)) if each.kind in _WITH_AUTHOR else each
@@ -455,6 +478,20 @@ def read_patient_bundle(path: Path) -> PatientBundle:
         traits=tuple(map(trait_elements, people)),
         merged_ids=tuple(sorted(f"|{each}" for one in people for each in merged_ids(one))),
     )
+
+
+def _without_dangling_provenance(records: list[RawResource], read: ParsedFhirFiles) -> list[RawResource]:
+    """Leave out each Provenance whose targets were only named for another file, and say so."""
+    urls = {str(each.url) for each in read.entries}
+
+    def is_dangling(entry: RawResource) -> bool:
+        targets = [*map(str, values_at(entry.resource, "target.reference"))] if entry.kind == "Provenance" else []
+        return bool(targets) and all(each.startswith("urn:uuid:") and each not in urls for each in targets)
+
+    kept = [each for each in records if not is_dangling(each)]
+    if len(kept) < len(records):
+        read.notes.append(f"left out {len(records) - len(kept)} Provenance whose target is not in the file")
+    return kept
 
 
 def _with_parts(path: Path, records: list[RawResource]) -> list[RawResource]:
@@ -539,13 +576,16 @@ def _classified(
         resource = each.resource
         try:
             filed = classify_resource(
-                resource, names, datetime.now(UTC).year + 1, ClassificationHints(labels=tuple(more_labels))
+                resource,
+                None if each.kind == _HL7_MESSAGE else names,
+                datetime.now(UTC).year + 1,
+                ClassificationHints(labels=tuple(more_labels)),
             )
         except FhirError as error:
             refused.append(printable(str(error)))
             continue
         # The text comes from outside, and is shown on a terminal.
-        title = " ".join(printable(_title(resource)).split())
+        title = "HL7 v2 message" if each.kind == _HL7_MESSAGE else " ".join(printable(_title(resource)).split())
         url = each.url if isinstance(each.url, str) else ""
         facts = identity_keys_of_content(each.content, resource, url=url)
         name = facts.address.name or min(facts.numbers, default="")

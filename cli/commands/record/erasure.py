@@ -88,6 +88,10 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
     is_typed = record_id != record and sys.stdin.isatty() and sys.stderr.isatty()
     if asked and is_typed and not yes and not wants_json():
         _confirm_erasure(record, known, len(asked))
+    originals = ", ".join(known.derived_from or ())
+    note = (
+        originals and f"it was converted from {originals}, which says the same; to erase that: caretrace record erase"
+    )
     calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in asked]
     secrets = session.open(key)
     done = commit_each(session, key, secrets, "record.request_erasure", calls) if calls else []
@@ -103,7 +107,7 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
     said = [f"Requested the erasure of {format_count(len(asked), 'version')}."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
     return CommandResult(
-        {"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines)
+        {"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines), note
     ).with_sentence(" ".join(said), *(f"see: caretrace record erasure {short_id(each)}" for each in asked))
 
 
@@ -118,6 +122,7 @@ def _require_custodian(session: Session, versions: list[str]) -> None:
 
 def _confirm_erasure(record: str, known: Record, versions: int) -> None:
     told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
+    told |= {"its originals stay": ", ".join(known.derived_from)} if known.derived_from else {}
     with plain_layout():  # With the whole id, because the user has typed only its beginning.
         click.echo(f"{format_fields((told | {'versions to erase': versions}).items())}\n", err=True)
     if not confirm("Erase it permanently? Nobody can undo this"):

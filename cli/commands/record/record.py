@@ -13,6 +13,7 @@ import click
 
 from caretrace.answers.record import (
     Correction,
+    FiledRecord,
     Record,
 )
 from caretrace.client.errors import usage_error
@@ -47,6 +48,7 @@ from caretrace.protocol.record import (
 )
 from caretrace.protocol.signatures import sign
 from cli.command import CommandGroup, CommandResult, wants_json
+from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.consent_text import format_categories
 from cli.layout import format_fields, format_table, in_local_time, is_brief, printable, short_id
@@ -147,6 +149,7 @@ def add(
             format_classification_table([(path.name, filed)]),
         )
     more = build_reingest_query(session, again, basis) | {"by": by} if again or basis else {}
+    more["guessed"] = filed.guessed_labels
     with path.open("rb") as file:
         deposited = upload_new_record(
             session, file, find_did(session, who), filed.categories, filed.labels, filed.days, **more
@@ -166,7 +169,14 @@ def add(
         added = replace(added, fields=added.fields | {"amends": lost})
         added = with_summary_sentence(added, lambda: "The file replaces a lost record.", keeps_fields=True)
         notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
-    return replace(added, note="\n".join(filter(None, (added.note, *notes))))
+    return _with_conversion(session, added, deposited, notes)
+
+
+def _with_conversion(session: Session, added: CommandResult, made: FiledRecord, notes: list[str]) -> CommandResult:
+    """Add notes to a result, and what the node has derived from a C-CDA document or an HL7 v2 message."""
+    done = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
+    note = "\n".join(filter(None, (added.note, *notes, *conversion_notes(done))))
+    return replace(added, fields=added.fields | conversion_fields(done), note=note)
 
 
 @record.command(

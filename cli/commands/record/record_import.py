@@ -26,6 +26,7 @@ from caretrace.protocol.record import REGISTERED_MAX
 from cli.command import CliCommand, CommandResult
 from cli.commands.patient.names import verify_patient_identity
 from cli.commands.record.bundle_reader import ClassifiedResource, PatientBundle, read_patient_bundle
+from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.layout import format_table, is_brief, printable
 from cli.options import writing_command
@@ -141,10 +142,11 @@ def import_bundle(
     basis: str | None,
     by: str,
 ) -> CommandResult:
-    """Add each clinical resource of a FHIR R4 file as a record, unless the hospital already has it.
+    """Add each clinical resource of a FHIR R4, C-CDA or HL7 v2 file as a record, unless the hospital has it.
 
-    BUNDLE is a Bundle or a resource in JSON or XML, an NDJSON file, a CDA document, or a folder of them, about one
-    patient. Resources inside other JSON, such as the export of a patient's app, are found too.
+    BUNDLE is a Bundle or a resource in JSON or XML, an NDJSON file, a CDA document, HL7 v2 messages, or a folder of
+    them, about one patient. Resources inside other JSON, such as the export of a patient's app, are found too. A CDA
+    document or a message is stored as it is, and its allergies, medicines, results and so on become FHIR records.
 
     You can import a file again, after an interruption or with new entries. A later version of a resource corrects its
     record. Resources that were entered in error, or that the patient has erased, are left out.
@@ -180,15 +182,22 @@ def import_bundle(
             f"Nothing is stored. An import would classify {format_count(len(records), 'entry', 'entries')} like this."
         )
         return CommandResult(fields, plan, "\n".join(notes)).listing(records, sentence)
+    return _report(session, rows, fields, notes).with_summary(lambda: _summary(session.wallet.shown(patient), rows))
+
+
+def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[str]) -> CommandResult:
+    """Wait for the conversions, and list what has happened to each entry."""
+    originals = (row.made.record for row in rows if row.made.converts and row.made.record and session.waits)
+    converted = await_conversions(session, originals)
+    fields, notes = fields | conversion_fields(converted), notes + conversion_notes(converted)
     shown = [[row.made.record, row.resource.filed.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
     notes += [f"{row.name}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row.made.guesses]
     notes += _open_points(rows, _import_command())
     text = format_table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
-    done = CommandResult(
+    return CommandResult(
         fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK
     )
-    return done.with_summary(lambda: _summary(session.wallet.shown(patient), rows))
 
 
 def _summary(patient: str, rows: Sequence[_Row]) -> Summary:

@@ -30,6 +30,7 @@ from caretrace.operations.record import (
 )
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
+from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.layout import format_table
 from cli.options import decided_by_option, writing_command
 from cli.progress import Progress
@@ -92,10 +93,17 @@ def _mixup_advice(mixup: MixedUpRecord) -> str:
 )
 @click.option("--join", metavar="RECORD", multiple=True, help="With --correct: confirm this possible duplicate.")
 @click.option("--split", metavar="RECORD", multiple=True, help="With --correct: split its versions into records.")
+@click.option("--convert", is_flag=True, help="Derive FHIR records from all C-CDA documents and HL7 v2 messages.")
 @decided_by_option
 @writing_command
 def review(
-    session: Session, correct: bool, unstated: tuple[str, ...], join: tuple[str, ...], split: tuple[str, ...], by: str
+    session: Session,
+    correct: bool,
+    unstated: tuple[str, ...],
+    join: tuple[str, ...],
+    split: tuple[str, ...],
+    convert: bool,
+    by: str,
 ) -> CommandResult:
     """Find records that are misclassified, duplicated, merged or wrongly replaced, or that lack labels.
 
@@ -112,6 +120,7 @@ def review(
         session.require_same_network()
     found, unreadable, checked = list[_MisfiledRecord](), list[UnreadableRecord](), 0
     following: str | None = ""
+    originals = list[str]()
     with Progress("checked", "records") as progress:
         while following is not None:
             page, _ = call_operation(session, MISFILED_RECORDS, MisfiledQuestion(following, unstated))
@@ -120,6 +129,7 @@ def review(
                 _reclassify(session, [each for each in records if each.wrong], unstated, by)
             found += records
             unreadable += page.unreadable
+            originals += page.originals or ()
             checked += page.checked
             patients.update(page.patients)
             progress.tell(checked)
@@ -132,6 +142,8 @@ def review(
         correct and any(each.sure and not each.corrected for each in mixups)
     )
     notes = _review_notes(found, unreadable, correct, is_mixed_up=any(each.sure for each in mixups))
+    converted = await_conversions(session, originals, again=True) if convert else []
+    fields, notes = fields | conversion_fields(converted), "\n".join((notes, *conversion_notes(converted))).strip()
     text, count = _review_text(found, mixups), len(found) + len(mixups)
     return CommandResult(fields, text, notes, Exit.ERROR if failed else Exit.OK).with_sentence(
         f"Checked how {format_count(checked, 'record is', 'records are')} classified. Findings: {count or 'none'}.",
@@ -198,6 +210,8 @@ def _review_notes(
         notes.append("add --correct to correct these records")
         if any("sensitivity" in each.wrong for each in found):
             notes.append("if a label is a wrong guess, say so first: caretrace record amend RECORD --not-about CODE")
+    if any({"sensitivity", "category"} & {*each.wrong} for each in found):
+        notes.append("exclusions may have missed these records; see who has read one: caretrace record erasure RECORD")
     if unreadable:
         notes.append(f"{len(unreadable)} records could not be read; see: caretrace vault verify")
     return "\n".join(notes)

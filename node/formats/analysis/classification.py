@@ -21,7 +21,7 @@ from caretrace.protocol.codes import (
     sensitivities_of,
 )
 from caretrace.protocol.record import YEAR_MIN
-from node.formats.analysis.contents import EmbeddedContents, extract_contents
+from node.formats.analysis.contents import EmbeddedContents, extract_contents, is_hl7
 from node.formats.analysis.sensitive_topics import GENETICS, collect_text_and_codes, find_sensitive_topics
 from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, values_at, walk_objects
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
@@ -144,10 +144,9 @@ def classify_resource(
         if patient:
             require_subject(each, patient, contained)
         names += _categories_of(each).names
-    for found in map(_categories_of, attached):
-        # To call a file a document does not say that its results are no laboratory results.
-        is_replaced = {*stated.categories} - _MAY_BE_ANYTHING or (stated.categories and "document" in found.names)
-        names += () if found.is_default and is_replaced else found.names
+    names += _categories_of_attached(attached, stated.categories)
+    if _is_plain_message(resource, contents) and "document" not in stated.categories:
+        names = tuple(each for each in names if each != "document") or names
     if patient:
         _require_same_mrn(documents, patient)
     topics, is_whole = _topics_in(contents)
@@ -175,6 +174,19 @@ def classify_resource(
         missing=tuple(url for url in _missing_attachments(contents) if patient is None or not patient.has_entry(url)),
         guesses=tuple(dict.fromkeys(guess for guess in guesses if guess)),
     )
+
+
+def _categories_of_attached(resources: Iterable[dict[str, Any]], stated: Sequence[str]) -> tuple[str, ...]:
+    """A stated category replaces a default. But "document" does not say that a file's results are no laboratory's."""
+    replaced = CATEGORIES.keys() if {*stated} - _MAY_BE_ANYTHING else {"document"} if stated else set[str]()
+    found = map(_categories_of, resources)
+    return tuple(name for each in found for name in each.names if not (each.is_default and name in replaced))
+
+
+def _is_plain_message(resource: dict[str, Any], contents: EmbeddedContents) -> bool:
+    """Tell whether a file is HL7 v2 without a letter. A consent for laboratory results then covers a result."""
+    has_letter = contents.files or any(each["resourceType"] == "Composition" for each in contents.documents)
+    return isinstance(resource.get("data"), bytes) and is_hl7(resource["data"]) and not has_letter
 
 
 def has_no_embedded_content(resource: dict[str, Any]) -> bool:
@@ -299,7 +311,7 @@ def _label(coding: Any) -> str:
 def is_entered_in_error(resource: dict[str, Any]) -> bool:
     """Tell whether a resource says that it was entered in error."""
     # A code, or a concept with codes and words.
-    paths = (name + rest for name in _STATUSES for rest in ("", ".coding.code", ".text"))
+    paths = (name + rest for name in _STATUSES if name in resource for rest in ("", ".coding.code", ".text"))
     stated = (str(value) for path in paths for value in values_at(resource, path))
     return any(value.casefold().replace(" ", "-") == "entered-in-error" for value in stated)
 
@@ -573,7 +585,7 @@ def category_of_code(code: str) -> str:
 def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
     kind = str(resource.get("resourceType"))
     stated = {name for code in _stated(resource) if (name := category_of_code(code))}
-    measured = {name for code in _measured(resource) if (name := _BY_LOINC.get(code))}
+    measured = {*filter(None, map(_BY_LOINC.get, _measured(resource)))}
     if kind in _SAID_BY_CODING:
         default = _SAID_BY_CODING[kind]
         found = stated | (measured & _REPORTS.keys() if stated else measured)

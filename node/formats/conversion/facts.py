@@ -8,6 +8,10 @@ from typing import Any, Literal, NamedTuple
 
 Json = dict[str, Any]
 
+DERIVED_TYPES = (
+    *("AllergyIntolerance", "Condition", "DiagnosticReport", "DocumentReference", "Encounter", "Immunization"),
+    *("MedicationRequest", "MedicationStatement", "Observation", "Procedure"),
+)
 ANY_TYPE = "*"
 """The type of a gap that may hold facts of every type."""
 

@@ -22,10 +22,15 @@ CONVERTED_BYTES_MAX = 128 << 20
 encode_resource = msgspec.json.Encoder(decimal_format="number").encode
 
 
+def is_original(resource: Json) -> bool:
+    """Tell whether ``read_file_as_resource`` has read a CDA document or HL7 v2."""
+    return CDA_ID in resource or (isinstance(resource.get("data"), bytes) and is_hl7(resource["data"]))
+
+
 def is_convertible(content: bytes, resource: Json | None) -> bool:
     """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with such a file as its only content."""
     if resource is None or not may_be_json(content[:64]):
-        return resource is not None and (CDA_ID in resource or is_hl7(content))
+        return resource is not None and is_original(resource)
     beginning = from_base64(_attached_data(resource)[:16_384])
     return is_hl7(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
 

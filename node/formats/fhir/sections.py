@@ -58,8 +58,9 @@ SECTIONS = (
     _section("61146-7", "", "Goal"),
     _section("85847-2", "", "CareTeam", "care team"),
     _section("48768-6", "", "Coverage"),
-    # Instructions, advance directives, privacy markings and the document's purpose.
-    _section("69730-0 8653-8 42348-3 57017-6 48764-5", "", ""),
+    _section("42348-3", "", "Consent"),
+    # Instructions, privacy markings and the document's purpose.
+    _section("69730-0 8653-8 57017-6 48764-5", "", ""),
 )
 SECTION_BY_CODE = {code: section for section in SECTIONS for code in section.codes}
 

@@ -189,7 +189,7 @@ class ExportIndex:
             InvalidExportError: there is none, or one is not text in UTF-8.
         """
         listed = sorted(path.iterdir()) if path.is_dir() else []
-        self._paths = [each for each in listed if each.suffix.lower() in SUFFIXES] if listed else [path]
+        self._paths = [each for each in listed if _is_export_file(each)] if listed else [path]
         if packed := [each.name for each in listed if each.suffix.lower() in (".gz", ".zip")]:
             raise InvalidExportError(f"{path} has the compressed file {packed[0]}; unpack it first")
         if path / JOB in listed:
@@ -352,6 +352,11 @@ def _extent_in(path: Path) -> ExportScope:
 
 def _time_ms(text: str) -> int:
     return max(int(datetime.fromisoformat(text).timestamp() * 1000), 0)
+
+
+def _is_export_file(path: Path) -> bool:
+    """SMART's export client writes its own log into the folder."""
+    return path.suffix.lower() in SUFFIXES and path.stem.lower() != "log"
 
 
 def _changed_ms(path: Path) -> int:

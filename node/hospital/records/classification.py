@@ -295,6 +295,7 @@ class ClassificationReviewer:
             acts_for(self._custodian.member, entry.custodian, state)
             and load_versions(state, record)[-1] == record
             and load_holders(state, record, entry).requested_ms is None
+            and not self._held.derivations.is_destroyed(record, entry)
         )
 
     def _stated_days(self, resource: dict[str, Any], stored: RecordDetails) -> tuple[int, int]:

@@ -9,7 +9,7 @@ asks the other holders whether they still have the record, because the patient h
 """
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple, Protocol
@@ -154,6 +154,8 @@ class ErasureWorker(Worker[bytes]):
         self._reported_as_last: set[bytes] = set()
         self.adopting: set[str] = set()
         """Predecessors whose backups are not imported yet. Their erasures wait, because the keys are still there."""
+        self.before_destroying: list[Callable[[bytes], Awaitable[bool]]] = []
+        """Each destroys what depends on a record, and returns False if the erasure must be tried again later."""
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
@@ -265,6 +267,8 @@ class ErasureWorker(Worker[bytes]):
                     self._reported_as_last.add(record)
                     log.warning("the copy of record %s stays until another holder confirms it has it", record.hex())
                 return True
+        if not all([await destroy(record) for destroy in self.before_destroying]):
+            return True
         await in_thread(erase_search_index, self._data_keys, entry.patient)
         await in_thread(destroy_record, self._vault, self._data_keys, record)
         log.info("record %s was erased here at its patient's request", record.hex())

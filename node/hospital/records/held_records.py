@@ -37,6 +37,7 @@ from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.records.derivation_table import DerivationTable, RecordRole
 from node.hospital.records.label_tags import group_tags, marks_to_cover, suspected_tags
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.lost_exclusions import LostExclusions, RecordOutline, is_recovered
@@ -103,6 +104,7 @@ class HeldRecords:
         self._ledger = ledger
         self._vault = vault
         self.data_keys = data_keys
+        self.derivations = DerivationTable(data_keys)
         self.just_filed = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
@@ -156,7 +158,7 @@ class HeldRecords:
     def must_keep(self, record: bytes, time_s: int) -> bool:
         """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
         state, member = self._ledger.state, self._custodian.member
-        if (entry := RECORDS.get(state, record)) is None:
+        if (entry := RECORDS.get(state, record)) is None or self.derivations.is_destroyed(record, entry):
             return False
         holders = holder_entries_of(state, load_holders(state, record, entry), member)
         own = [each for each in holders if each.destroyed_ms is None]
@@ -319,7 +321,7 @@ _DAY_MASK = (1 << _DAY_BITS) - 1
 # Days are counted from 1850-01-01, which is day 1. 0 is an open end.
 _BEFORE_FIRST = date(1850, 1, 1).toordinal() - 1
 _CATEGORY_NAMES = tuple(CATEGORIES)
-assert len(_CATEGORY_NAMES) <= _CATEGORY_BITS, "each category has a bit"
+assert len(_CATEGORY_NAMES) < min(RecordRole).bit_length(), "each category has a bit below those of the role"
 
 
 class RecordDetails(NamedTuple):

@@ -20,11 +20,13 @@ from node.formats.analysis.classification import NOT_COMPARED, UNREAD, has_no_em
 from node.formats.analysis.contents import embedded_documents_in
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
+    NOT_STRICT,
     IdentityKeys,
     ResourceOrigin,
     identity_keys_of,
     identity_keys_of_content,
 )
+from node.formats.conversion.originals import is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
@@ -43,6 +45,7 @@ from node.formats.fhir.patient_matching import (
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_view import ChartView
 from node.hospital.records.classification import ReviewedRecord, classify_with_metadata
+from node.hospital.records.derivation_table import RecordRole
 from node.hospital.records.ingest_executor import IngestExecutor
 from node.hospital.records.ingest_planner import (
     ADDING,
@@ -72,7 +75,7 @@ from node.hospital.records.medicines import find_referenced_medication, read_rec
 from node.hospital.records.patient_check import find_patient_mismatch, has_unverifiable_patient
 from node.hospital.records.record_identity import SEVERAL, DeliveryOptions, lasting_id
 from node.hospital.records.uploads import RecordMetadata, UploadedRecord
-from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.protocol import version_in_force
 
 log = logging.getLogger("caretrace.custody")
@@ -132,6 +135,10 @@ class IngestService:
         beginning = beginning[:BEGINNING_BYTES]
         outline = LargeFileOutline() if is_classifiable(beginning) else None
         return await self._noted(await self._take_stream(replay, entry, wishes, outline, once=once), wishes)
+
+    async def ingest_derived(self, deliveries: Sequence[DeliveredContent]) -> list[IngestResult]:
+        """Store converted facts. The caller must hold the patient's lock. Raises the same errors as ``ingest``."""
+        return await self._storing.execute(await self._plan(deliveries, IngestOptions(goes_on=True)))
 
     async def move(self, record: bytes, patient: bytes, content: bytes) -> IngestResult:
         """Add a record's content to another patient's chart with the same classification, and withdraw the record.
@@ -281,11 +288,19 @@ class IngestService:
         about = self._parts.deposits.complete_metadata(
             RecordMetadata(patient=entry.patient, categories=(), amends=version)
         )
-        about = replace(about, patient=patient, amends=None)
+        role = await in_thread(self._role_after_move, version, entry)
+        about = replace(about, patient=patient, amends=None, role=role)
         stated = DeliveredContent(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
         read = await in_thread(_parsed, IngestEntry(stated, address.system))
         facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
         return (await self._storing.execute(await self._plan([changed(read, facts=facts)], NO_WISHES)))[0]
+
+    def _role_after_move(self, version: bytes, entry: RecordEntry) -> RecordRole:
+        """A converted original is converted again in its new chart, as strictly as before. This blocks."""
+        table = self._parts.held.derivations
+        if (converted := table.find_original(IdKind.RECORD.parse(self._parts.known.first_of(version)))) is None:
+            return table.role_of(entry)
+        return RecordRole.ORIGINAL if converted.frees_allergies else RecordRole.ORIGINAL | RecordRole.LABELLED
 
     async def _plan(
         self, deliveries: Sequence[DeliveredContent], wishes: IngestOptions, size_bytes: int = 0
@@ -295,7 +310,7 @@ class IngestService:
         def make() -> IngestPlan:
             file = ChartView(known, patient, size_bytes or max(len(each.content) for each in deliveries))
             return IngestPlanner(known, file, self._parts.wall_ms(), wishes.again).plan(
-                [*map(self._classified, deliveries)]
+                [*map(self.classify, deliveries)]
             )
 
         plan = await in_thread(make)
@@ -315,7 +330,7 @@ class IngestService:
                 )
         return plan
 
-    def _classified(self, delivery: DeliveredContent) -> DeliveredContent:
+    def classify(self, delivery: DeliveredContent) -> DeliveredContent:
         """Return a delivery as if its sender had classified it. This blocks.
 
         Raises:
@@ -329,7 +344,7 @@ class IngestService:
         version = version_in_force(self._parts.ledger.state)
         about, found = classify_with_metadata(delivery.resource, delivery.about, self._parts.wall_ms(), version)
         about = replace(about, guessed=(*about.guessed, *found.guessed_labels))
-        return changed(delivery, about=about, classification=found)
+        return changed(delivery, about=about, classification=found, is_unclassified=False)
 
     async def _add(self, delivery: DeliveredContent) -> IngestResult:
         """Store a content as a new record, or as the correction that its sender names."""
@@ -411,6 +426,7 @@ class IngestService:
             version=self._storing.version_number(first, made.record),
             amends=about.amends,
             guesses=guesses,
+            converts=RecordRole.ORIGINAL in about.role,
         )
 
     async def _take_stream(
@@ -515,7 +531,11 @@ def _parsed(entry: IngestEntry) -> DeliveredContent:
     delivery = entry.delivery
     resource = read_file_as_resource(delivery.content)
     facts = identity_keys_of_content(delivery.content, resource, entry.system, entry.url)
-    return changed(delivery, resource=resource, facts=_with_source(facts, delivery))
+    about = delivery.about
+    if entry.converts and is_convertible(delivery.content, resource):
+        is_labelled = {*about.sensitivities} - {*about.guessed} - NOT_STRICT
+        about = replace(about, role=RecordRole.ORIGINAL | (RecordRole.LABELLED if is_labelled else RecordRole.NONE))
+    return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=about)
 
 
 def _with_source(facts: IdentityKeys, delivery: DeliveredContent) -> IdentityKeys:

@@ -19,6 +19,7 @@ from node.hospital.member.custodian import wait_for_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.chart_view import PLANNED, ChartView
 from node.hospital.records.classification import UNRECOGNISED
+from node.hospital.records.derivation_table import RecordRole
 from node.hospital.records.fact_store import record_reference
 from node.hospital.records.identity_index import VersionFacts
 from node.hospital.records.ingest_planner import (
@@ -165,7 +166,9 @@ class IngestExecutor:
             content = aiter(as_chunks(await in_thread(as_entered_in_error, whole)))
             facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
         again = changed(known, first=record, facts=facts)
-        about = replace(about, amends=newest, withdraws=facts.withdrawn)
+        about = replace(
+            about, amends=newest, withdraws=facts.withdrawn, role=self._parts.held.derivations.role_of(entry)
+        )
         made = await self._deposits.upload(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
         return made, newest
 
@@ -383,6 +386,7 @@ class IngestExecutor:
             amends=amends,
             guesses=(*step.guesses, *step.delivery.warnings),
             why=decision.why,
+            converts=RecordRole.ORIGINAL in step.about.role and decision.answer in ADDING | CORRECTING | REPEATING,
         )
         moved_from = decision.record if decision.answer == "moved" else ""
         return changed(

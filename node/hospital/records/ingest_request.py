@@ -20,14 +20,20 @@ from node.hospital.records.uploads import UploadedRecord, UploadService
 from storage.ledger import Ledger
 
 TURN_WAIT_S = 30.0
+IMPORT = "import"
+"""The system of everything that the operator or MLLP delivers, unless a request names another."""
 
 
 class IngestEntry(NamedTuple):
-    """An unparsed content with its sender's metadata. ``system`` and ``url`` say where it is from."""
+    """An unparsed content with its sender's metadata. ``system`` and ``url`` say where it is from.
+
+    ``converts``: if it is C-CDA or HL7 v2, its facts become records too.
+    """
 
     delivery: DeliveredContent
     system: str
     url: str = ""
+    converts: bool = False
 
 
 class IngestOptions(NamedTuple):
@@ -118,6 +124,7 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
         why: the reason for the decision, or what the sender must clarify.
         candidates: the records that an unclear delivery may belong to.
         inherited: the labels that it got from other records.
+        converts: it is an original, from which the node derives records.
     """
 
     deposited: UploadedRecord | None
@@ -130,6 +137,7 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
     candidates: tuple[str, ...] = ()
     inherited: tuple[str, ...] = ()
     moved_from: str = ""
+    converts: bool = False
 
 
 PIECE_BYTES = 1 << 20

@@ -29,6 +29,8 @@ from node.hospital.people.linked_charts import ChartRelationStore, has_exclusion
 from node.hospital.people.mrn_index import ChangeCause, RecordMove
 from node.hospital.records.chart_view import ChartView
 from node.hospital.records.classification import RecordLabels, propagate_labels
+from node.hospital.records.conversion import RecordConverter
+from node.hospital.records.derivation_table import RecordRole
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.held_records import Link, PartLinkService, denied_records
 from node.hospital.records.ingest import IngestService, format_operator_name
@@ -547,10 +549,14 @@ class MrnMover:
         """Let an exclusion of single records find one that has moved, also several times."""
         state, files = self._parts.ledger.state, self._other_files
         moved, versions = files.relations(self._entry(old).patient).moved, load_versions(state, old)
-        for former in (old, *(earlier for later, earlier in moved if later in versions)):
+        excluded = self._derived_from(old) & denied_records(state, self._entry(old).patient)
+        for former in (old, *sorted(excluded), *(earlier for later, earlier in moved if later in versions)):
             patient = self._entry(former).patient
             if patient in files.relations(target).possible_charts and denied_records(state, patient):
                 files.add_source(target, patient, ((new, former),))
+
+    def _derived_from(self, original: bytes) -> set[bytes]:
+        return {*RecordConverter(self._parts).derived_versions(original)}
 
     def _entry(self, version: bytes) -> RecordEntry:
         entry = RECORDS.get(self._parts.ledger.state, version)
@@ -590,6 +596,8 @@ class MrnMover:
         for record in reversed(listed):
             versions = load_versions(state, record)
             is_own = any(acts_for(known.member, self._entry(each).custodian, state) for each in versions)
+            # A derived record is withdrawn when its original leaves, and derived again in the other chart.
+            is_own = is_own and RecordRole.DERIVED not in self._parts.held.derivations.role_of(self._entry(record))
             if record == versions[0] and is_own and not (self._has_ended(record) and self._is_closed(versions)):
                 noted = frozenset[str]().union(*(deliveries.get(each, ()) for each in versions))
                 records[record] = noted or self._numbers.digests(self._numbers_in(versions[-1]))
@@ -661,6 +669,9 @@ class MrnMover:
             move = self._numbers.record_move(self._first_version(link[1]))
             return (RECORD_URN + IdKind.RECORD.id(move.result)).encode() if move and move.result else link[0]
 
+        if any(map(self._parts.known.is_erased, self._derived_from(version))):
+            detail = "the patient has erased one of its facts; if it is another person's, add it to their chart again"
+            raise IngestError(IngestErrorKind.CONFLICT, "record.erased", detail)
         content, entry = self._content(version), RECORDS.get(self._parts.ledger.state, version)
         if entry is None or not may_be_json(content[:64]):
             return content

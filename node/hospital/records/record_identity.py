@@ -19,6 +19,8 @@ IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "d
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
 
 OPTIONS_MAX = 8
+DERIVED_SYSTEM = "urn:caretrace:derived"
+"""The sender of records that were converted from C-CDA or HL7 v2, and the system of their tag."""
 _ONE_PER_NUMBER = frozenset(
     {"AllergyIntolerance", "CarePlan", "Composition", "Condition", "Encounter", "EpisodeOfCare"}
 )
@@ -301,6 +303,9 @@ def _unaddressed(
 
 def _is_another(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, *, is_put: bool = False) -> bool:
     """Tell whether the sender keeps a resource apart from a record: by a lasting id, or side by side in its file."""
+    # A derived record follows its originals, so it can neither stand for another sender's record nor correct one.
+    if DERIVED_SYSTEM in (new.address.system, document.newest.address.system):
+        return not _is_related(document, new)
     is_lasting = is_put or (has_lasting_id(new) and not pairing.is_renumbered)
     if not (is_lasting or pairing.has_sibling) or _is_related(document, new):
         return False

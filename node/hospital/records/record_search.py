@@ -38,6 +38,12 @@ from node.formats.fhir.search import (
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion_status import (
+    CONVERSION_SERVICE,
+    ConversionStatus,
+    ConversionStatusReader,
+    ConversionStatusRequest,
+)
 from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.release_classes import refusal_by_class
 from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, ReleasePolicy
@@ -116,6 +122,7 @@ class RelevanceRequest(Value, frozen=True):
     records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
 
 
+_ReadersRequest = SearchRequest | RelevanceRequest | ConversionStatusRequest
 _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
 
 
@@ -305,12 +312,45 @@ class RecordSearchService:
             and all(is_offered(each, known) for each in wanted if load_versions(state, each)[-1] == each)
         )
 
-    async def _is_readers_member(self, peer: str, request: SearchRequest | RelevanceRequest) -> bool:
+    async def conversions(self, patient: bytes, reader: bytes) -> ConversionStatus:
+        """Ask all custodians about converted originals. Those of one that does not answer count as unconverted."""
+        request, state = ConversionStatusRequest(patient, reader, self._context.ledger.head.height), self._context.state
+        answers = list[ConversionStatus]()
+
+        async def ask(member: str) -> None:
+            if member == self._context.member:
+                answers.append(await self._own_conversions(request))
+            elif answer := await CONVERSION_SERVICE.try_request(self._context.peers, member, request):
+                answers.append(answer.limit_to(member, state))
+
+        async with trio.open_nursery() as nursery:
+            for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, patient)}:
+                nursery.start_soon(ask, member)
+        return ConversionStatus.join(answers)
+
+    @CONVERSION_SERVICE.handler
+    async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:
+        """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request):
+            return None
+        found = await self._own_conversions(request)
+        return found if found == ConversionStatus() or await self._is_noted(request) else None
+
+    async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
+        return await in_thread(
+            lambda: self._conversions(request).status_of(self.index.entries_of(request.patient)), reads_only=True
+        )
+
+    def _conversions(self, request: _ReadersRequest) -> ConversionStatusReader:
+        refusals, known = cache(partial(self._refusals, request)), self._held.knowledge().known
+        return ConversionStatusReader(self._context, self._held.derivations, lambda record: refusals()(record, known))
+
+    async def _is_readers_member(self, peer: str, request: _ReadersRequest) -> bool:
         is_ready = await self._context.catch_up(request.height)
         reader = PEOPLE.get(self._context.state, request.reader)
         return is_ready and reader is not None and acts_for(peer, reader.member, self._context.state)
 
-    async def _is_noted(self, request: SearchRequest | RelevanceRequest) -> bool:
+    async def _is_noted(self, request: _ReadersRequest) -> bool:
         """Wait until the ledger says that the reader has listed the patient's records today."""
         return await wait_until_listing_logged(
             self._context.ledger,
@@ -326,7 +366,8 @@ class RecordSearchService:
         try:
             found = self._in_order(request, timing)
             last = found[-1].position if len(found) == request.limit else None
-            return heapq.nsmallest(request.limit, joined(found, self._withheld(request, timing, last)), _rank)
+            distinct = {each.record: each for each in joined(found, self._withheld(request, timing, last))}
+            return heapq.nsmallest(request.limit, distinct.values(), _rank)
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be sorted for a search: %s", error)
             return None
@@ -365,32 +406,40 @@ class RecordSearchService:
         else:
             waiting = list(self._unopened(self._context.member, lines, request, timing, with_letters=True))
             heapq.heapify(waiting)
+        conversions = self._conversions(request)
         found, kept = list[RecordMatch](), list[_Candidate]()
         while waiting and len(found) < request.limit:
             each = heapq.heappop(waiting)
             if each.found is None:
                 line = each.line
-                if not (line.facts or _needs_days(line, timing) or is_offered(line.record, lambda _: None)):
+                may_look = line.facts or _needs_days(line, timing) or is_offered(line.record, lambda _: None)
+                if not (may_look or conversions.is_orphan(line.record)):
                     kept.append(each)
-                elif closer := self._closer(line, request.kind, timing):
+                elif closer := self._closer(line, request.kind, timing, conversions):
                     heapq.heappush(waiting, closer)
             elif after is None or (each.position, each.name) > after:
                 # Other custodians' records may fill this page, so the next one can begin with any of these.
                 kept.append(each)
-                found += [each.found] if is_offered(each.line.record, known) else []
+                found += (
+                    [each.found]
+                    if is_offered(each.line.record, known) or conversions.is_orphan(each.line.record)
+                    else []
+                )
         if len(found) == request.limit and not request.records:
             for each in kept:
                 heapq.heappush(waiting, each)
             self._cursors.put(search, _Cursor(lines, after, waiting))
         return found
 
-    def _closer(self, line: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> _Candidate | None:
+    def _closer(
+        self, line: SearchIndexEntry, kind: str, timing: DateFilterAndSort, conversions: ConversionStatusReader
+    ) -> _Candidate | None:
         """Return a record with a more exact position; None if it does not match."""
         if _needs_days(line, timing):
             self.index.read_days(line)
             lowest = _lowest_position(line, kind, timing)
             return None if lowest is None else _Candidate(lowest, line.name, line)
-        facts = self._facts(line)
+        facts = conversions.narrow_unsearched(line.record, self._facts(line), kind)
         if (position := _position(line, facts, kind, timing)) is None:
             return None
         return _Candidate(position, line.name, line, RecordMatch(position, line.record, facts.kind if facts else None))
@@ -428,12 +477,12 @@ class RecordSearchService:
             if earliest is not None:
                 yield _Candidate(FIRST if is_letter and request.kind != DOCUMENT else earliest, line.name, line)
 
-    def _offer(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], bool]:
+    def _offer(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
         refusal = self._refusals(request)
         return lambda record, known: not refusal(record, known)
 
-    def _refusals(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], str]:
+    def _refusals(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], str]:
         """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
         state, now_ms = self._context.state, self._context.wall_ms()
         reader = PEOPLE.get(state, request.reader)

@@ -6,6 +6,8 @@ this order:
 1. Is the record blocked for everybody? It is another patient's, or its chart is frozen or objected to.
 2. Do the patient's rules permit it, with all its categories, days, labels, wholes and parts?
 3. Do the exclusions in the same person's other charts permit it (docs/adr/0079)?
+
+A record that was derived from C-CDA or HL7 v2 must pass with the facts of one of its originals (``derived_release``).
 """
 
 import dataclasses
@@ -29,6 +31,7 @@ from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.people.unclaimed import OBJECTED, ObjectionStore
 from node.hospital.records.chart_holds import ChartHolds
+from node.hospital.records.derived_release import ERASED, NO_LIMITS, DerivationLimitReader
 from node.hospital.records.held_records import find_label_key
 from node.hospital.records.label_tags import read_labels, unreadable_tags
 from node.hospital.vault.data_keys import DataKeyStore
@@ -56,8 +59,10 @@ DENIED = "consent.denied"
 MISFILED = "record.misfiled"
 FROZEN = "file.frozen"
 DAMAGED = "record.damaged"
+DERIVED = "derived"
+"""Why a copy is refused. The requester gets only its message."""
 IN_DOUBT = "record.in_doubt"
-SILENT = frozenset({DENIED, MISFILED})
+SILENT = frozenset({DENIED, MISFILED, ERASED})
 """The refusals that a response need not mention. After any other, it is incomplete."""
 _COPYING = ("share", "read")
 _DAMAGE = (RowDamagedError, DataKeyDamagedError)
@@ -68,6 +73,8 @@ _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 
 def refusal_message(code: str) -> str:
     """Return the message for a refusal code of ``RecordReleasePolicy``."""
+    if code == DERIVED:
+        return "this record was converted from a document or message; hold a copy of that original instead"
     if code == DAMAGED:
         return "the custodian has lost data that it needs to decide about this record; ask that hospital"
     return refusal_of(code).words
@@ -82,6 +89,7 @@ class RecordReleasePolicy:
         objected_ms: when the patient has objected to the chart, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
+        is_for_patient_only, through_originals: as in ``DerivationLimits``.
     """
 
     record: bytes
@@ -92,11 +100,27 @@ class RecordReleasePolicy:
     protection: ProtectionPolicy
     other_files: RelatedCharts
     is_sensitive: bool
+    is_for_patient_only: bool = False
+    through_originals: tuple[RecordFacts, ...] = ()
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
         if self.closed or permit.consent == BY_CLAIM:
             return self.closed
+        if self.is_for_patient_only and permit.requester != self.entry.patient:
+            return ERASED
+        if self.through_originals:
+            return (
+                DENIED if permit.study else self._by_any_original(lambda each: each.for_permit(state, permit, time_ms))
+            )
+        return self._for_reader(state, permit, time_ms)
+
+    def _by_any_original(self, decide: Callable[["RecordReleasePolicy"], str]) -> str:
+        """Permit if one original does. Otherwise prefer a refusal that the reader must learn of."""
+        codes = (decide(dataclasses.replace(self, known=each, through_originals=())) for each in self.through_originals)
+        return min(codes, key=lambda code: (bool(code), code in SILENT))
+
+    def _for_reader(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         if self.objected_ms is not None and self._is_permit_objected(state, permit, time_ms // 1000):
             return OBJECTED
         if is_denied_by_holder(state, permit, self.entry, time_ms, self.known):
@@ -114,6 +138,10 @@ class RecordReleasePolicy:
 
     def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerAccess, time_s: int) -> str:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
+        if self.is_for_patient_only or self.closed == ERASED:
+            return ERASED
+        if self.through_originals:
+            return self._by_any_original(lambda each: each.for_search(state, reader, treatment, time_s))
         if not treatment.covers(self.record, self.known):
             return self._denial(partial(treatment.covers, self.record))
         if self.objected_ms is not None:
@@ -139,6 +167,8 @@ class RecordReleasePolicy:
         """Decide whether a member may have a copy. The custodian always gets its own record back."""
         if acts_for(member, self.entry.custodian, state):
             return ""
+        if self.through_originals or self.is_for_patient_only:
+            return DERIVED if self.through_originals else ERASED
         if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, known=self.known):
             return self.closed or DENIED
         sharing = PolicyRequest.of_member(member, action="share", purpose="TREAT", time_s=time_s)
@@ -159,6 +189,8 @@ class RecordReleasePolicy:
         def permits(known: RecordFacts) -> bool:
             return not decide_for_study(state, self.entry.patient, asked, None, known)[0]
 
+        if self.through_originals or self.is_for_patient_only or self.closed == ERASED:
+            return DENIED
         if self.closed or not permits(self.known):
             return self.closed or self._denial(permits)
         if self._is_objected(state, asked):
@@ -295,7 +327,8 @@ class ReleasePolicy:
 
         It reads each chart's facts once, so use it for one request only.
         """
-        return partial(self._of_record, cache(self._of_chart))
+        limits = DerivationLimitReader(self._context.state, self._context.member, self._data_keys, self._is_misfiled)
+        return partial(self._of_record, cache(self._of_chart), limits)
 
     def is_restricted(self, patient: bytes) -> bool:
         """Tell whether a chart's records may be refused for a reason that a response must mention. This blocks."""
@@ -333,23 +366,29 @@ class ReleasePolicy:
         )
 
     def _of_record(
-        self, of_file: Callable[[bytes], _ChartFacts], record: bytes, known: RecordFacts | None
+        self,
+        of_file: Callable[[bytes], _ChartFacts],
+        derivations: DerivationLimitReader,
+        record: bytes,
+        known: RecordFacts | None,
     ) -> RecordReleasePolicy:
         state = self._context.state
         entry = RECORDS.get(state, record)
         assert entry is not None, "the caller has found the record"
+        known = known or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
         try:
-            file = of_file(entry.patient)
-            closed = self._why_closed(record, entry, file)
+            file, limits = of_file(entry.patient), derivations.limits_of(record, entry, known)
+            closed = limits.closed or self._why_closed(record, entry, file)
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
-            file, closed = _OPEN_CHART, DAMAGED
-        known = known or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
+            file, closed, limits = _OPEN_CHART, DAMAGED, NO_LIMITS
         return RecordReleasePolicy(
             record=record,
             entry=entry,
             known=known,
             closed=closed,
+            is_for_patient_only=limits.is_for_patient_only,
+            through_originals=limits.through_originals,
             objected_ms=file.objected_ms,
             protection=file.protection,
             other_files=file.other_files,
@@ -357,11 +396,14 @@ class ReleasePolicy:
         )
 
     def _why_closed(self, record: bytes, entry: RecordEntry, file: _ChartFacts) -> str:
-        if self.closures.is_misfiled(record) or self._has_moved(record):
+        if self._is_misfiled(record):
             return MISFILED
         if file.has_freeze and self.closures.is_frozen(entry.patient, entry.custodian):
             return FROZEN
         return OBJECTED if file.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
+
+    def _is_misfiled(self, record: bytes) -> bool:
+        return self.closures.is_misfiled(record) or self._has_moved(record)
 
     def _has_moved(self, record: bytes) -> bool:
         """Tell whether a version has moved with an MRN. Releases before 0.7.0 stored no hold for that."""

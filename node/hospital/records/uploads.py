@@ -39,6 +39,7 @@ from node.formats.fhir.file_formats import as_utf8
 from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
+from node.hospital.records.derivation_table import RecordRole
 from node.hospital.records.held_records import (
     RecordDetails,
     find_label_key,
@@ -99,6 +100,7 @@ class RecordMetadata:
         is_written_date: its days only say when it was written, so they do not change a record's clinical days.
         repeats: the erased record that this one adds again.
         resource_id: the sender's lasting name for the resource, such as ``Condition/a7``; empty if it has none.
+        role: whether it is to be converted, or was derived by a conversion.
     """
 
     patient: bytes
@@ -113,6 +115,7 @@ class RecordMetadata:
     is_written_date: bool = False
     repeats: bytes | None = None
     resource_id: str = ""
+    role: RecordRole = RecordRole.NONE
 
     @property
     def year(self) -> int:
@@ -344,7 +347,7 @@ class UploadService:
         return blob, self._vault.begin_with_id(blob)
 
     def _pointer(self, about: RecordMetadata, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
-        details = pack_record_details(RecordDetails(about.categories, about.days))
+        details = pack_record_details(RecordDetails(about.categories, about.days)) | about.role.value
         location = Location(details, blob, size_bytes, format_record_date(about.days))
         return self._data_keys.encrypt_pointer(location, commitment)
 

@@ -24,6 +24,7 @@ from node.formats.fhir.relevance import Relevance
 from node.formats.fhir.search import FILED_BY
 from node.hospital.ehr.gap_messages import FRESH_KINDS, CoverageQuery
 from node.hospital.ehr.unserved import gaps_of_departed_members
+from node.hospital.records.conversion_status import ConversionStatus
 from node.hospital.records.delayed_release import DelayedReleaseError
 from node.hospital.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
@@ -247,8 +248,11 @@ async def _show_overview(
     and tell their relevance.
     """
     kinds = defaultdict[str, list[Record]](list)
+    conversions = await services.catalogue.conversions(patient, reader) if reader else ConversionStatus()
+    originals = {IdKind.RECORD.id(each.record): each for each in conversions.originals}
+    withheld = {*map(IdKind.RECORD.id, conversions.withheld)}
     for each in records:
-        if each.newest == each.record and each.servable:
+        if each.newest == each.record and each.servable and each.record not in withheld:
             kinds[each.category].append(each)
     async with trio.open_nursery() as nursery:
         for kind, same in kinds.items():
@@ -280,6 +284,8 @@ async def _show_overview(
                 earlier=each.versions[:-1],
                 dispute=_dispute_of(services, each) or UNSET,
                 paperwork=relevances.get(each.record) == "paperwork" or UNSET,
+                unconverted=[*originals[each.record].unconverted] if each.record in originals else UNSET,
+                outdated=(each.record in originals and originals[each.record].is_outdated) or UNSET,
             )
             for each in (summary if listed == "summary" else kinds.get(listed, []))
         ],

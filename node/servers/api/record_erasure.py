@@ -14,6 +14,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import forget_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.copies import CopyError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, RECORDS, current_member_name
@@ -74,6 +75,7 @@ class CopyAndErasureRoutes:
         if not known.is_erased(raw):
             raise ProblemError(409, "record.not_erased", "the patient has not asked for the erasure of this record")
         async with self._services.turns.wait(entry.patient):
+            await in_thread(RecordConverter(self._services.filing).forget_original, raw, entry.patient)
             await in_thread(known.forget, raw, entry.patient)
         log.info("removed the digests of record %s at its patient's request", raw.hex())
         return ForgottenRecord(record=record, forgotten=True)

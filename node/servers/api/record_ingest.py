@@ -19,6 +19,7 @@ from caretrace.protocol.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES,
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS, IdentityKeys
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.facts import DERIVED_TYPES
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.custodian import wait_for_outcome
 from node.hospital.member.threads import in_thread
@@ -30,11 +31,12 @@ from node.hospital.records.ingest_planner import (
     IngestErrorKind,
     pair_resources_with_records,
 )
-from node.hospital.records.ingest_request import IngestEntry, IngestOptions, IngestResult
+from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.labels import LabelError, LabelKeyError
 from node.hospital.records.record_identity import DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata, UploadError
 from node.hospital.services import NodeServices
+from node.hospital.sso.service_clients import has_scope_for
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.execution.includable import TransactionRejection
@@ -64,8 +66,6 @@ T = TypeVar("T")
 
 PAIRINGS_BYTES_MAX = 64 << 20
 DEPOSITS_MAX = 8
-IMPORT = "import"
-"""The system of everything that the operator sends, unless the request names another."""
 
 Amends = Annotated[str, Query(max_length=64, description="the record (r-…) that this one corrects")]
 Codes = Annotated[
@@ -186,7 +186,7 @@ class IngestRoutes:
         said = RecordUpload(content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put)
         said = msgspec.structs.replace(said, target=target, record=record, new=new, if_version=if_version)
         once = once or unless_named or category == BY_CONTENT or bool(put or record or if_version)
-        filed = await self._take(request, _entry(said, about, system), wishes, once=once)
+        filed = await self._take(request, _entry(request, said, about, system), wishes, once=once)
         log_reclassification(by, amends, about.not_about, about.overrides)
         return ingest_response(filed, await self._status(filed, wait))
 
@@ -208,7 +208,7 @@ class IngestRoutes:
         stated: list[RecordUpload] = await _read_msgpack(request, RecordUploads, STATED_BYTES_MAX)
         if len(stated) >= BULK_MIN and not wishes.is_dry and (busy := self._services.refusal_of_bulk(())):
             raise rejection_to_problem(busy)
-        entries = [_entry(each, self._stated(patient, each), system) for each in stated]
+        entries = [_entry(request, each, self._stated(patient, each), system) for each in stated]
         with translate_custody_errors():
             async with self._deposits:
                 made = await self._filing.ingest(entries, wishes)
@@ -288,7 +288,7 @@ class IngestRoutes:
         return RecordMetadata(patient=did, categories=known, sensitivities=labels, days=days, amends=raw)
 
 
-def _entry(stated: RecordUpload, about: RecordMetadata, system: str) -> IngestEntry:
+def _entry(request: Request, stated: RecordUpload, about: RecordMetadata, system: str) -> IngestEntry:
     if stated.record:
         parse_id_param(IdKind.RECORD, stated.record, "record")
     if (stated.put == "identifier") != bool(stated.target):
@@ -308,7 +308,10 @@ def _entry(stated: RecordUpload, about: RecordMetadata, system: str) -> IngestEn
         links=stated.links,
         is_unclassified=stated.category == BY_CONTENT,
     )
-    return IngestEntry(delivery, system, stated.url)
+    # Attack: a client that may only send documents writes an allergy by sending a CDA.
+    login = request.scope.get("login")
+    converts = login is None or all(has_scope_for(login, kind, "c") for kind in DERIVED_TYPES)
+    return IngestEntry(delivery, system, stated.url, converts)
 
 
 def _system(request: Request, stated: str) -> str:
@@ -414,6 +417,7 @@ def _show_ingest_result(filed: IngestResult) -> FiledRecord:
         amends=format_id("record", filed.amends) or UNSET,
         moved_from=filed.moved_from or UNSET,
         candidates=list(filed.candidates) or UNSET,
+        converts=filed.converts or UNSET,
     )
     if made := filed.deposited:
         shown.record, shown.bytes = format_id("record", made.record), made.size_bytes

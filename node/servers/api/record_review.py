@@ -5,15 +5,19 @@ from typing import Annotated
 
 import trio
 from fastapi import Query
+from msgspec import UNSET
 
 from caretrace.answers.record import (
+    DerivedRecord,
     FiledRecord,
     MisfiledPage,
     MisfiledRecord,
     MixedUpRecord,
     MixedUpRecords,
+    RecordConversion,
     RightFiling,
     StoredFiling,
+    UnconvertedFacts,
     UnreadableRecord,
 )
 from caretrace.keys.did import encode_did
@@ -21,9 +25,12 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.ids import IdKind
+from node.formats.conversion.originals import is_original
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.classification import ReviewedRecord
+from node.hospital.records.conversion import RecordConverter
+from node.hospital.records.derivation_table import RecordRole, type_of_fact
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, RecordMixup
 from node.hospital.records.patient_check import is_about_other_patient
@@ -53,6 +60,7 @@ PAGE_S = 2.0
 """Time after which a page ends, wherever it is."""
 
 After = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
+Again = Annotated[bool, Query(description="also if it was converted before")]
 Unstated = Annotated[
     tuple[str, ...], Query(max_length=32, description="a category that nobody stated, which is not kept")
 ]
@@ -76,10 +84,15 @@ class ClassificationReviewRoutes:
         raw = parse_id_param(IdKind.RECORD, after, "after") if after else None
         records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))
         found, unreadable, checked, end_s = [], [], 0, trio.current_time() + PAGE_S
+        originals = list[str]()
         for record in records:
             checked += 1
             try:
-                found += await self._found(record, unstated)
+                if reviewed := await in_thread(self._services.misfiled.review, record, unstated):
+                    found += await self._found(record, reviewed)
+                    role = self._services.held.derivations.role_of(reviewed.entry)
+                    if RecordRole.ORIGINAL in role or is_original(reviewed.resource):
+                        originals.append(format_id("record", record))
             except VaultUnreachableError:
                 raise
             except (BlobError, SealError, VaultError, FhirError) as error:
@@ -90,7 +103,14 @@ class ClassificationReviewRoutes:
         following = None if is_last else format_id("record", records[checked - 1])
         entries = (RECORDS.get(self._services.ledger.state, each) for each in records[:checked])
         patients = sorted({encode_did(each.patient) for each in entries if each})
-        return MisfiledPage(checked=checked, records=found, unreadable=unreadable, patients=patients, next=following)
+        return MisfiledPage(
+            checked=checked,
+            records=found,
+            unreadable=unreadable,
+            patients=patients,
+            originals=originals or UNSET,
+            next=following,
+        )
 
     @route(operations.REFILE.name, reveals=Reveals.RECORDS, status=202, other_statuses=[200])
     async def refile(
@@ -105,11 +125,29 @@ class ClassificationReviewRoutes:
         with translate_custody_errors():
             return ingest_response(await self._filing.reclassify(raw, unstated, not_about, by))
 
-    async def _found(self, record: bytes, unstated: tuple[str, ...]) -> list[MisfiledRecord]:
+    @route(operations.CONVERT.name, reveals=Reveals.RECORDS)
+    async def convert(self, record: RecordId, again: Again = False) -> RecordConversion:
+        """Derive FHIR records from a C-CDA document or an HL7 v2 message, and wait for their commits.
+
+        The node converts new ones by itself. Then this only waits, and reports the result. Other records yield nothing.
+        """
+        raw = parse_id_param(IdKind.RECORD, record, "record")
+        if RECORDS.get(self._services.ledger.state, raw) is None:
+            raise not_found_error("record", "record.not_found")
+        with translate_custody_errors():
+            done = await RecordConverter(self._services.filing).convert(raw, again=again)
+        records, gaps = (done.records, done.all_gaps()) if done else ({}, [])
+        return RecordConversion(
+            record=format_id("record", raw),
+            derived=[
+                DerivedRecord(record=format_id("record", each), type=type_of_fact(name))
+                for name, each in records.items()
+            ],
+            gaps=[UnconvertedFacts(type=each.type, why=each.why) for each in gaps],
+        )
+
+    async def _found(self, record: bytes, reviewed: ReviewedRecord) -> list[MisfiledRecord]:
         """Return what is wrong with a record; empty if nothing is."""
-        reviewed = await in_thread(self._services.misfiled.review, record, unstated)
-        if reviewed is None:
-            return []
         # The review of mixups, which comes next, passes a stay's labels on.
         await in_thread(self._services.known.add_missing_names, record, reviewed.resource)
         is_anothers = await is_about_other_patient(

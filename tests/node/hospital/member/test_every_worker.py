@@ -61,6 +61,8 @@ OWN_TESTS = {
     "namesakes": "test_sensitive_records_stay_closed_until_every_hospital_has_answered_once",
     # This one needs a long file.
     "search_index": "test_a_home_without_an_index_gets_it_in_the_background_once",
+    # This one needs a document to convert.
+    "conversions": "test_an_original_is_a_gap_until_a_restarted_node_has_converted_it",
     # These need an EHR.
     "discovery": "test_a_private_topic_covers_the_other_hospitals_chart_also_while_hers_is_offline",
     "consenting_patients": "test_a_consenting_namesake_is_a_gap_and_one_task_for_the_desk",

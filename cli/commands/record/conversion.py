@@ -1,0 +1,47 @@
+"""Waits until the node has converted C-CDA documents and HL7 v2 messages, and reports the result."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from caretrace.answers.record import RecordConversion
+from caretrace.client.http import Json
+from caretrace.client.lookup import call_operation
+from caretrace.client.session import Session
+from caretrace.operations.record import CONVERT, Converting
+from cli.layout import printable, short_id
+from cli.progress import Progress
+from cli.summary import format_count
+
+
+def await_conversions(session: Session, records: Iterable[str], *, again: bool = False) -> list[RecordConversion]:
+    """Have committed originals converted, one after the other."""
+    originals, done = [*dict.fromkeys(records)], list[RecordConversion]()
+    with Progress("converted", "records") as progress:
+        for each in originals:
+            done.append(call_operation(session, CONVERT, Converting(each, again))[0])
+            progress.tell(len(done), len(originals))
+    return done
+
+
+def conversion_fields(done: Sequence[RecordConversion]) -> Json:
+    """Return ``derived`` and ``gaps``, each entry with its original; nothing if there was no original."""
+    derived = [msgspec.to_builtins(one) | {"original": each.record} for each in done for one in each.derived]
+    gaps = [msgspec.to_builtins(one) | {"original": each.record} for each in done for one in each.gaps]
+    return {"derived": derived, "gaps": gaps} if done else {}
+
+
+def conversion_notes(done: Sequence[RecordConversion]) -> list[str]:
+    """Count the derived records, and list what only the originals have."""
+    count, types = (
+        len({one.record for each in done for one in each.derived}),
+        defaultdict[tuple[str, str], list[str]](list),
+    )
+    for each in done:
+        for gap in each.gaps:
+            types[each.record, gap.why].append(gap.type.replace("*", "any type"))
+    gaps = [
+        printable(f"only in {short_id(record)} ({', '.join(some)}): {why}") for (record, why), some in types.items()
+    ]
+    return [f"converted to {format_count(count, 'FHIR record')}", *gaps] if done else []

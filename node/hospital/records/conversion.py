@@ -1,0 +1,271 @@
+"""Keeps derived records in step with their originals: when one is added, replaced, relabelled, withdrawn or erased."""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+
+import trio
+from typing_extensions import override
+
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOfKinds, DestroyedRecord, RequestErasure
+from caretrace.protocol.transaction import calls_of, registered_records
+from node.formats.conversion.facts import ConversionGap
+from node.formats.fhir.elements import FhirError
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.patient_worker import PatientWorker
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.conversion_planner import ConversionPlan, ConversionPlanner, read_or_rebuild
+from node.hospital.records.derivation_table import ConvertedOriginal, DerivationTable, RecordRole
+from node.hospital.records.erasure import destroy_record, is_destroyed_at
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
+from node.hospital.records.ingest_planner import (
+    DeliveredContent,
+    DeliveryError,
+    IngestError,
+    IngestErrorKind,
+    with_labels,
+)
+from node.hospital.records.ingest_request import IngestComponents
+from node.hospital.records.labels import LabelError, LabelKeyError
+from node.hospital.records.search_index import erase_search_index
+from node.hospital.records.uploads import RecordMetadata, UploadedRecord, UploadError
+from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import RECORDS, acts_for
+from node.ledger.contracts.record_state import load_versions
+
+log = logging.getLogger("caretrace.custody")
+
+UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
+CONVERSIONS_AT_ONCE = 4
+_WRAPPINGS = ("document", "note")
+"""Categories that say nothing about a topic, so an original does not take them over."""
+
+
+class RecordConverter:
+    """Derives FHIR records from one member's C-CDA documents and HL7 v2 messages."""
+
+    def __init__(self, parts: IngestComponents) -> None:
+        """Use a node's ingest components."""
+        self._parts, self._table = parts, DerivationTable(parts.known.data_keys)
+        self._ingest, self._executor = IngestService(parts), IngestExecutor(parts)
+
+    async def convert(self, version: bytes, *, again: bool = False) -> ConvertedOriginal | None:
+        """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
+
+        Raises:
+            IngestError, UploadError, LabelKeyError, VaultError: try again later.
+            One of ``UNREADABLE``: the original is lost or damaged.
+        """
+        state = self._parts.ledger.state
+        if (entry := RECORDS.get(state, version)) is None:
+            return None
+        waiting = [first := load_versions(state, version)[0]]
+        async with self._parts.turns.wait(entry.patient):
+            row, newest = await self._find(first), load_versions(state, first)[-1]
+            if row and row.is_done and row.version == newest and not (again or self._parts.known.is_erased(newest)):
+                return row
+            for each in waiting:
+                waiting += await self._convert_one(entry.patient, each) - {*waiting}
+            # Only now, so that an interruption leaves none of the others behind.
+            for each in reversed(waiting):
+                await in_thread(self._mark_done, each)
+            return await self._find(first)
+
+    async def _find(self, first: bytes) -> ConvertedOriginal | None:
+        return await in_thread(read_or_rebuild, self._table.find_original, first)
+
+    def _mark_done(self, first: bytes) -> None:
+        if row := self._table.find_original(first):
+            row.is_done = True
+            self._table.store_original(first, row)
+
+    async def _convert_one(self, patient: bytes, first: bytes) -> set[bytes]:
+        """Return the other originals that must be converted again."""
+        parts = self._parts
+        chart = await in_thread(ChartView, parts.known, patient)
+        plan = await in_thread(lambda: ConversionPlanner(parts, chart, first).plan())
+        if plan is None:
+            return set()
+        plan.deliveries = await in_thread(lambda: [*map(self._ingest.classify, plan.deliveries)])
+        made = list[tuple[str, UploadedRecord | None]]()
+        for start in range(0, len(plan.deliveries), REGISTERED_MAX):
+            made += await self._deliver(plan, plan.deliveries[start : start + REGISTERED_MAX])
+        made += [
+            (chart.type(each), await self._revise(chart, plan, first, each))
+            for each in (*plan.withdrawals, *plan.unlabelled)
+        ]
+        for kind, transaction in {(kind, each.transaction) for kind, each in made if each and each.transaction}:
+            if refusal := await wait_for_refusal(parts.ledger, parts.commits, transaction, COMMIT_S):
+                if refusal[0].startswith("tx."):
+                    raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
+                plan.converted.gaps.append(ConversionGap(kind, f"the ledger has refused a record ({refusal[0]})"))
+        chart = await in_thread(ChartView, parts.known, patient)
+        missing = await in_thread(self._store_records, chart, first, plan)
+        await parts.wholes.link(patient, {first: plan.converted.records.values()})
+        if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
+            newest = await self._executor.newest(chart, IdKind.RECORD.id(first))
+            return plan.others | (
+                await self._convert_one(patient, first) if newest != plan.converted.version else set()
+            )
+        return plan.others
+
+    async def _deliver(
+        self, plan: ConversionPlan, deliveries: Sequence[DeliveredContent]
+    ) -> list[tuple[str, UploadedRecord | None]]:
+        try:
+            results = await self._ingest.ingest_derived(deliveries)
+        except (IngestError, DeliveryError, LabelError) as error:
+            if isinstance(error, IngestError) and error.obstacle in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT):
+                raise
+            if len(deliveries) > 1:
+                return [made for each in deliveries for made in await self._deliver(plan, [each])]
+            plan.converted.gaps.append(ConversionGap(deliveries[0].facts.type, f"a record is refused ({error.code})"))
+            return []
+        pairs = [(each.facts.type, result) for each, result in zip(deliveries, results, strict=True)]
+        plan.converted.gaps += (
+            ConversionGap(kind, each.why) for kind, each in pairs if each.answer in ("ask", "erased")
+        )
+        # The original says what the patient has excluded or erased, so her decision covers it too.
+        held_back = (each.candidates or (each.first,) for each in results if each.answer in ("ask", "erased"))
+        hidden = [IdKind.RECORD.parse(record) for each in held_back for record in each if record]
+        await self._parts.wholes.link(deliveries[0].about.patient, {plan.converted.version: hidden})
+        return [(kind, each.deposited) for kind, each in pairs]
+
+    async def _revise(self, chart: ChartView, plan: ConversionPlan, first: bytes, record: str) -> UploadedRecord | None:
+        """Withdraw a derived record, or remove the labels that were denied for its original."""
+        if plan.withdrawals.get(record):
+            return await self._executor.withdraw_misfiled(chart, record, None)
+        denied = await in_thread(chart.denied, IdKind.RECORD.id(first)) if record in plan.unlabelled else ()
+        if denied:
+            await in_thread(self._parts.misfiled.denied.keep, IdKind.RECORD.parse(record), denied)
+        about = RecordMetadata(patient=chart.patient, categories=(), not_about=denied, withdraws=not denied)
+        done = await self._executor.register_again(chart, record, about)
+        return done[0] if done else None
+
+    def _store_records(self, chart: ChartView, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
+        """Store an original's records. Return the categories and labels of new ones, if the original lacks some."""
+        row, named = plan.converted, {name: chart.named(name) for name in plan.stated}
+        row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
+        self._table.store_original(first, row)
+        if not plan.deliveries or (known := self._parts.held.known(row.version)) is None:
+            return None
+        original = IdKind.RECORD.id(first)
+        labels = {label for each in plan.deliveries for label in each.about.guessed} - chart.topics(original).all
+        categories = {name for each in plan.deliveries for name in each.about.categories} - {*known.categories}
+        labels, categories = (each - {*chart.denied(original), *_WRAPPINGS} for each in (labels, categories))
+        about = RecordMetadata(patient=chart.patient, categories=tuple(sorted(categories)))
+        return with_labels(about, labels) if labels or categories else None
+
+    def derived_versions(self, version: bytes) -> list[bytes]:
+        """Return the derived versions of all facts that an original has stated. This blocks."""
+        state = self._parts.ledger.state
+        entry, row = (
+            RECORDS.get(state, version),
+            read_or_rebuild(self._table.find_original, load_versions(state, version)[0]),
+        )
+        if entry is None or row is None:
+            return []
+        chart = ChartView(self._parts.known, entry.patient)
+        found = ((each, RECORDS.get(state, each)) for name in row.facts for each in chart.ids(chart.named(name)))
+        return [each for each, its in found if its is None or RecordRole.DERIVED in self._table.role_of(its)]
+
+    def forget_original(self, version: bytes, patient: bytes) -> None:
+        """Remove the digests of an erased original's facts, unless another original states them. This blocks."""
+        orphans = [each for each in self.derived_versions(version) if self._table.originals_of(each)[1] == [version]]
+        # While a law retains them, the table must still lead to their keys.
+        if all(map(self._table.has_tombstone, orphans)):
+            for each in orphans:
+                self._parts.known.forget(each, patient)
+            self._table.forget_statements(self._parts.ledger.state, version)
+
+
+class ConversionWorker(PatientWorker):
+    """Converts originals once the ledger has them, whichever way they came. Its jobs are records, not patients."""
+
+    name = "conversions"
+    stored_as = b"originals to convert"
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, parts: IngestComponents, vault: Vault) -> None:
+        """Work on the records of a node's member."""
+        super().__init__(context, parts.known.data_keys)
+        self._parts, self._vault, self._converter = parts, vault, RecordConverter(parts)
+        self._table, self._slots = DerivationTable(self._data_keys), trio.CapacityLimiter(CONVERSIONS_AT_ONCE)
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield this member's new originals, and its records that were corrected or erased."""
+        state, member = self._context.state, self._context.member
+        for each in block.transactions:
+            for record in registered_records(each) if each.body.payer == member else ():
+                if RecordRole.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
+                    yield record
+        for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
+            if (entry := RECORDS.get(state, each.arguments.record)) and acts_for(member, entry.custodian, state):
+                yield each.arguments.record
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
+        """Convert those of some records that are originals."""
+        return await run_jobs_concurrently(
+            await in_thread(lambda: [*filter(self._is_original, patients)]), self._convert
+        )
+
+    def _is_original(self, version: bytes) -> bool:
+        state = self._context.state
+        has_role = RecordRole.ORIGINAL in self._table.role_of(RECORDS.get(state, version))
+        return has_role or read_or_rebuild(self._table.find_original, load_versions(state, version)[0]) is not None
+
+    async def _convert(self, version: bytes) -> bool:
+        try:
+            async with self._slots:
+                # A restored store has the keys again.
+                is_destroyed = is_destroyed_at(self._context.state, self._context.member, version)
+                if is_destroyed and not await self.destroy_derived(version):
+                    return False
+                row = await self._converter.convert(version)
+        except UNREADABLE as error:
+            log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
+        except (IngestError, UploadError, LabelKeyError) as error:
+            log.warning("record %s is converted later: %s", version.hex(), error.code)
+            return False
+        else:
+            if row and row.disputed:
+                log.warning(
+                    "record %s contradicts an earlier one; see: caretrace record review --convert", version.hex()
+                )
+        return True
+
+    async def destroy_derived(self, version: bytes) -> bool:
+        """Destroy the derived versions whose last original is being destroyed. Return False if the chart is busy."""
+        entry = RECORDS.get(self._context.state, version)
+        if entry is None or not await in_thread(self._is_original, version):
+            return True
+        try:
+            async with self._parts.turns.wait(entry.patient):
+                await in_thread(self._destroy_orphans, version, entry.patient)
+        except IngestError:
+            return False
+        return True
+
+    def _destroy_orphans(self, erased: bytes, patient: bytes) -> None:
+        def is_gone(original: bytes) -> bool:
+            is_keyless = self._parts.known.is_erased(original) and not self._data_keys.has(original)
+            return (
+                original == erased or is_keyless or is_destroyed_at(self._context.state, self._context.member, original)
+            )
+
+        for each in self._converter.derived_versions(erased):
+            _, originals = read_or_rebuild(self._table.originals_of, each) or ("", [])
+            if all(map(is_gone, originals)):
+                self._table.store_tombstone(each)
+                destroy_record(self._vault, self._data_keys, each)
+        erase_search_index(self._data_keys, patient)
+        if (known := self._parts.known.find(erased)) and known.facts is None:
+            self._converter.forget_original(erased, patient)

@@ -1,0 +1,308 @@
+"""Enters one original's statements into the derivation table, and plans what happens to its derived records.
+
+Planning compares the table with the chart, so it can be repeated after any interruption. It blocks on the disk.
+"""
+
+import logging
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.identity_keys import (
+    NOT_STRICT,
+    RECORD_URN,
+    IdentityKeys,
+    identity_keys_of,
+    new_content_hasher,
+)
+from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.facts import Conversion, ConversionGap, Fact, Stage
+from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource, is_convertible
+from node.formats.fhir.elements import URI_SYSTEM
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.classification import classify_with_metadata
+from node.hospital.records.derivation_rules import Resolution, Statement, resolve_statements
+from node.hospital.records.derivation_table import ConvertedOriginal, DerivationTable, FactHistory, RecordRole
+from node.hospital.records.ingest_planner import DeliveredContent
+from node.hospital.records.ingest_request import IMPORT, IngestComponents
+from node.hospital.records.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
+from node.hospital.records.uploads import RecordMetadata
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import load_versions
+
+log = logging.getLogger("caretrace.custody")
+
+T = TypeVar("T")
+Row = TypeVar("Row")
+_WITH_PATIENT = ("AllergyIntolerance", "Immunization")
+
+
+@dataclass(slots=True)
+class ConversionPlan:
+    """What one original changes. Records are named by their first version.
+
+    Attributes:
+        stated: the facts that the original states, or has stated until its erasure.
+        deliveries: new records and versions.
+        withdrawals: records that no original states any more; True if they were another patient's.
+        unlabelled: records that have inherited a label which a person has since removed from the original.
+        others: originals whose statement now counts, so that they must be converted again.
+    """
+
+    converted: ConvertedOriginal
+    stated: list[str] = field(default_factory=list)
+    deliveries: list[DeliveredContent] = field(default_factory=list)
+    withdrawals: dict[str, bool] = field(default_factory=dict)
+    unlabelled: list[str] = field(default_factory=list)
+    others: set[bytes] = field(default_factory=set)
+
+
+def read_or_rebuild(find: Callable[[T], Row | None], name: T) -> Row | None:
+    """Read a row of the table. A damaged one counts as missing, so that converting the originals again mends it."""
+    try:
+        return find(name)
+    except DataKeyDamagedError as error:
+        log.error("the derivation table is damaged; run caretrace record review --convert: %s", error)
+        return None
+
+
+class ConversionPlanner:
+    """Plans for the newest version of one original. The caller must hold the patient's lock."""
+
+    def __init__(self, parts: IngestComponents, chart: ChartView, first: bytes) -> None:
+        """Read the original's row and labels."""
+        self._parts, self._chart, self._state = parts, chart, parts.ledger.state
+        self._table, self._versions = DerivationTable(parts.known.data_keys), load_versions(self._state, first)
+        self._newest, self._is_erased = self._versions[-1], parts.known.is_erased(self._versions[-1])
+        self._plan = ConversionPlan(read_or_rebuild(self._table.find_original, first) or ConvertedOriginal())
+        self._rows = {first: self._plan.converted}
+        self._labels = chart.topics(IdKind.RECORD.id(first)).all - NOT_STRICT - {GENETICS}
+        self._denied = chart.denied(IdKind.RECORD.id(first))
+        self._histories = dict[str, FactHistory]()
+        self._before = dict[str, Resolution]()
+        self._contents = dict[tuple[str, str], DeliveredContent]()
+
+    def plan(self) -> ConversionPlan | None:
+        """Store the statements, and return the plan; None if the record is no original.
+
+        Raises:
+            BlobError, SealError, VaultError, FhirError: the original cannot be read.
+        """
+        row, (content, system) = self._plan.converted, self._read_original()
+        if not (content or row.version):
+            return None
+        row.version, row.is_done, row.gaps = self._newest, False, []
+        row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
+        for name in sorted(row.facts):
+            self._open_history(name, "")
+        for conversion in convert_original(content) if content else ():
+            self._enter_conversion(conversion, "" if system == IMPORT else system)
+            row.gaps += sorted({*conversion.gaps})
+        # A report is delivered after the results that it refers to.
+        for history in sorted(self._histories.values(), key=lambda each: each.name.startswith("DiagnosticReport")):
+            resolution = resolve_statements(history.statements)
+            self._mark_originals(history.name, resolution)
+            self._reconcile(history, resolution)
+        row.facts |= self._histories.keys()
+        with self._parts.known.data_keys.store.transaction():
+            for history in self._histories.values():
+                self._table.store_history(history)
+            for first, each in self._rows.items():
+                self._table.store_original(first, each)
+        return self._plan
+
+    def _read_original(self) -> tuple[bytes, str]:
+        """Return content and sending system. The content is empty if the newest version states nothing."""
+        entry, known, held = (
+            RECORDS.get(self._state, self._newest),
+            self._parts.known.find(self._newest),
+            self._parts.held,
+        )
+        if entry is None or known is None or known.facts is None or known.facts.withdrawn or self._is_erased:
+            return b"", ""
+        role, system = self._table.role_of(entry), known.facts.address.system
+        # An attachment without the role came from the EHR, which has its facts as FHIR, or from a client without scope.
+        if RecordRole.ORIGINAL not in role and known.facts.type not in ("", "Composition"):
+            return b"", ""
+        if held.locate(self._newest, entry).size_bytes > RESOURCE_BYTES_MAX:
+            return b"", ""
+        content = b"".join(held.content(self._newest, entry))
+        return content if role or is_convertible(content, read_file_as_resource(content)) else b"", system
+
+    def _has_only_inferred_labels(self, content: bytes) -> bool:
+        """An original of an earlier release does not count: its patient has relied on its exclusion as a whole."""
+        if any(self._table.role_of(RECORDS.get(self._state, each)) != RecordRole.ORIGINAL for each in self._versions):
+            return False
+        if not self._labels:
+            return True
+        about, version = RecordMetadata(patient=self._chart.patient, categories=()), version_in_force(self._state)
+        _, found = classify_with_metadata(read_file_as_resource(content) or {}, about, self._parts.wall_ms(), version)
+        return self._labels <= {*found.guessed_labels}
+
+    # --- Statements ---------------------------------------------------------------------------------------------------
+
+    def _open_history(self, name: str, sender: str) -> FactHistory:
+        """Load a fact's history, and retire what this original has said before."""
+        if name not in self._histories:
+            history = read_or_rebuild(self._table.find_history, name) or FactHistory(name, sender)
+            self._histories[name], self._before[name] = history, resolve_statements(history.statements)
+            for place, each in enumerate(history.statements):
+                # Erasing a correction must not bring the wrong value back.
+                if each.original in self._versions and not (self._is_erased and each.stage >= Stage.FINAL):
+                    history.statements[place] = replace(each, is_current=False)
+        return self._histories[name]
+
+    def _enter_conversion(self, conversion: Conversion, system: str) -> None:
+        scope = f"{self._chart.patient.hex()} {system}"
+        sender = new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
+        names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
+        taken = {*names.values()}
+        for fact in conversion.facts:
+            delivery = self._build_delivery(conversion, fact, names)
+            if not self._chart.named(names[fact]):
+                if conversion.format == "ccda" and (same := self._find_repeated(delivery.facts, sender, taken)):
+                    names[fact] = same
+                    taken.add(same)
+                    delivery = self._build_delivery(conversion, fact, names)
+                elif fact.stage >= Stage.CORRECTED and self._fits_other_result(delivery.facts, sender, taken):
+                    why = "a correction fits an earlier result of its order, but not that result's time; both are shown"
+                    conversion.gaps.append(ConversionGap(fact.type, why))
+            history = self._open_history(names[fact], sender)
+            statement = self._build_statement(conversion, fact, delivery.facts)
+            if fact.stage == Stage.PRELIMINARY and self._is_confirmed(history, statement):
+                fact.resource["status"], fact.stage = "final", Stage.FINAL
+                delivery = self._build_delivery(conversion, fact, names)
+                statement = self._build_statement(conversion, fact, delivery.facts)
+            retired = replace(statement, is_current=False)
+            history.statements = [
+                *dict.fromkeys((*(statement if each == retired else each for each in history.statements), statement))
+            ]
+            self._contents[history.name, statement.content] = delivery
+
+    def _is_confirmed(self, history: FactHistory, statement: Statement) -> bool:
+        resolution = resolve_statements((*history.statements, statement))
+        return resolution.is_confirmed and resolution.current == statement
+
+    def _build_statement(self, conversion: Conversion, fact: Fact, keys: IdentityKeys) -> Statement:
+        has_value = fact.has_content and fact.type != "DiagnosticReport" and "dataAbsentReason" not in fact.resource
+        return Statement(
+            original=self._newest,
+            content=keys.content if fact.has_content else "",
+            value=keys.value if has_value else "",
+            stage=fact.stage,
+            issued_s=fact.issued_s or conversion.issued_s,
+            sent_s=conversion.sent_s,
+        )
+
+    def _build_delivery(self, conversion: Conversion, fact: Fact, names: dict[Fact, str]) -> DeliveredContent:
+        patient, source = self._chart.patient, RECORD_URN + IdKind.RECORD.id(self._newest)
+        results = [{"reference": names[each]} for each in fact.results if each.stage < Stage.WITHDRAWN]
+        content = encode_resource(
+            {
+                "resourceType": fact.type,
+                "id": names[fact].partition("/")[2],
+                "meta": {"source": source, "tag": [{"system": DERIVED_SYSTEM, "code": conversion.format}]},
+                "patient" if fact.type in _WITH_PATIENT else "subject": {
+                    "identifier": {"system": URI_SYSTEM, "value": encode_did(patient)}
+                },
+                **fact.resource,
+                **({"result": results} if results else {}),
+            }
+        )
+        is_free = fact.type == "AllergyIntolerance" and self._plan.converted.frees_allergies
+        labels, resource = () if is_free else tuple(sorted(self._labels)), parse_resource(content)
+        about = RecordMetadata(
+            patient=patient, categories=(), sensitivities=labels, not_about=self._denied, role=RecordRole.DERIVED
+        )
+        keys = identity_keys_of(resource, DERIVED_SYSTEM)
+        return DeliveredContent(
+            content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
+        )
+
+    def _find_repeated(self, keys: IdentityKeys, sender: str, taken: set[str]) -> str:
+        """Return the sender's fact with the same content. Many vendors make new ids for each document."""
+        if not all(map(self._chart.named, keys.parts)):
+            return ""
+        return self._first_free(
+            self._chart.stored.records(("content", self._chart.digest(keys.content))), sender, taken
+        )
+
+    def _fits_other_result(self, keys: IdentityKeys, sender: str, taken: set[str]) -> bool:
+        chart, tests = self._chart, {*map(self._chart.digest, keys.codes or keys.words)}
+        of_order = (
+            chart.document(each) for name in keys.names for each in chart.stored.records(("name", chart.digest(name)))
+        )
+        fitting = (each.record for each in of_order if each and tests & (each.described.codes | each.described.words))
+        return bool(self._first_free(fitting, sender, taken))
+
+    def _first_free(self, records: Iterable[str], sender: str, taken: set[str]) -> str:
+        """Return the first of some records' facts that is this sender's, and that the original does not state."""
+        digests = (each.versions[0].address.name for each in map(self._chart.document, records) if each)
+        histories = (read_or_rebuild(self._table.find_history_by_digest, each) for each in digests)
+        return next((each.name for each in histories if each and each.sender == sender and each.name not in taken), "")
+
+    # --- Consequences -------------------------------------------------------------------------------------------------
+
+    def _row_of(self, version: bytes) -> ConvertedOriginal:
+        first = load_versions(self._state, version)[0]
+        if first not in self._rows:
+            self._rows[first] = read_or_rebuild(self._table.find_original, first) or ConvertedOriginal()
+        return self._rows[first]
+
+    def _mark_originals(self, name: str, now: Resolution) -> None:
+        before = self._before[name]
+        for each in before.disputed - now.disputed:
+            self._row_of(each).disputed.discard(name)
+        for each in before.outdated - now.outdated:
+            self._row_of(each).outdated.discard(name)
+        for each in now.disputed:
+            self._row_of(each).disputed.add(name)
+        for each in now.outdated:
+            self._row_of(each).outdated.add(name)
+        for each in now.misfiled:
+            self._row_of(each).misfiled.add(name)
+
+    def _reconcile(self, history: FactHistory, resolution: Resolution) -> None:
+        """Plan what makes a fact's record show the statement that counts."""
+        record, current, is_erased = self._chart.named(history.name), resolution.current, self._parts.known.is_erased
+        document = self._chart.document(record) if record else None
+        if any(each.original == self._newest and each.is_current and each.content for each in history.statements):
+            self._plan.stated += [history.name] if document or (current and current.content) else []
+        elif document and self._is_erased:
+            self._plan.stated.append(history.name)
+        if document and document.is_erased:
+            return
+        if current is None or not current.content:
+            originals = self._table.originals_of(self._chart.ids(record)[-1])[1] if document else []
+            is_gone = all(map(is_erased, originals)) if originals else self._is_erased
+            if document and not is_gone and (resolution.misfiled or not document.newest.withdrawn):
+                self._plan.withdrawals[record] = bool(resolution.misfiled)
+            return
+        stating = {each.original for each in history.statements if each.is_current and each.content == current.content}
+        is_shown = bool(document) and self._shows(record, current.content)
+        if delivery := self._contents.get((history.name, current.content)):
+            has_labels = self._chart.topics(record).all if is_shown and stating == {self._newest} else None
+            if not is_shown or (has_labels is not None and not has_labels.issuperset(delivery.about.sensitivities)):
+                how = DeliveryOptions(record=record) if record else DeliveryOptions(put="id")
+                self._plan.deliveries.append(replace(delivery, how=how))
+            elif has_labels and not has_labels.isdisjoint(self._denied):
+                self._plan.unlabelled.append(record)
+        elif not is_shown or (resolution.is_confirmed and current.stage == Stage.PRELIMINARY):
+            for other in sorted(each for each in stating if not is_erased(each))[:1]:
+                self._row_of(other).is_done = False
+                self._plan.others.add(load_versions(self._state, other)[0])
+
+    def _shows(self, record: str, content: str) -> bool:
+        """Tell whether the last derived version has this content. A person's later correction does not count."""
+        for version, known in reversed(self._chart.versions(record).items()):
+            entry = RECORDS.get(self._state, version)
+            if known.facts and (entry is None or RecordRole.DERIVED in self._table.role_of(entry)):
+                return known.facts.content == self._chart.digest(content) and self._parts.known.data_keys.has(version)
+        return False

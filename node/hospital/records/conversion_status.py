@@ -1,0 +1,138 @@
+"""Tells searches and charts which facts a reader gets only from an original, and which derived records are withheld."""
+
+import logging
+from collections.abc import Callable, Container, Sequence
+from typing import Annotated
+
+import msgspec
+
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.declaring import StateReader
+from node.formats.analysis.search_fields import SearchFields
+from node.formats.analysis.unsearchable import ALL_KINDS
+from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerService
+from node.hospital.records.derivation_table import ConvertedOriginal, DerivationTable, RecordRole, type_of_fact
+from node.hospital.records.release_policy import DAMAGED, SILENT
+from node.hospital.records.search_index import SearchIndexEntry
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import RECORDS, acts_for, member_and_predecessors
+from node.ledger.contracts.record_state import load_versions
+
+log = logging.getLogger("caretrace.custody")
+
+ORIGINALS_MAX, WITHHELD_MAX = 1024, 65_536
+TIMEOUT_S = 3.0
+_TYPES_OF_ORIGINALS = ("", "Composition", "DocumentReference")
+
+
+class ConversionStatusRequest(Value, frozen=True):
+    """Asks a custodian about the converted originals in a chart that a practitioner opens."""
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+
+
+class OriginalStatus(Value, frozen=True):
+    """A readable original, the FHIR types of which it has more than its records, and whether a result was corrected."""
+
+    record: Bytes32
+    unconverted: tuple[Annotated[str, msgspec.Meta(max_length=64)], ...]
+    is_outdated: bool
+
+
+class ConversionStatus(Value, frozen=True):
+    """The newest converted originals, and the records that the ledger permits but that their custodian refuses."""
+
+    originals: tuple[OriginalStatus, ...] = ()
+    withheld: tuple[Bytes32, ...] = ()
+
+    @classmethod
+    def join(cls, some: Sequence["ConversionStatus"]) -> "ConversionStatus":
+        """Combine the responses of several custodians."""
+        return cls(sum((each.originals for each in some), ()), sum((each.withheld for each in some), ()))
+
+    def limit_to(self, member: str, state: StateReader) -> "ConversionStatus":
+        """Keep what is about a member's own records. Attack: it keeps another hospital's out of the chart."""
+
+        def is_its(record: bytes) -> bool:
+            return (entry := RECORDS.get(state, record)) is not None and acts_for(member, entry.custodian, state)
+
+        return ConversionStatus(
+            tuple(each for each in self.originals if is_its(each.record)), (*filter(is_its, self.withheld),)
+        )
+
+
+CONVERSION_SERVICE: PeerService[ConversionStatusRequest, ConversionStatus | None] = PeerService(
+    "custody.conversions",
+    Form(ConversionStatusRequest, 128),
+    Form(ConversionStatus | None, 8 << 20),
+    TIMEOUT_S,
+    lambda _: None,
+)
+
+
+class ConversionStatusReader:
+    """Reads the derivation table for one practitioner's request. All methods block on the disk."""
+
+    def __init__(self, context: MemberContext, table: DerivationTable, refusal: Callable[[bytes], str]) -> None:
+        """``refusal`` returns why the practitioner may not read a record; empty if they may."""
+        self._state, self._member, self._table, self._refusal = context.state, context.member, table, refusal
+
+    def narrow_unsearched(self, record: bytes, fields: SearchFields | None, kind: str) -> SearchFields | None:
+        """Take a type out of an original's ``unsearched`` ones, if a search returns those facts as derived records."""
+        row = self._find(record) if fields and fields.kind in _TYPES_OF_ORIGINALS else None
+        if fields is None or row is None or not (row.is_done and row.version == record):
+            return fields
+        return msgspec.structs.replace(fields, unsearched=self._unconverted_types(row, (kind,)))
+
+    def is_orphan(self, record: bytes) -> bool:
+        """Tell whether a derived record is refused because its rows are lost. A search must not hide that."""
+        is_derived = RecordRole.DERIVED in self._table.role_of(RECORDS.get(self._state, record))
+        return is_derived and self._refusal(record) == DAMAGED
+
+    def status_of(self, entries: Sequence[SearchIndexEntry]) -> ConversionStatus:
+        """Return the status of this member's originals among a chart's records."""
+        names, originals, withheld = (
+            member_and_predecessors(self._member, self._state),
+            list[OriginalStatus](),
+            set[bytes](),
+        )
+        for each in reversed(entries):
+            is_candidate = each.custodian in names and (each.facts is None or each.facts.kind in _TYPES_OF_ORIGINALS)
+            if (row := self._find(each.record) if is_candidate else None) is None or row.version != each.record:
+                continue
+            if self._refusal(each.record):
+                related = (each.record, *map(self._newest, row.records.values()))
+                withheld.update(
+                    one for one in related if RECORDS.get(self._state, one) and self._refusal(one) in SILENT
+                )
+            elif row.is_done and len(originals) < ORIGINALS_MAX:
+                originals.append(OriginalStatus(each.record, self._unconverted_types(row), bool(row.outdated)))
+        return ConversionStatus(tuple(originals), tuple(sorted(withheld)[:WITHHELD_MAX]))
+
+    def _find(self, record: bytes) -> ConvertedOriginal | None:
+        try:
+            return self._table.find_original(load_versions(self._state, record)[0])
+        except VaultError as error:
+            log.error("record %s counts as not converted: %s", record.hex(), error)
+            return None
+
+    def _newest(self, record: bytes) -> bytes:
+        return load_versions(self._state, record)[-1]
+
+    def _unconverted_types(self, row: ConvertedOriginal, wanted: Container[str] = DERIVED_TYPES) -> tuple[str, ...]:
+        """Add the types whose records are closed to the reader, by one record of each type and all labelled ones.
+
+        A consent may name the original alone, and a repeated fact keeps the labels of the original that came first.
+        """
+        found, checked = {each.type for each in row.all_gaps()}, set[str]()
+        for name, first in row.records.items():
+            if (kind := type_of_fact(name)) in wanted:
+                entry = RECORDS.get(self._state, newest := self._newest(first))
+                if entry is None or ((entry.tags or kind not in checked) and self._refusal(newest)):
+                    found.add(kind)
+                checked.add(kind)
+        return tuple(sorted(ALL_KINDS if ANY_TYPE in found else found))

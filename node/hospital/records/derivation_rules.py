@@ -1,0 +1,86 @@
+"""Decides which of a sender's statements about one fact is current. Pure, and independent of the order of arrival."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import msgspec
+
+from node.formats.conversion.facts import Stage
+
+
+class Statement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+    """What one version of an original says about a fact. Stored: only append fields.
+
+    Attributes:
+        content: the digest of the resource; empty if it only withdraws or confirms.
+        value: the digest of the result alone; empty if there is none.
+        is_current: its original was not replaced or withdrawn.
+    """
+
+    original: bytes
+    content: str
+    value: str
+    stage: Stage
+    issued_s: int
+    sent_s: int
+    is_current: bool = True
+
+    @property
+    def rank(self) -> tuple[int, int, int]:
+        """Its position in the sender's order."""
+        return self.issued_s, self.stage, self.sent_s
+
+
+class Resolution(NamedTuple):
+    """The statement that counts, and what follows for the other originals.
+
+    Attributes:
+        disputed: they contradict it, and nothing shows which is right.
+        outdated: it corrects or withdraws their result.
+        misfiled: their result was another patient's.
+        is_confirmed: a message has made the preliminary value final without repeating it.
+    """
+
+    current: Statement | None
+    disputed: frozenset[bytes]
+    outdated: frozenset[bytes]
+    misfiled: frozenset[bytes]
+    is_confirmed: bool
+
+
+def resolve_statements(statements: Iterable[Statement]) -> Resolution:
+    """Replay the current statements in the sender's order. Of two with equal rank, the first to arrive stays."""
+    ordered = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
+    current, disputed, is_confirmed, wrong_count = None, set[bytes](), False, 0
+    for count, each in enumerate(ordered, 1):
+        wrong_count = count if each.stage == Stage.WRONG_PATIENT else wrong_count
+        if each.stage == Stage.CONFIRMED:
+            is_confirmed = True
+        elif current is None or _replaces(each, current):
+            is_settled = each.stage != Stage.FINAL and not (current and each.rank == current.rank)
+            current, is_confirmed, disputed = each, False, set() if is_settled else disputed
+        elif each.stage >= min(current.stage, Stage.STATED) and _differ(each, current):
+            disputed.add(each.original)
+    if current is None:  # The value that they confirm has not arrived.
+        disputed = {each.original for each in ordered}
+    is_result = current is not None and current.stage >= Stage.FINAL
+    outdated = {each.original for each in ordered if current and is_result and each.value not in ("", current.value)}
+    misfiled = frozenset(each.original for each in ordered[:wrong_count])
+    return Resolution(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
+
+
+def _differ(one: Statement, other: Statement) -> bool:
+    return (one.value or one.content) != (other.value or other.content)
+
+
+def _replaces(later: Statement, current: Statement) -> bool:
+    if later.rank == current.rank:
+        return later.content == current.content
+    if later.stage >= Stage.CORRECTED or current.stage >= Stage.WITHDRAWN or current.stage == Stage.PRELIMINARY:
+        return True
+    if later.stage == Stage.PRELIMINARY:
+        return False
+    if current.stage == Stage.STATED or not current.value:
+        return True
+    # Only a correction changes a final value.
+    return later.stage == current.stage and later.value == current.value

@@ -1,0 +1,187 @@
+"""Stores which originals state each derived record (docs/spec/conversion.md).
+
+The rows are encrypted beside the data keys, so every backup has them. A record's role is in its pointer on the ledger.
+So a derived record whose rows are lost is refused, and never taken for an independent one.
+"""
+
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import IntFlag
+from functools import partial
+
+import msgspec
+
+from caretrace.keys.encryption import SealError
+from caretrace.protocol.declaring import StateReader
+from node.formats.conversion.facts import ConversionGap
+from node.hospital.records.derivation_rules import Statement
+from node.hospital.records.identity_index import FACTS, VersionFacts
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
+from node.ledger.contracts.record_state import load_holders, load_versions
+from node.ledger.views.rendering import walk_linked_list
+
+_HISTORY, _ORIGINAL, _TOMBSTONE = b"statements about ", b"conversion of ", b"erased with its original "
+_DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
+
+
+class RecordRole(IntFlag):
+    """What a version has to do with conversion. These are bits of ``Location.details`` that earlier releases ignore.
+
+    ``LABELLED``: the sender or a person has given the original a sensitive label.
+    """
+
+    NONE = 0
+    LABELLED = 1 << 21
+    ORIGINAL = 1 << 22
+    DERIVED = 1 << 23
+
+
+_ROLE_BITS = int(RecordRole.LABELLED | RecordRole.ORIGINAL | RecordRole.DERIVED)
+
+
+class FactHistory(msgspec.Struct, array_like=True):
+    """All statements about one fact, in the order of arrival. ``name`` is ``Type/id``, and ``sender`` a digest."""
+
+    name: str
+    sender: str
+    statements: list[Statement] = []
+
+
+class ConvertedOriginal(msgspec.Struct, omit_defaults=True, kw_only=True):
+    """The state of one original's conversion. Facts are named as ``Type/id``. Stored: do not rename fields.
+
+    Attributes:
+        version: the version that was converted last.
+        is_done: the ledger has decided about all its derived records.
+        frees_allergies: its allergies are released by their own classification.
+        facts: those that any version has stated.
+        records: the record of each fact of this version, by its first id.
+        disputed, outdated, misfiled: the facts whose ``Resolution`` says so of this original.
+    """
+
+    version: bytes = b""
+    is_done: bool = False
+    frees_allergies: bool = False
+    facts: set[str] = set()
+    records: dict[str, bytes] = {}
+    gaps: list[ConversionGap] = []
+    disputed: set[str] = set()
+    outdated: set[str] = set()
+    misfiled: set[str] = set()
+
+    def all_gaps(self) -> list[ConversionGap]:
+        """Return the gaps of the conversion, and those of open contradictions."""
+        return sorted({*self.gaps, *(ConversionGap(type_of_fact(each), _DISPUTED) for each in self.disputed)})
+
+
+def type_of_fact(name: str) -> str:
+    """Return the resource type in ``Type/id``."""
+    return name.partition("/")[0]
+
+
+def is_erasure_requested(state: StateReader, version: bytes) -> bool:
+    """Tell whether the patient has asked to erase a version."""
+    entry = RECORDS.get(state, version)
+    return entry is not None and load_holders(state, version, entry).requested_ms is not None
+
+
+class DerivationTable:
+    """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
+
+    def __init__(self, data_keys: DataKeyStore) -> None:
+        """Keep no state beside the store."""
+        self._data_keys = data_keys
+
+    def role_of(self, entry: RecordEntry | None) -> RecordRole:
+        """Return a version's role; none for another member's. This reads no row."""
+        if entry is not None:
+            with suppress(SealError):
+                return RecordRole(self._data_keys.decrypt_pointer(entry.pointer, entry.commitment).details & _ROLE_BITS)
+        return RecordRole.NONE
+
+    def find_original(self, first: bytes) -> ConvertedOriginal | None:
+        """Return the conversion of a record, by its first version; None if it was never converted."""
+        stored = self._data_keys.get_value(_ORIGINAL + first)
+        return msgspec.msgpack.decode(stored, type=ConvertedOriginal) if stored else None
+
+    def store_original(self, first: bytes, converted: ConvertedOriginal) -> None:
+        """Replace the conversion of a record."""
+        self._data_keys.put_value(_ORIGINAL + first, msgspec.msgpack.encode(converted))
+
+    def find_history(self, name: str) -> FactHistory | None:
+        """Return the statements about a fact; None if there are none."""
+        return self.find_history_by_digest(self._data_keys.digest(name))
+
+    def find_history_by_digest(self, digest: str) -> FactHistory | None:
+        """Do the same for a name as a record's stored identity keys have it."""
+        stored = self._data_keys.get_value(_HISTORY + digest.encode())
+        return msgspec.msgpack.decode(stored, type=FactHistory) if stored else None
+
+    def store_history(self, history: FactHistory) -> None:
+        """Replace the statements about a fact."""
+        self._data_keys.put_value(self._history_row(history.name), msgspec.msgpack.encode(history))
+
+    def _history_row(self, name: str) -> bytes:
+        return _HISTORY + self._data_keys.digest(name).encode()
+
+    def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
+        """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
+        stored = self._data_keys.get_value(FACTS + version)
+        keys = msgspec.msgpack.decode(stored, type=VersionFacts).facts if stored else None
+        history = self.find_history_by_digest(keys.address.name) if keys else None
+        if keys is None or history is None:
+            return "", []
+        # A withdrawal repeats the content that it withdraws. A successor has digested it anew.
+        content = keys.content.rpartition(" ")[2]
+        found = [each for each in history.statements if self._data_keys.digest(each.content) == content]
+        found = found or [each for each in history.statements if keys.withdrawn and each.content]
+        return keys.type, [*dict.fromkeys(each.original for each in reversed(found))]
+
+    def has_tombstone(self, version: bytes) -> bool:
+        """Tell whether a derived version was destroyed with its original. The ledger does not know that."""
+        return self._data_keys.get_value(_TOMBSTONE + version) is not None
+
+    def is_destroyed(self, version: bytes, entry: RecordEntry) -> bool:
+        """Like ``has_tombstone``, for any record. A damaged tombstone is still one."""
+        try:
+            return RecordRole.DERIVED in self.role_of(entry) and self.has_tombstone(version)
+        except DataKeyDamagedError:
+            return True
+
+    def store_tombstone(self, version: bytes) -> None:
+        """Note that a derived version is destroyed on purpose."""
+        self._data_keys.put_value(_TOMBSTONE + version, b"\x01")
+
+    def histories_of(self, first: bytes) -> Iterator[FactHistory]:
+        """Yield the history of each fact that an original has stated."""
+        converted = self.find_original(first)
+        return filter(None, map(self.find_history, sorted(converted.facts) if converted else ()))
+
+    def forget_statements(self, state: StateReader, version: bytes) -> None:
+        """Destroy the digests of what an erased version has stated."""
+        for history in self.histories_of(load_versions(state, version)[0]):
+            history.statements = [each for each in history.statements if each.original != version]
+            if history.statements:
+                self.store_history(history)
+            else:
+                self._data_keys.erase_value(self._history_row(history.name))
+
+    def adopt_chart(self, predecessor: "DerivationTable", state: StateReader, patient: bytes) -> None:
+        """Copy what a predecessor's table has about a patient's records."""
+        person = PEOPLE.get(state, patient)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize):
+            self._adopt_version(predecessor, version)
+
+    def _adopt_version(self, predecessor: "DerivationTable", version: bytes) -> None:
+        if predecessor.has_tombstone(version):
+            self.store_tombstone(version)
+        if (converted := predecessor.find_original(version)) is not None:
+            for history in predecessor.histories_of(version):
+                own = self.find_history(history.name)
+                history.statements = [*dict.fromkeys((*history.statements, *(own.statements if own else ())))]
+                self.store_history(history)
+            self.store_original(version, converted)

@@ -1,0 +1,101 @@
+"""Finds what an original and its derived records mean for each other's release. Splitting a document opens nothing."""
+
+from collections.abc import Callable
+from functools import cache
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from caretrace.protocol.declaring import StateReader
+from node.hospital.records.derivation_table import (
+    DerivationTable,
+    RecordRole,
+    is_erasure_requested,
+)
+from node.hospital.records.held_records import AccessFactsReader
+from node.hospital.vault.data_keys import DataKeyStore
+from node.ledger.contracts.entries import RECORDS, RecordEntry, acts_for
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.record_state import load_versions, merge_record_facts
+
+ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
+
+
+class DerivationLimits(NamedTuple):
+    """The limits on one record.
+
+    Attributes:
+        closed: the code of the reason why nobody gets it.
+        is_for_patient_only: the patient has erased all its originals, which a law retains; or one of its facts.
+        through_originals: a derived record's facts, widened by those of each original. One of them must be permitted.
+    """
+
+    closed: str = ""
+    is_for_patient_only: bool = False
+    through_originals: tuple[RecordFacts, ...] = ()
+
+
+NO_LIMITS = DerivationLimits()
+
+
+class DerivationLimitReader:
+    """Reads each original's facts once, so use it for one request only. It blocks on the disk."""
+
+    def __init__(
+        self, state: StateReader, member: str, data_keys: DataKeyStore, is_misfiled: Callable[[bytes], bool]
+    ) -> None:
+        """``is_misfiled`` tells whether a version is in another patient's chart."""
+        self._state, self._member, self._table = state, member, DerivationTable(data_keys)
+        self._is_misfiled, self._converted = cache(is_misfiled), cache(self._table.find_original)
+        self._known = cache(AccessFactsReader(state, data_keys, member).known)
+
+    def limits_of(self, record: bytes, entry: RecordEntry, known: RecordFacts) -> DerivationLimits:
+        """Return the limits on a version. Only its custodian knows any."""
+        if not acts_for(self._member, entry.custodian, self._state):
+            return NO_LIMITS
+        role = self._table.role_of(entry)
+        if RecordRole.DERIVED in role:
+            return self._of_derived(record, known)
+        # An original of an earlier release has no role, but is linked to its derived records.
+        converted = self._converted(load_versions(self._state, record)[0]) if role or known.together else None
+        if converted is None:
+            return NO_LIMITS
+        parts = (each for each in known.together if is_erasure_requested(self._state, each))
+        has_erased_fact = any(
+            RecordRole.DERIVED in self._table.role_of(RECORDS.get(self._state, each)) for each in parts
+        )
+        return DerivationLimits(MISFILED if converted.misfiled else "", has_erased_fact)
+
+    def _of_derived(self, record: bytes, known: RecordFacts) -> DerivationLimits:
+        if self._table.has_tombstone(record):
+            return DerivationLimits(ERASED)
+        kind, originals = self._table.originals_of(record)
+        # The ledger may come from an older backup than the table.
+        if not (originals := [each for each in originals if RECORDS.get(self._state, each)]):
+            return DerivationLimits(DAMAGED)
+        if not (own := [each for each in originals if not self._is_misfiled(each)]):
+            return DerivationLimits(MISFILED)
+        kept = [each for each in own if not is_erasure_requested(self._state, each)]
+        # The links to the originals are only stored after the registration.
+        versions = (version for each in own for version in load_versions(self._state, each))
+        linked = replace(known, together=tuple(dict.fromkeys((*known.together, *versions))))
+        if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
+            return DerivationLimits(through_originals=(linked,))
+        widened = tuple(dict.fromkeys(_widen(linked, facts) for facts in map(self._known, kept or own) if facts))
+        return DerivationLimits("" if widened else DAMAGED, not kept, widened)
+
+    def _frees_allergies(self, original: bytes) -> bool:
+        versions = load_versions(self._state, original)
+        converted = self._converted(versions[0])
+        return converted is not None and converted.frees_allergies and converted.version == versions[-1]
+
+
+def _widen(own: RecordFacts, original: RecordFacts) -> RecordFacts:
+    """Add an original's categories, days and labels, but not its links: a sibling's exclusion does not count."""
+    return replace(
+        merge_record_facts((own, original)),
+        together=own.together,
+        doubtful=own.doubtful,
+        suspected=tuple(dict.fromkeys((*own.suspected, *original.suspected))),
+        marks=tuple(dict.fromkeys((*own.marks, *original.marks))),
+    )

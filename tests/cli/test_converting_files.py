@@ -1,0 +1,53 @@
+"""``record import``, ``add`` and ``review --convert`` convert C-CDA and HL7 v2, and say what only the original has."""
+
+import json
+
+import pytest
+
+from cli.commands.record.bundle_reader import BundleError, read_patient_bundle
+from tests.support.clinical_files import ccd, cda_allergy, oru
+from tests.support.ingest_cases import hospital
+
+
+def types(entries):
+    return sorted(each["type"] for each in entries)
+
+
+async def test_each_command_reports_the_derived_records_and_the_gaps(tmp_path):
+    results, summary = tmp_path / "results.hl7", tmp_path / "summary.xml"
+    results.write_bytes(oru(("K", 4.1, "C"), hour=13) + oru(("K", 6.8, "F")))
+    summary.write_bytes(ccd(("48765-2", cda_allergy("Heparin")), ("11450-4", "<text>HIV infection</text>")))
+    async with hospital(tmp_path, 5) as play:
+        patient = ("--patient", play.patient({}))
+
+        imported = await play.type("record", "import", str(results), *patient)
+        added = await play.type("record", "add", str(summary), "--category", "document", *patient)
+        height = play.chain.kept.head.height
+        reviewed = await play.type("record", "review", "--convert")
+
+        assert [each["categories"] for each in imported["records"]] == [["laboratory"]] * 2
+        assert (len({each["record"] for each in imported["derived"]}), imported["gaps"]) == (2, [])
+        assert (types(added["derived"]), types(added["gaps"])) == (["AllergyIntolerance"], ["Condition"])
+        assert (reviewed["records"], reviewed["gaps"], play.chain.kept.head.height) == ([], added["gaps"], height)
+        allergy = await play.type("record", "show", added["derived"][0]["record"])
+        assert (allergy["derived_from"], allergy["tags"]) == ([added["record"]], [])
+
+
+def test_a_file_with_the_messages_of_two_patients_is_refused(tmp_path):
+    (tmp_path / "a.hl7").write_bytes(oru(("K", 4, "F")) + oru(("K", 5, "F"), person="9^^^NORTH&2.999.1&ISO||Holm^Ida"))
+
+    with pytest.raises(BundleError, match="2 patients"):
+        read_patient_bundle(tmp_path)
+
+
+def test_a_provenance_whose_target_is_missing_is_left_out_with_a_note(tmp_path):
+    resources = [
+        {"resourceType": "Patient", "id": "7"},
+        {"resourceType": "Condition", "subject": {"reference": "Patient/7"}},
+        {"resourceType": "Provenance", "target": [{"reference": "urn:uuid:0b0e7c1e-52a1-4c55-9d0e-3f6a1b2c4d5e"}]},
+    ]
+    (tmp_path / "a.ndjson").write_text("\n".join(map(json.dumps, resources)))
+
+    read = read_patient_bundle(tmp_path)
+
+    assert ([each.type for each in read.resources], "Provenance" in read.notes[0]) == (["Condition"], True)

@@ -1,0 +1,244 @@
+"""C-CDA entries and HL7 v2 segments become valid FHIR R4 that says what the sender said, and no more."""
+
+import json
+import random
+import re
+from base64 import b64decode
+
+import pytest
+
+from node.formats.conversion.facts import Stage
+from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
+from tests.support.r4_schema import faults
+
+ALLERGIES, MEDICINES, PROBLEMS, RESULTS, VACCINES = "48765-2", "10160-0", "11450-4", "30954-2", "11369-6"
+NEGATED = 'negationInd="true"'
+
+
+def convert(content, gaps=()):
+    """The valid resources of an original, which has gaps of exactly these types."""
+    (found,) = convert_original(content)
+    resources = [json.loads(encode_resource(each.resource)) for each in found.facts if each.has_content]
+    for each in resources:
+        name = "patient" if each["resourceType"] in ("AllergyIntolerance", "Immunization") else "subject"
+        assert faults(each | {name: {"display": "Pia"}}) == []
+    assert {each.type for each in found.gaps} == {*gaps}
+    return resources
+
+
+def ids(content):
+    return [own_id for _, own_id in assign_fact_ids(convert_original(content)[0], "pia")]
+
+
+def observation(more, attributes='moodCode="EVN"'):
+    return f"<observation {attributes}>{cda_code('Test')}{more}</observation>"
+
+
+def every(period, attributes=""):
+    return f"<effectiveTime {attributes}>{period}</effectiveTime>"
+
+
+def test_medicines_that_share_an_id_stay_different_drugs():
+    document = ccd((MEDICINES, cda_medicine("Everolimus"), cda_medicine("Prednisolone", attributes='moodCode="INT"')))
+
+    found = [(each["resourceType"], each["medicationCodeableConcept"]["text"]) for each in convert(document)]
+
+    assert found == [("MedicationStatement", "Everolimus"), ("MedicationRequest", "Prednisolone")]
+    assert len({*ids(ccd((MEDICINES, *map(cda_medicine, "AAB"))))}) == 3
+
+
+@pytest.mark.parametrize(
+    ("written", "dosage"),
+    [
+        ('<doseQuantity nullFlavor="UNK"/>' + every('<period nullFlavor="UNK"/>'), None),
+        ('<doseQuantity value="0"/><rateQuantity value="12" unit="h"/>', {"text": "dose as sent: 0"}),
+        (every('<period unit="TWICE,A,DAY"/>'), {"text": "period as sent: TWICE,A,DAY"}),
+        (every('<period value="2" unit="day"/>'), {"text": "period as sent: 2 day"}),
+        (
+            every('<period value="1" unit="wk"/>'),
+            {"timing": {"repeat": {"frequency": 1, "period": 1, "periodUnit": "wk"}}},
+        ),
+        (
+            every('<period value="0.3333" unit="d"/>', 'institutionSpecified="true"'),
+            {"timing": {"repeat": {"frequency": 3, "period": 1, "periodUnit": "d"}}},
+        ),
+        (
+            every('<period><low value="4" unit="h"/><high value="6" unit="h"/></period>'),
+            {"timing": {"repeat": {"frequency": 1, "period": 4, "periodMax": 6, "periodUnit": "h"}}},
+        ),
+        (every('<event code="HS"/>'), {"timing": {"repeat": {"when": ["HS"]}}}),
+        ('<precondition><criterion><value nullFlavor="NI"/></criterion></precondition>', {"asNeededBoolean": True}),
+        ('<text><reference value="#row"/></text>', {"text": "Drug: Insulin; Night: 10 IU"}),
+        ('<text><reference value="#all"/></text>', None),
+        ('<text>40, then 20</text><doseQuantity value="40"/>' + every("<comp/>"), {"text": "40, then 20"}),
+    ],
+)
+def test_a_dosage_has_only_what_the_entry_states(written, dosage):
+    rows = '<tr><th>Drug</th><th>Morning</th><th>Night</th></tr><tr ID="row"><td>Insulin</td><td/><td>10 IU</td></tr>'
+
+    (found,) = convert(
+        ccd(("10183-2", f'<text ID="all"><table>{rows}</table></text>', cda_medicine("Insulin", written)))
+    )
+
+    assert found.get("dosage") == (dosage and [dosage])
+
+
+@pytest.mark.parametrize(("end", "status"), [("", "unknown"), ("20270101", "unknown"), ("20250101", "completed")])
+def test_a_medicine_is_completed_only_after_its_end(end, status):
+    assert convert(ccd((MEDICINES, cda_medicine("A", every(f'<high value="{end}"/>')))))[0]["status"] == status
+
+
+def test_a_negated_allergy_denies_its_substance_or_else_its_type():
+    peanut, none = convert(
+        ccd((ALLERGIES, cda_allergy("Peanut", attributes=NEGATED), cda_allergy("", attributes=NEGATED)))
+    )
+
+    assert peanut["verificationStatus"]["coding"][0]["code"] == "refuted"
+    assert (none["code"]["text"], "verificationStatus" in none) == ("No known drug allergy", False)
+
+
+@pytest.mark.parametrize(
+    ("section", "entry", "gap"),
+    [
+        ("29762-2", observation(cda_code("Pregnancy", "value"), NEGATED), "Observation"),
+        (PROBLEMS, observation(cda_code("Gout", "value") + "<subject/>"), "Condition"),
+        ("10157-6", observation(cda_code("Gout", "value")), "FamilyMemberHistory"),
+        ("47519-4", observation("", 'moodCode="RQO"'), "Procedure"),
+        (VACCINES, cda_medicine("Tetanus", attributes='moodCode="INT"'), "Immunization"),
+        (ALLERGIES, cda_allergy(""), "AllergyIntolerance"),
+        (ALLERGIES, "<text>Penicillin</text>", "AllergyIntolerance"),
+        ("local", observation(""), "*"),
+    ],
+)
+def test_what_is_not_clearly_the_patients_history_is_a_gap_and_the_rest_is_converted(section, entry, gap):
+    assert len(convert(ccd((section, entry), (MEDICINES, cda_medicine("A"))), [gap])) == 1
+
+
+@pytest.mark.parametrize(
+    ("written", "element", "value"),
+    [
+        ('<value value="0" unit="mg"/>', "valueQuantity", {"value": 0, "unit": "mg"}),
+        ('<value value="Yellow" unit="1"/>', "valueString", "Yellow"),
+        ('<value><low value="5" inclusive="false"/></value>', "valueQuantity", {"value": 5, "comparator": ">"}),
+        (
+            '<value nullFlavor="OTH"><translation value="152"><originalText>K</originalText></translation></value>',
+            "valueQuantity",
+            {"value": 152, "unit": "K"},
+        ),
+        (
+            '<value xsi:type="CD" nullFlavor="OTH"><originalText>Clear</originalText></value>',
+            "valueCodeableConcept",
+            {"text": "Clear"},
+        ),
+        ('<value nullFlavor="UNK" value="0"/>', "valueQuantity", None),
+        ('<effectiveTime value="202603010915"/>', "note", [{"text": "At 09:15; the sender gave no time zone."}]),
+        ('<effectiveTime value="202603010915-0500"/>', "effectiveDateTime", "2026-03-01T09:15:00-05:00"),
+        ('<effectiveTime value="20260231"/>', "effectiveDateTime", None),
+    ],
+)
+def test_a_cda_result_keeps_its_value_and_time(written, element, value):
+    assert convert(ccd((RESULTS, observation(written))))[0].get(element) == value
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ("NM|K||7.10|mmol/L", '"valueQuantity":{"value":7.10,"unit":"mmol/L"}'),
+        ("SN|K||<0.10", '"valueQuantity":{"value":0.10,"comparator":"<"}'),
+        ("SN|K||>=^32", '"valueQuantity":{"value":32,"comparator":">="}'),
+        ("SN|K||^1^:^128", '"valueString":"1:128"'),
+        ("SN|K||1^2", '"valueString":"1 2"'),
+        ("NM|K||1,200|mg", '"valueString":"1,200 mg"'),
+        ("NM|K||4|10^9/L", '"unit":"10^9/L"'),
+        ('NM|K||""', "dataAbsentReason"),
+        ("TX|K||No\rOBX|2|TX|K||\rOBX|3|TX|K||fracture", '"valueString":"No\\n\\nfracture"'),
+        ("NM|K||7\rNTE|1||Haemolysed", '"note":[{"text":"Haemolysed"}]'),
+    ],
+)
+def test_an_obx_keeps_its_value_as_written(written, value):
+    (fact,) = convert_original(hl7_message("ORU^R01", f"OBX|1|{written}"))[0].facts
+
+    assert value in encode_resource(fact.resource).decode()
+
+
+def test_each_susceptibility_names_its_organism():
+    culture = ["OBR|1||7|Culture", "OBX|1|CE|C|1|^Salmonella", "OBX|2|CE|C|2|^Shigella"]
+    panels = (f"OBR|2||7|MIC{'|' * 22}C^{each}\rOBX|1|ST|Ampicillin||R" for each in "12")
+
+    names = [each["code"]["text"] for each in convert(hl7_message("ORU^R01", *culture, *panels))]
+
+    assert names[3::2] == ["Ampicillin (for: Salmonella)", "Ampicillin (for: Shigella)"]
+
+
+def test_a_correction_has_the_id_of_its_result_and_colliding_results_have_their_own():
+    assert ids(oru(("K", 6.8, "F"))) == ids(oru(("K", 4.1, "C"), hour=13, drawn="20260301090000"))
+    assert len({*ids(oru(("K", 4, "F"), ("K", 4, "F"), ("K", 5, "F")))}) == 4
+
+
+def test_an_admission_gives_allergies_denials_and_provisional_diagnoses():
+    segments = ("AL1|1|FA|^Peanut|SV|Rash~Shock", "AL1|2||NKDA", "DG1|1|I10|J18.9|Pneumonia||A")
+
+    peanut, denial, diagnosis = convert(hl7_message("ADT^A01", *segments))
+
+    assert peanut["reaction"] == [{"manifestation": [{"text": "Rash"}, {"text": "Shock"}], "severity": "severe"}]
+    assert (denial["code"]["coding"][0]["code"], diagnosis["code"]["text"]) == ("409137002", "Pneumonia")
+    assert diagnosis["verificationStatus"]["coding"][0]["code"] == "provisional"
+
+
+@pytest.mark.parametrize(
+    ("control", "status"), [("NW", "active"), ("DC", "stopped"), ("HD", "on-hold"), ("RE", "unknown")]
+)
+def test_a_prescription_has_its_dose_and_the_status_of_its_order(control, status):
+    (found,) = convert(
+        hl7_message("RDE^O11", f"ORC|{control}|7", "RXE||^Methotrexate|15||mg", "TQ1|1||Q1W", "OBX|1|NM|W||70")
+    )
+
+    assert (found["status"], found["dosageInstruction"][0]["text"]) == (status, "15 mg; Q1W")
+
+
+def test_a_refused_vaccine_is_not_done_and_999_is_no_dose():
+    (found,) = convert(hl7_message("VXU^V04", f"RXA|0|1|20260101||03^MMR^CVX|999{'|' * 14}RE", "OBX|1|CE|Funding||V01"))
+
+    assert (found["status"], "doseQuantity" in found) == ("not-done", False)
+
+
+def mdm(event, own, parent="", *lines):
+    return hl7_message(f"MDM^{event}", f"TXA|1|DS{'|' * 10}{own}|{parent}", *(f"OBX|1|TX|T||{each}" for each in lines))
+
+
+def test_a_document_is_replaced_and_cancelled_by_its_number_but_not_by_an_addendum_or_a_notification():
+    first = mdm("T02", "D1", "", "Dear", "colleague")
+
+    assert b64decode(convert(first)[0]["content"][0]["attachment"]["data"]) == b"Dear\ncolleague"
+    assert (
+        ids(first) == ids(mdm("T11", "D1")) == ids(mdm("T10", "D2", "D1", "New"))[1:] != ids(mdm("T06", "D1", "", "PS"))
+    )
+    assert (ids(mdm("T03", "D1")), convert_original(mdm("T11", "D1"))[0].facts[0].stage) == ([], Stage.WITHDRAWN)
+
+
+def test_pointers_other_message_types_and_second_patients_are_gaps():
+    assert convert(hl7_message("ORU^R01", "OBX|1|RP|X||http://127.0.0.1/x"), ["DiagnosticReport"]) == []
+    assert convert(hl7_message("OUL^R22", "OBX|1|NM|K||4"), ["Observation"]) == []
+    assert convert(hl7_message("ORU^R01", "PID|2||9", "OBX|1|NM|K||4"), ["*"]) == []
+
+
+def test_a_message_gives_the_same_facts_however_it_was_saved():
+    text = hl7_message("ADT^A08", "AL1|1||^Nüsse").decode()
+    saved = (
+        text.replace("\r", "\r\n").encode("utf-16"),
+        f"\x0b{text}\x1c\r".encode("cp1252"),
+        json.dumps(letter(text.encode())).encode(),
+    )
+
+    assert [convert(each)[0]["code"]["text"] for each in saved] == ["Nüsse"] * 3
+
+
+def test_no_odd_value_stops_a_conversion():
+    chance, odd = random.Random(79), (b"", b"0", b"-1", b"1e99", b"h", b"true", b"99999999", b"^", b"~", b"ED", b"W")
+    dosed = cda_medicine("A", '<doseQuantity value="1" unit="mg"/>' + every('<period value="8" unit="h"/>'))
+    document = ccd((MEDICINES, dosed), (ALLERGIES, cda_allergy("B")), (RESULTS, observation('<value value="1"/>')))
+    for content in (document, oru(("K", 4, "F")), mdm("T10", "D2", "D1", "New")) * 60:
+        changed = re.sub(rb'(?<==")[^":]*(?=")|(?<=\|)\w*', lambda old: chance.choice([*odd, *[old[0]] * 40]), content)
+
+        assert convert_original(changed)

@@ -1,0 +1,260 @@
+"""Facts of C-CDA and HL7 v2 reach another hospital, and follow their original's corrections, exclusions and erasure."""
+
+import pytest
+
+from caretrace.protocol.ids import IdKind
+from node.hospital.people.mrn_index import ChangeCause
+from node.hospital.records.conversion import RecordConverter
+from node.hospital.records.derivation_table import DerivationTable
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.misfiled import MixupReviewer, MrnMover, MrnMoveRequest
+from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, oru
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+from tests.support.mock_ehr import SYSTEM
+from tests.support.small_ledger import Actor
+
+ALLERGY, MEDICINE, RESULT = "AllergyIntolerance", "MedicationStatement", "Observation"
+HEPARIN, RAMIPRIL = ("48765-2", cda_allergy("Heparin")), ("10160-0", cda_medicine("Ramipril"))
+PRIVATE = ("11450-4", "<text>HIV infection</text>")
+REPLACES = (
+    '<relatedDocument typeCode="RPLC"><parentDocument><id root="2.999.7" extension="1"/></parentDocument>'
+    "</relatedDocument>"
+)
+slow = pytest.mark.slow
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path) as made:
+        yield made
+
+
+def methotrexate(dose):
+    return "10160-0", cda_medicine("Methotrexate", f"<text>{dose}</text>")
+
+
+async def exclude_hiv(town):
+    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+
+
+async def test_a_search_returns_each_fact_once_and_names_a_document_only_for_what_was_not_converted(town):
+    first = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("11450-4", "<text>Gout</text>")))
+    await town.ingest(ccd(("48765-2", cda_allergy("Heparin", "another id")), own_id="2", day="20260401"))
+
+    assert [await town.search(each) for each in (ALLERGY, MEDICINE, "Condition")] == [
+        ["Heparin"],
+        ["Ramipril"],
+        ["gap"],
+    ]
+    assert IdKind.RECORD.id(first) in (await town.resources(ALLERGY))[0][0]["meta"]["source"]
+    assert await MixupReviewer(town.north.filing).find(PIA.key) == []
+
+
+@slow
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_replacement_corrects_and_withdraws_the_facts_of_its_document_in_either_order(town, order):
+    letters = [ccd(HEPARIN, methotrexate("daily")), ccd(methotrexate("weekly"), own_id="2", header=REPLACES)]
+    for each in letters[::order]:
+        await town.ingest(each)
+
+    assert (await town.search(MEDICINE), await town.search(ALLERGY)) == (["Methotrexate weekly"], [])
+
+
+@slow
+async def test_a_fact_returns_to_what_an_earlier_document_states_when_the_later_one_is_replaced(town):
+    await town.ingest(ccd(methotrexate("daily")))
+    await town.ingest(ccd(methotrexate("weekly"), own_id="0", day="20260101"))
+    assert await town.search(MEDICINE) == ["Methotrexate daily"]
+
+    await town.ingest(ccd(HEPARIN, own_id="2", header=REPLACES))
+
+    assert await town.search(MEDICINE) == ["Methotrexate weekly"]
+
+
+async def test_a_final_value_against_a_correction_is_a_gap_until_the_sender_corrects_it(town):
+    for hour, value, status, found in [
+        (12, 6.8, "F", ["K 6.8"]),
+        (13, 4.1, "C", ["K 4.1"]),
+        (14, 6.8, "F", ["K 4.1", "gap"]),
+        (15, 4.2, "C", ["K 4.2"]),
+        (16, "", "D", []),
+    ]:
+        await town.ingest(oru(("K", value, status), hour=hour))
+
+        assert await town.search(RESULT) == found
+
+
+@slow
+async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_gap(town):
+    await town.ingest(oru(("K", 4.1, "P")))
+    await town.ingest(oru(("K", "", "U"), hour=13))
+    ((result,), _), ((report,), _) = await town.resources(RESULT), await town.resources("DiagnosticReport")
+    assert (result["status"], result["valueQuantity"]["value"]) == ("final", 4.1)
+    assert report["result"][0]["reference"].endswith(result["id"])
+
+    await town.ingest(oru(("K", 4.4, "C"), hour=14, drawn="202603011000"))
+
+    assert await town.search(RESULT) == ["K 4.1", "K 4.4", "gap"]
+
+
+@slow
+@pytest.mark.parametrize("order", [1, -1])
+async def test_another_patients_result_is_served_in_no_message_but_its_siblings_stay(town, order):
+    messages = [oru(("K", 6.8, "F"), ("Na", 140, "F")), oru(("K", 6.8, "W"), hour=13)]
+    records = [await town.ingest(each) for each in messages[::order]]
+
+    assert await town.search(RESULT) == ["Na 140"]
+    assert [await town.can_read(each) for each in records] == [False, False]
+
+
+async def test_a_private_line_hides_its_document_and_the_other_facts_except_the_allergy(town):
+    original = await town.ingest(ccd(HEPARIN, RAMIPRIL, PRIVATE))
+    await exclude_hiv(town)
+
+    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], [])
+    assert not await town.can_read(original)
+
+    await IngestService(town.north.filing).reclassify(original, (), ("HIV",), "Carla")
+    await town.settle()
+
+    assert await town.search(MEDICINE) == ["Ramipril"]
+
+
+@slow
+@pytest.mark.parametrize("how", ["by a person", "later", "by an earlier release"])
+async def test_a_label_that_somebody_has_set_or_relied_on_hides_the_allergy_too(town, how):
+    if how == "later":
+        await town.ingest(ccd(HEPARIN))
+        await town.ingest(ccd(HEPARIN), "HIV")
+    elif how == "by a person":
+        await town.ingest(ccd(HEPARIN, PRIVATE), "HIV")
+    else:
+        await RecordConverter(town.north.filing).convert(await town.ingest(ccd(HEPARIN, PRIVATE), converts=False))
+    assert await town.search(ALLERGY) == ["Heparin"]
+
+    await exclude_hiv(town)
+
+    assert await town.search(ALLERGY) == []
+
+
+async def test_an_excluded_category_of_the_original_closes_its_facts_also_for_a_direct_read(town):
+    await town.ingest(ccd(HEPARIN, RAMIPRIL))
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+    assert await town.can_read(medicine)
+
+    town.exclude(categories=("allergy",))
+
+    assert (await town.search(MEDICINE), await town.can_read(medicine)) == ([], False)
+
+
+@slow
+async def test_an_exclusion_by_id_works_both_ways_and_spares_siblings(town):
+    original = await town.ingest(ccd(HEPARIN, RAMIPRIL))
+
+    town.exclude(records=(await town.record_of(ALLERGY, "Heparin"),))
+    assert (await town.can_read(original), await town.search(MEDICINE)) == (False, ["Ramipril"])
+
+    town.exclude(records=(original,))
+    assert await town.search(MEDICINE) == []
+
+
+async def test_erasing_an_original_destroys_the_facts_that_no_other_states_also_after_a_restore(town):
+    original = await town.ingest(ccd(HEPARIN, RAMIPRIL))
+    await town.ingest(ccd(HEPARIN, own_id="2"))
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+
+    with town.town.losing():
+        await town.erase(original)
+        assert not town.north.data_keys.has(medicine)
+    assert not await town.can_read(medicine)
+    await town.start()
+
+    assert (town.north.data_keys.has(medicine), town.north.held.must_keep(medicine, 0)) == (False, False)
+    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], [])
+
+    await town.ingest(ccd(RAMIPRIL, own_id="3"))
+    assert await town.search(MEDICINE) == ["Ramipril"]
+
+
+@slow
+async def test_retention_keeps_the_facts_of_an_erased_original_from_everybody_else(town):
+    await town.start(retain_years=10)
+    original = await town.ingest(ccd(HEPARIN))
+    allergy = await town.record_of(ALLERGY, "Heparin")
+
+    await town.erase(original)
+
+    assert (town.north.data_keys.has(allergy), await town.can_read(allergy), await town.search(ALLERGY)) == (
+        True,
+        False,
+        [],
+    )
+
+
+@slow
+async def test_erasing_a_correction_does_not_bring_the_wrong_value_back(town):
+    await town.ingest(oru(("K", 6.8, "F")))
+    await town.erase(await town.ingest(oru(("K", 4.1, "C"), hour=13)))
+
+    assert await town.search(RESULT) == ["gap"]
+
+
+@slow
+async def test_an_erased_fact_is_never_derived_again_and_closes_each_original_that_states_it(town):
+    first = await town.ingest(ccd(HEPARIN, RAMIPRIL))
+    await town.erase(await town.record_of(MEDICINE, "Ramipril"))
+    later = await town.ingest(ccd(RAMIPRIL, own_id="2"))
+
+    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], [])
+    assert (await town.can_read(first), await town.can_read(later), town.north.data_keys.has(first)) == (
+        False,
+        False,
+        True,
+    )
+
+
+@slow
+async def test_facts_follow_their_original_to_the_right_patient(town):
+    una = Actor("una")
+    town.chain.register(una)
+    town.town.grant(una)
+    await town.ingest(ccd(HEPARIN))
+
+    request = MrnMoveRequest(numbers=(f"{SYSTEM}|4711",), only=False, records=(), all=False, dry_run=False)
+    moved = await MrnMover(town.north.filing).move(request, una.key, ChangeCause(0, "Carla", "mixed up"))
+    await town.settle()
+
+    assert (len(moved.moved), moved.undecided) == (1, [])
+    assert (await town.search(ALLERGY), await town.search(ALLERGY, una.key)) == ([], ["Heparin"])
+
+
+async def test_an_original_is_a_gap_until_a_restarted_node_has_converted_it(town):
+    town.stop()
+    await town.ingest(oru(("K", 4.1, "F")))
+    assert await town.search(RESULT) == ["gap"]
+
+    await town.start()
+
+    assert await town.search(RESULT) == ["K 4.1"]
+
+
+@slow
+async def test_a_fact_whose_row_is_lost_is_a_gap_until_its_original_is_converted_again(town):
+    original, table = await town.ingest(oru(("K", 4.1, "F"), ("Na", 140, "F"))), town.north.held.derivations
+    town.north.data_keys.erase_value(table._history_row([*table.find_original(original).records][1]))
+    assert await town.search(RESULT) == ["K 4.1", "gap"]
+
+    await RecordConverter(town.north.filing).convert(original, again=True)
+
+    assert await town.search(RESULT) == ["K 4.1", "Na 140"]
+
+
+@slow
+async def test_a_successor_gets_the_table_under_its_own_keys(town):
+    original, table = await town.ingest(ccd(HEPARIN)), town.north.held.derivations
+    successor = DerivationTable(town.town.south.data_keys)
+
+    successor.adopt_chart(table, town.chain.kept.state, PIA.key)
+
+    assert [*successor.histories_of(original)] == [*table.histories_of(original)] != []

@@ -1,0 +1,97 @@
+"""North has no FHIR server, and converts C-CDA and HL7 v2. A physician of south searches. All in one process."""
+
+from contextlib import asynccontextmanager
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import Exclude
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RequestErasure
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
+from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.records.conversion import ConversionWorker
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest_planner import DeliveredContent
+from node.hospital.records.ingest_request import IMPORT, IngestEntry
+from node.hospital.records.uploads import RecordMetadata
+from tests.support.ehr_network import ehr_town, with_gateway
+from tests.support.fhir_gateways import PIA
+from tests.support.hospitals import erasures_of
+from tests.support.provisions import provision
+
+
+class ConvertingTown:
+    def __init__(self, town):
+        self.town, self.chain, self.workers = town, town.chain, []
+
+    @property
+    def north(self):
+        return self.town.north
+
+    async def start(self, retain_years=0, **settings):
+        self.stop()
+        self.town.start(fhir="", **settings)
+        conversions = ConversionWorker(self.north.context, self.north.filing, self.north.vault)
+        erasures = erasures_of(self.chain, self.north, retain_years)
+        erasures.before_destroying.append(conversions.destroy_derived)
+        self.chain.followers.append(conversions)
+        self.workers = [erasures, conversions]
+        await self.settle()
+
+    def stop(self):
+        self.chain.followers[:] = [each for each in self.chain.followers if each not in self.workers]
+        self.workers = []
+
+    async def settle(self):
+        for each in self.workers * 2:
+            await each.step()
+
+    async def ingest(self, content, *labels, converts=True):
+        about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=labels)
+        delivery = DeliveredContent(
+            content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True
+        )
+        (made,) = await IngestService(self.north.filing).ingest([IngestEntry(delivery, IMPORT, converts=converts)])
+        await self.settle()
+        return made.deposited.record
+
+    async def resources(self, kind, did=PIA.key):
+        """The matches of a search, and its OperationOutcomes."""
+        query = {"patient.identifier": f"{URI_SYSTEM}|{encode_did(did)}", "_count": 200}
+        bundle = await self.town.gateway.ask("ito", "GET", f"/{kind}", params=query)
+        found = [each["resource"] for each in bundle.get("entry", ())]
+        return [each for each in found if "issue" not in each], [each for each in found if "issue" in each]
+
+    async def search(self, kind, did=PIA.key):
+        """The value, or else the name, of each match that is not withdrawn, and ``gap`` if the answer has one."""
+        found, codes = await self.resources(kind, did)
+        current = (each for each in found if "entered-in-error" not in str(each))
+        return [*sorted(map(_describe, current)), *["gap"] * bool(codes)]
+
+    async def record_of(self, kind, text):
+        (found,) = (each for each in (await self.resources(kind))[0] if _describe(each) == text)
+        return IdKind.RECORD.parse(found["id"])
+
+    def exclude(self, **what):
+        assert self.chain.do("consent.exclude", Exclude(provision("deny", **what), emergency=False), [PIA]).code == "ok"
+
+    async def erase(self, record):
+        assert self.chain.do("record.request_erasure", RequestErasure(record), [PIA]).code == "ok"
+        await self.settle()
+
+    async def can_read(self, record):
+        return (await self.town.gateway.send("ito", "GET", f"/Binary/{IdKind.RECORD.id(record)}")).is_success
+
+
+def _describe(resource):
+    name = (resource.get("code") or resource["medicationCodeableConcept"])["text"]
+    more = resource.get("valueQuantity", {}).get("value") or resource.get("dosage", [{}])[0].get("text")
+    return f"{name} {more}" if more else name
+
+
+@asynccontextmanager
+async def converting_town(folder, **settings):
+    async with ehr_town(folder) as town, with_gateway(town):
+        made = ConvertingTown(town)
+        await made.start(**settings)
+        town.grant()
+        yield made
