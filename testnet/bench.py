@@ -29,11 +29,11 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.people import EnrolWithKeeper
 from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
+from caretrace.protocol.versions import NEWEST
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields
 from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
-from cli.options import protocol as protocol_option
 from cli.summary import StatusMark
 from testnet.cluster import Cluster, ClusterNode, interrupting_on_termination
 from testnet.commands import close_network, open_network
@@ -269,7 +269,7 @@ class LoadPlan:
 
 @click.command(
     cls=CliCommand,
-    example="caretrace bench\ncaretrace bench --case read --case chart\ncaretrace bench --seconds 30\n"
+    example="caretrace bench\ncaretrace bench --case read --case chart --age 1000000\ncaretrace bench --seconds 30\n"
     "caretrace bench --rate 10 --seconds 20 --json",
 )
 @click.option(
@@ -295,7 +295,15 @@ class LoadPlan:
 )
 @click.option("--nodes", "node_count", default=4, show_default=True, type=click.IntRange(3, 16), help="How many nodes.")
 @engine_option
-@protocol_option
+@click.option("--protocol", type=click.IntRange(0, NEWEST), default=NEWEST, show_default=True, help="Protocol version.")
+@click.option(
+    "--age",
+    "aged_entries",
+    metavar="ENTRIES",
+    default=0,
+    type=click.IntRange(0, 10**9),
+    help="First add so many expired permits to the state, as years of reads do. A million need about 250 MB.",
+)
 @click.option(
     "--seconds", default=30.0, show_default=True, type=click.FloatRange(1, 3600), help="Duration of the measurement."
 )
@@ -323,6 +331,7 @@ def bench(
     node_count: int,
     engine: EngineName,
     protocol: int,
+    aged_entries: int,
     seconds: float,
     warm_up_s: float,
     rate: float | None,
@@ -344,11 +353,14 @@ def bench(
     if of_records and protocol < (needed := DECLARED[EnrolWithKeeper].since):
         raise usage_error(f"logins require --protocol {needed} or newer", f"use --case {TRANSACTIONS}")
     place = Path(tempfile.mkdtemp(prefix="caretrace-bench-", dir=folder))
-    network = partial(_running, count=node_count, engine=engine, protocol=protocol, base_port=base_port)
+    network = partial(
+        _running, count=node_count, engine=engine, protocol=protocol, base_port=base_port, age=aged_entries
+    )
     try:
         machine = describe_machine(place)
         _tell(f"{node_count} nodes in {place} ({machine.filesystem}, a sync takes {machine.fsync_ms} ms)")
         fields: dict[str, Any] = {"engine": engine, "protocol": protocol, "nodes": node_count, "divergence": None}
+        fields["aged_entries"] = aged_entries
         fields["machine"] = {"cpus": machine.cpus, "filesystem": machine.filesystem, "fsync_ms": machine.fsync_ms}
         for name, is_relayed in (("r", False), ("d", True)):
             some = [each for each in of_records if (each == DISTANT) == is_relayed]
@@ -386,6 +398,7 @@ def _running(
     engine: EngineName,
     protocol: int,
     base_port: int | None,
+    age: int,
     has_gateways: bool,
     is_relayed: bool = False,
 ) -> Iterator[Cluster]:
@@ -393,6 +406,13 @@ def _running(
         folder, count, engine, base_port, _tell, protocol=protocol, has_gateways=has_gateways, is_relayed=is_relayed
     )
     try:
+        if age:
+            from testnet.aging import age_network  # Imported late: it loads the ledger's code.
+
+            _tell(f"adding {age:,} entries to the state")
+            close_network(cluster)
+            age_network(cluster, age)
+            open_network(folder, count, engine, base_port, _tell, is_relayed=is_relayed)
         yield cluster
     finally:
         close_network(cluster)
@@ -522,6 +542,8 @@ def _report_text(fields: dict[str, Any]) -> str:
     return format_fields(
         (
             ("machine", f"{machine['cpus']} cores, {machine['filesystem']}, a sync takes {machine['fsync_ms']} ms"),
+            ("protocol version", fields["protocol"]),
+            *([("aged by", f"{fields['aged_entries']:,} state entries")] if fields["aged_entries"] else ()),
             *report_lines(fields.get(RECORDS, {})),
             *(_transaction_lines(fields) if "committed" in fields else ()),
             ("divergence", fields["divergence"] or "none"),

@@ -180,6 +180,11 @@ def register_bench_patients(cluster: Cluster, count: int) -> list[BenchPatient]:
     return charts
 
 
+def _is_finished(read: Json) -> bool:
+    """Tell whether a trail's read is confirmed, or is a disclosure, which has no confirmation."""
+    return bool(read.get("received") or read.get("served_transaction") == read["transaction"])
+
+
 def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient, int], object]) -> Figures:
     """Let each client send one request after the other, until ``count`` are answered. Return their times."""
     numbers, times_ms = iter(range(count)), list[float]()
@@ -252,7 +257,7 @@ class GatewayBenchmark:
         return self._reads(READERS, READS_OF_MANY)
 
     def _reads(self, readers: int, count: int) -> Figures:
-        """Each read is the first of its login and record, so it takes all three transactions."""
+        """Each read is the first of its login and record, so it goes through the ledger."""
         records = [each for some in zip(*(chart.records for chart in self._charts), strict=False) for each in some]
         clients = [self._physician(number) for number in range(readers)]
 
@@ -263,7 +268,7 @@ class GatewayBenchmark:
         figures = self._measure(count, partial(_drive, clients, count, send), is_read=True)
         for record in records[count - READERS : count]:
             lines = self._node.get(f"/v1/audit/records/{record.rpartition('/')[2]}", Json)["entries"]
-            if {each.get("received") for each in lines if each["action"] == "read"} != {True}:
+            if {_is_finished(each) for each in lines if each["action"] == "read"} != {True}:
                 raise _failed(f"the trail of {record} does not confirm its read")
         return figures
 

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from caretrace.protocol.versions import NEWEST
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -12,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: pytest.TempPathFactory) -> None:
     place = tmp_path_factory.mktemp("b")
     process = RunningNetwork(place / "net").begin(
-        "bench", "--seconds", "4", "--signers", "8", "--dir", str(place), "--json"
+        "bench", "--seconds", "4", "--signers", "8", "--age", "1000", "--dir", str(place), "--json"
     )
     out, told = process.communicate(timeout=COMMAND_TIMEOUT_S)
 
@@ -22,6 +23,7 @@ def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: 
     answer = json.loads(out)
     assert answer["schema"] == "caretrace.bench/1"
     assert (answer["engine"], answer["nodes"], answer["divergence"]) == ("pbft", 4, None)
+    assert (answer["protocol"], answer["aged_entries"]) == (NEWEST, 1000)
     assert 0 < answer["committed"] <= answer["offered"]
     assert answer["refused"] == 0
     assert answer["verifications"] >= answer["committed"] * answer["nodes"]
