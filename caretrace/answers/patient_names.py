@@ -239,6 +239,7 @@ class OtherFile(Struct, kw_only=True):
     patient: Did
     member: str
     separated_by: str | None
+    grade: Omittable[str] = UNSET
 
 
 class OtherFileList(Struct, kw_only=True):

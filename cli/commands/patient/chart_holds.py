@@ -128,8 +128,8 @@ def _freezes(found: Freezes, if_none: str, change: str = "") -> CommandResult:
 def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> CommandResult:
     """List the charts that may be the same person's. Their exclusions apply to this one.
 
-    They matched the same emergency search, or their MRN has moved here. Separate two charts only if you know that
-    they belong to different people.
+    They were matched at an admission or a merge, fit the same emergency search, or their MRN has moved here. Separate
+    two charts only if you know that they belong to different people.
     """
     if (separate is None) is not (reason is None):
         raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")
@@ -141,11 +141,16 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
             session, SEPARATE_FILES, Separation(did, find_did(session, separate), reason, user_name())
         )
     rows = [
-        [each.patient, each.member, "no" if each.separated_by is None else f"yes, by {printable(each.separated_by)}"]
+        [
+            each.patient,
+            each.member,
+            "no" if each.separated_by is None else f"yes, by {printable(each.separated_by)}",
+            each.grade or "-",
+        ]
         for each in found.files
     ]
     note = f"sensitive records stay closed until these hospitals answer: {', '.join(found.unanswered)}"
-    text = format_table(["CHART", "HOSPITAL", "SEPARATED"], rows, "no other chart is known")
+    text = format_table(["CHART", "HOSPITAL", "SEPARATED", "GRADE"], rows, "no other chart is known")
     return CommandResult(msgspec.to_builtins(found), text, note if found.unanswered else "").listing(
         rows, f"{format_count(len(rows), 'other chart')} may belong to this patient."
     )

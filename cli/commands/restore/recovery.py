@@ -19,11 +19,13 @@ import msgspec
 
 from caretrace.answers.ledger import VaultReport
 from caretrace.answers.status import Status
+from caretrace.answers.worklist import Worklist
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, NodeClient, convert_response, response_field
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.node import STATUS
+from caretrace.operations.worklist import WORKLIST
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.commands.status import LOSSES
 from cli.passphrases import CliPassphraseSource
@@ -116,9 +118,9 @@ def recover_restored_node(
     with _running(home, own) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
         time.sleep(_SETTLE_S)
-        status = node.get(STATUS.path(), Status)
+        status, tasks = node.get(STATUS.path(), Status), _lost_mrns(node)
     checked = convert_response(report, VaultReport)
-    lost = {each.record: each.why for each in checked.damaged}
+    lost = {each.record: each.why for each in checked.damaged} | tasks
     for duty in status.duties or ():
         if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
             lost[duty.what] = duty.do
@@ -128,6 +130,16 @@ def recover_restored_node(
     if begun.owner:
         chown_home(home, begun.owner)
     return RecoveryResult(checked.restored, begun.missing | lost)
+
+
+def _lost_mrns(node: NodeClient) -> dict[str, str]:
+    """Return the patients whose MRNs the backup may lack, each with what to do."""
+    try:
+        tasks = node.get(WORKLIST.path(), Worklist).tasks
+    except CareTraceError as error:
+        return {"patients' MRNs": f"they cannot be checked now ({error.message}): caretrace patient worklist"}
+    advice = "the MRN of this patient may be lost: caretrace patient worklist"
+    return {each.first.patient: advice for each in tasks if each.kind == "lost_mrn" and each.first.patient}
 
 
 def _say(words: str) -> None:

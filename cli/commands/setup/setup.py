@@ -65,6 +65,8 @@ _OPTIONS = {
         ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs."),
         ("--ehr-client-id", "ID", "The node's client at the EHR, or none."),
         ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
+        ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient."),
+        ("--national-system", "URI", "The system of the national patient identifier."),
         ("--test-patient", "MRN", "The patient for the test searches."),
     ),
     "audit": (

@@ -345,6 +345,12 @@ def configure_ehr(setup: SetupWizard) -> str:
     if without_key not in ("y", "yes", "n", "no"):
         raise usage_error(f"{without_key!r} is neither yes nor no")
     changes["register_without_key",] = without_key.startswith("y")
+    if without_key.startswith("y"):
+        question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
+        partners = setup.ask(question, "--partners", ",".join(config.discovery_partners) or NONE)
+        changes["discovery_partners",] = partners.lower().replace(",", " ").split()
+        question, system = "System of the national patient identifier", config.national_identifier_system
+        changes["national_identifier_system",] = setup.ask(question, "--national-system", system or NONE)
     tested = check_ehr_searches(
         setup.home, setup.preview_config(changes), setup.ask("MRN of a test patient", "--test-patient")
     )

@@ -481,7 +481,7 @@ class PhoneContact(NamedTuple):
 class Demographics(_Particulars, frozen=True, kw_only=True):
     """Who a patient is. Unknown parts are empty. ``death`` is its date, `yes` without one, or `no`.
 
-    The master patient index adds ``birth_order``, the normalised ``national_id``, other hospitals' MRNs as
+    The master patient index adds ``birth_order``, ``national_id``, other hospitals' MRNs as
     ``system|value``, and each ``earlier`` given name, family name and birth date.
     """
 

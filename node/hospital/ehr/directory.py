@@ -22,6 +22,7 @@ from node.hospital.ehr.patients import (
 )
 from node.hospital.ehr.sync import run_ehr_request
 from node.hospital.member.context import MemberContext
+from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.mpi import IndexEffect
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.people.protections import protection_flags_from_ehr
@@ -51,9 +52,9 @@ class EhrPatientDirectory:
         """
         return await self._ask_ehr(partial(self._learn, query), WAIT_S)
 
-    async def look_up_person(self, person: Demographics, national_id: str, mrns: Sequence[str]) -> bool:
+    async def look_up_person(self, person: Demographics, identifiers: Sequence[str]) -> bool:
         """Store the patients who have a person's identifier, or their name and birth date. False: ask again."""
-        return await self._ask_ehr(partial(self._learn_person, person, [national_id, *mrns]), DISCOVERY_WAIT_S)
+        return await self._ask_ehr(partial(self._learn_person, person, identifiers), DISCOVERY_WAIT_S)
 
     async def _ask_ehr(self, search: Callable[[], bool], timeout_s: float) -> bool:
         is_complete = False
@@ -68,7 +69,7 @@ class EhrPatientDirectory:
 
     def _learn_person(self, person: Demographics, identifiers: Sequence[str]) -> bool:
         try:
-            for identifier in filter(None, identifiers):
+            for identifier in identifiers:
                 # The EHR may not have this identifier, or may not search by it.
                 with suppress(PatientIdentityError, EhrRefusedError):
                     for each in find_patient_candidates(self._ehr, [identifier]).groups():
@@ -81,7 +82,7 @@ class EhrPatientDirectory:
         if doubt:
             log.warning("the EHR's result for another hospital's patient may be incomplete; try: caretrace source test")
         for patient in born:
-            if not is_replaced(patient) and name_edit_distance(person.name, demographics_of([patient])) == 0:
+            if not is_replaced(patient) and grade_match(person, self._index.store.report_of("", patient).real).grade:
                 self._keep(EhrPerson((patient,), self._ehr.base))
         return True
 

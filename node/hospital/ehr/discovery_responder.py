@@ -23,11 +23,11 @@ from node.hospital.ehr.discovery_messages import (
     PatientTraits,
     name_traits_of,
 )
-from node.hospital.ehr.patient_index import MasterPatientIndex
+from node.hospital.ehr.patient_index import BY_MERGE, MasterPatientIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import NamedPatient
-from node.hospital.people.identity_rules import grade_match
+from node.hospital.people.identity_rules import grade_match, normalise_identifier
 from node.hospital.people.linked_charts import ChartLink, LinkGrade
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.search_log import SearchLogEntry
@@ -119,8 +119,9 @@ class DiscoveryResponder:
     async def _find_charts(self, asked: Demographics) -> tuple[list[bytes], bool]:
         """Return the charts that may be a person's, and whether that is all. Register those who have none."""
         mrns, registrar, charts = self._own_mrns_in(asked), self._store.registrar, []
-        national = f"{self._config.national_identifier_system}|{asked.national_id}" if asked.national_id else ""
-        is_complete = await self._directory.look_up_person(asked, national, mrns) if self._directory else True
+        spellings = {asked.national_id, normalise_identifier(asked.national_id).upper()} - {""}
+        national = [f"{self._config.national_identifier_system}|{each}" for each in sorted(spellings)]
+        is_complete = await self._directory.look_up_person(asked, [*national, *mrns]) if self._directory else True
         for known in await in_thread(self._find_candidates, asked, mrns):
             try:
                 if known.did:
@@ -146,7 +147,7 @@ class DiscoveryResponder:
     ) -> ChartLink | None:
         """Return the link to one of this hospital's charts. A match that stops fitting becomes possible."""
         if decided in ("distinct", "ended"):
-            return before and ChartLink(chart, decided)
+            before, decided = before if not before or before.grade == "distinct" else ChartLink(chart, decided), None
         if before and before.grade == "distinct" and (before.by or not decided):
             return before
         is_confirmed = decided == "match" or bool(before and before.grade == "match" and before.is_confirmed)
@@ -182,7 +183,7 @@ class DiscoveryResponder:
             for other in self._relations.relations(link.chart).matched:
                 is_open = other not in found or found[other].grade == "possible"
                 if is_open and self._may_link(other, asking) and self._store.mrns_of(other):
-                    found[other] = ChartLink(other, "match")
+                    found[other] = ChartLink(other, "match", by=BY_MERGE)
         return [*found.values()]
 
     async def _store_link(self, peer: str, asking: bytes, link: ChartLink, before: ChartLink | None) -> None:

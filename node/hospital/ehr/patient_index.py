@@ -20,6 +20,9 @@ from node.hospital.people.unclaimed import OBJECTED, RegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, acts_for
 from node.ledger.contracts.signers import is_unclaimed
 
+BY_MERGE = "a merge in the EHR"
+"""Who has decided a link that a chart has inherited from one that is merged with it."""
+
 
 class MasterPatientIndex:
     """One hospital's index. Its methods raise ``RegistrationError`` and ``VaultError``; they can be repeated.
@@ -97,6 +100,21 @@ class MasterPatientIndex:
                 await self._discovery.request(each, is_visit=False)
                 await self.resync(each)
             await self.treatments.extend_to_matches(each)
+        if await in_thread(self.store.mrns_of, other) and grade != "ended":
+            await self._share_matches(chart, other, is_merged=grade == "match")
+            await self._share_matches(other, chart, is_merged=grade == "match")
+
+    async def _share_matches(self, source: bytes, target: bytes, *, is_merged: bool) -> None:
+        """Give a merged chart the matches that another one has at other hospitals, or take them back."""
+        given, known = [await in_thread(self.relations.relations, each) for each in (source, target)]
+        for other in given.matched:
+            link = known.link_to(other)
+            if await in_thread(self.store.mrns_of, other) or other == target:
+                continue
+            if is_merged and (link is None or link.grade in ("possible", "ended")):
+                await self.link_charts(target, other, "match", BY_MERGE)
+            elif not is_merged and link and link.by == BY_MERGE:
+                await self.link_charts(target, other, "ended")
 
     async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:
         """Tell whether an unclaimed chart can be matched with the DID that its patient shows.

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import Demographics, preferred_mrn, traits_of
+from node.hospital.people.identity_rules import normalise_identifier
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
@@ -106,9 +107,9 @@ class DemographicsStore:
         return [each for each in found if any(version.birth_date in dates for version in each.person.versions)]
 
     def by_national_id(self, national_id: str) -> list[NamedPatient]:
-        """Return the patients with a normalised national identifier."""
-        found = self._patients(self._listed(_index("national", national_id)))
-        return [each for each in found if each.person.national_id == national_id]
+        """Return the patients with a national identifier. Letter case and separators do not count."""
+        index = _index("national", normalise_identifier(national_id))
+        return [each for each in self._patients(self._listed(index)) if index in _indexes(each.person)]
 
     def by_family_word(self, word: str) -> list[NamedPatient]:
         """Return the patients who have or had a family name, given as one of ``Demographics.family_tokens``."""
@@ -369,5 +370,5 @@ def _value_index(number: str) -> bytes:
 
 def _indexes(person: Demographics) -> set[bytes]:
     born = {_index("born", each.birth_date) for each in person.versions if each.birth_date}
-    national = {_index("national", person.national_id)} if person.national_id else set()
+    national = {_index("national", normalise_identifier(person.national_id))} if person.national_id else set()
     return born | national | {_index("named", word) for word in person.family_tokens}

@@ -53,7 +53,7 @@ def compare_traits(one: Demographics, other: Demographics) -> dict[Trait, bool]:
         found["birth date"] = one.birth_date[: len(other.birth_date)] == other.birth_date[: len(one.birth_date)]
     exact: dict[Trait, tuple[str, str]] = {
         "birth order": (one.birth_order, other.birth_order),
-        "national identifier": (one.national_id, other.national_id),
+        "national identifier": (normalise_identifier(one.national_id), normalise_identifier(other.national_id)),
         "address": (normalise_identifier(one.address), normalise_identifier(other.address)),
     }
     found |= {trait: first == second for trait, (first, second) in exact.items() if first and second}

@@ -26,7 +26,6 @@ from node.hospital.people.demographics_store import DemographicsStore, mrn_state
 from node.hospital.people.identity_rules import (
     compare_traits,
     fill_blanks,
-    normalise_identifier,
     without_placeholders,
 )
 from node.hospital.people.mpi import (
@@ -144,7 +143,7 @@ class MpiStore:
         person = replace(
             demographics_of([patient]),
             birth_order=sanitise_text(str(patient.get("multipleBirthInteger") or "")),
-            national_id=sanitise_text(normalise_identifier(national_id)),
+            national_id=sanitise_text(national_id),
             other_mrns=tuple(sanitise_text("|".join(each)) for each in others)[:KEPT_MAX],
         )
         return PatientReported(mrn=mrn, person=person, real=self.real_traits(person))

@@ -3,6 +3,7 @@
 import logging
 
 from fastapi import Request
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caretrace.answers.closures import UndoneClaim
@@ -104,18 +105,22 @@ class ChartHoldRoutes:
         """The charts that may belong to the same person as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
         known = await in_thread(self._files.relations, require_patient_did(self._services, patient), reads_only=True)
-        links = filter(None, map(known.link_to, known.namesakes))
+        charts = dict.fromkeys((*known.namesakes, *known.matched))
+        links = filter(None, map(known.link_to, charts))
         separated = {each.chart: each.by or "the EHR or another hospital" for each in links if each.grade == "distinct"}
         files = [
             OtherFile(
                 patient=encode_did(did),
                 member=current_member_name(person.member, state),
                 separated_by=separated.get(did),
+                grade=known.grade_of(did) or UNSET,
             )
-            for did in known.namesakes
+            for did in charts
             if (person := PEOPLE.get(state, did))
         ]
-        return OtherFileList(patient=patient, files=files, unanswered=sorted(known.unanswered))
+        return OtherFileList(
+            patient=patient, files=files, unanswered=sorted(known.unanswered | (known.to_ask - known.discovered_at))
+        )
 
     @route(operations.SEPARATE_FILES.name, reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
     async def separate(self, request: Request) -> OtherFileList:
@@ -123,13 +128,13 @@ class ChartHoldRoutes:
         wish = await read_body(request, Separation)
         did, other = (require_patient_did(self._services, each) for each in (wish.patient, wish.other))
         known = await in_thread(self._files.relations, did, reads_only=True)
-        if other not in known.namesakes:
+        if other not in (*known.namesakes, *known.matched):
             detail, hint = (
                 "this hospital does not list these two charts as a possible match",
                 "list them: caretrace patient other-files",
             )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
-        if other in known.possible_charts:
+        if other in (*known.possible_charts, *known.matched):
             new = other, attribute_change(self._services, request, wish.by, wish.reason)
             await in_thread(self._files.change, did, lambda now: replace(now, separated=(*now.separated, new)))
             if known.link_to(other):

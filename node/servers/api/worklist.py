@@ -1,15 +1,20 @@
-"""The routes of the registration desk's worklist."""
+"""The routes of the registration desk's worklist, and of the matches that result."""
 
 from fastapi import Request
 
+from caretrace.answers.emergency import LinkedFile, LinkedFiles
 from caretrace.answers.worklist import Worklist
+from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import TaskDecision
 from node.formats.fhir.patient_matching import sanitise_text
+from node.hospital.ehr.discovery import hospital_of_chart
+from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.services import NodeServices
+from node.servers.api import authorization
 from node.servers.api.patient_index import attribute_change, translate_index_errors
-from node.servers.api.responses import ProblemError, read_body
+from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OWN_DATA, Reveals, route
 
 
@@ -39,3 +44,25 @@ class WorklistRoutes:
             status, hint = 404 if error.code == "task.not_found" else 400, "list the tasks: caretrace patient worklist"
             raise ProblemError(status, error.code, str(error), hint=hint) from None
         return await self.worklist()
+
+    @route("GET /v1/patient-files/matches", reveals=Reveals.REGISTRATION, people=authorization.practitioners)
+    async def matched_charts(self, request: Request, patient: PatientDid) -> LinkedFiles:
+        """The same person's other charts, for a clinician who may read this chart or one of them; otherwise none.
+
+        ``unanswered`` names the hospitals that may know more.
+        """
+        chart, finder = parse_did_param(patient, "patient"), self._services.source.matches
+        if (asked := request.scope.get("asked")) is None or not asked.is_own_staff:
+            return LinkedFiles(linked=[], unanswered=[])
+        reader, state = asked.caller.did, self._services.ledger.state
+        gaps = (await self._services.gaps.find(chart)).gaps if finder.may_read(reader, chart) else []
+        found = await finder.find(chart, reader, gaps)
+        matches = [*dict.fromkeys(each for some in found.values() for each in some)]
+        shown = matches if any(finder.may_read(reader, each) for each in (chart, *matches)) else []
+        waiting = (
+            each for each in gaps if each.cause == "matching" or (each.cause == LINKED and each.member not in found)
+        )
+        return LinkedFiles(
+            linked=[LinkedFile(patient=encode_did(each), member=hospital_of_chart(state, each)) for each in shown],
+            unanswered=sorted({each.member for each in waiting}),
+        )

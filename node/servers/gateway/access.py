@@ -60,6 +60,7 @@ from node.servers.gateway.medicines import (
     referenced_medication_records,
     split_off_medication,
 )
+from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, find_patient
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -251,7 +252,7 @@ class FhirRecordReader:
         opened.problems = await self._open_all(
             asked, patient, records, take, at_once=1 if are_counted else GROUPS_AT_ONCE
         )
-        resources = await self._with_medicines(asked, patient, [resource for resource, _ in stored])
+        resources = await self._with_medicines(asked, patient, stored)
         referred = await _kinds_referred_to(asked, patient, resources)
         for resource, (_, record) in zip(resources, stored, strict=True):
             opened.resources[record.permit.record] = _shown(asked, resource, record, patient, referred)
@@ -298,18 +299,19 @@ class FhirRecordReader:
         return problems
 
     async def _with_medicines(
-        self, asked: FhirRequest, patient: LocalPatient, resources: Sequence[Resource]
+        self, asked: FhirRequest, patient: LocalPatient, stored: Sequence[tuple[Resource, ReadRecord]]
     ) -> list[Resource]:
-        """Inline the Medications that are separate records. One that cannot be read stays a reference."""
-        medicines = dict[str, Resource]()
+        """Inline the Medications that are separate records of the same chart. An unreadable one stays a reference."""
+        by_chart = {record.patient: dict[str, Resource]() for _, record in stored}
 
         async def take(record: str, content: RecordContent) -> None:
             found = await _resource_in(asked, content)
-            if found.get("resourceType") == "Medication" and content.record.patient == patient.patient:
-                medicines[record] = found
+            if found.get("resourceType") == "Medication" and content.record.patient in by_chart:
+                by_chart[content.record.patient][record] = found
 
-        await self._open_all(asked, patient, referenced_medication_records(resources), take, newest=True)
-        return [inline_medication(each, medicines) for each in resources]
+        referenced = referenced_medication_records([resource for resource, _ in stored])
+        await self._open_all(asked, patient, referenced, take, newest=True)
+        return [inline_medication(resource, by_chart[record.patient]) for resource, record in stored]
 
     async def binary(self, asked: FhirRequest) -> Response:
         """Return the content as it was stored, or as a Binary resource if the client asks for JSON."""
@@ -350,7 +352,7 @@ class FhirRecordReader:
             name = content.record.permit.record
             detail = f"the record is {_a(found.get('resourceType'))}; its content is at Binary/{name}"
             raise ProblemError(404, "record.other_type", detail)
-        (found,) = await self._with_medicines(asked, content.patient, [found])
+        (found,) = await self._with_medicines(asked, content.patient, [(found, content.record)])
         kinds = await _kinds_referred_to(asked, content.patient, [found])
         return _shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id}
 
@@ -563,6 +565,10 @@ async def break_the_glass(asked: FhirRequest) -> Response:
     said = _said(asked, "reason", "words")
     request = EmergencyRequest(patient=patient, reason=said["reason"], words=said["words"])
     opened = await asked.post(EMERGENCIES, Emergency, request)
+    # The emergency must not fail for another chart. Each search reports one that has stayed closed.
+    with suppress(ProblemError):
+        for each in (await find_matched_charts(asked, patient)).linked:
+            await asked.post(EMERGENCIES, Emergency, msgspec.structs.replace(request, patient=each.patient))
     return fhir_response(_parameters({"case": opened.case}), 201)
 
 

@@ -61,6 +61,7 @@ from node.servers.gateway.capabilities import (
 )
 from node.servers.gateway.consent import ConsentDraftStore, ConsentHandlers
 from node.servers.gateway.large_records import LargeRecordSpool
+from node.servers.gateway.patient_identity import cross_reference, match_patient
 from node.servers.gateway.people import (
     PatientReferenceCache,
     create_patient,
@@ -132,6 +133,8 @@ def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) ->
         fhir("GET /fhir/Patient/{id}/$everything", Reveals.CONTENT): chart.everything,
         fhir("GET /fhir/Patient/$summary", Reveals.CONTENT): chart.summary,
         fhir("GET /fhir/Patient/{id}/$summary", Reveals.CONTENT): chart.summary,
+        fhir("GET /fhir/Patient/$ihe-pix", Reveals.IDENTITY): cross_reference,
+        fhir("POST /fhir/Patient/$match", Reveals.IDENTITY): match_patient,
         fhir("POST /fhir/Patient", Reveals.IDENTITY, _RESOURCES): create_patient,
         fhir("PUT /fhir/Patient/{id}", Reveals.IDENTITY, _RESOURCES): update_patient,
         fhir("GET /fhir/Patient", Reveals.IDENTITY): search_patients,

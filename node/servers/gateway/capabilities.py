@@ -118,6 +118,19 @@ SUPPORTED: dict[str, ResourceCapability] = {
                 "read",
                 query=("identifier",),
             ),
+            "ihe-pix": FhirOperation(
+                "Returns the other MRNs and the DID of the patient with sourceIdentifier. A clinician who may read the "
+                "patient's records also gets the DIDs of the matched charts.",
+                "search-type",
+                is_of_type=True,
+                query=("sourceIdentifier", "targetSystem"),
+            ),
+            "match": FhirOperation(
+                "Finds this hospital's patients who have a chart, by the MRN or by the name and birth date of the "
+                "Patient in the parameter resource. It is for clinicians, and is logged as a search.",
+                "search-type",
+                is_of_type=True,
+            ),
             "break-the-glass": FhirOperation(
                 "Opens an emergency, so that the caller can read records without a consent. Requires the parameters "
                 "reason and words, and a login within the last five minutes. It notifies the patient, their "

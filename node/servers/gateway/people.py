@@ -268,7 +268,12 @@ async def update_patient(asked: FhirRequest) -> Response:
     moved = _NumberMove()
     # Also if the DID is right already: an earlier request may have moved the MRN, but not all of its records.
     if known and did and _without_did([number]) and not asked.id and (is_move or not asked.who.is_person):
-        moved = await _move(asked, did, await _moving_numbers(asked, known, did, [number, *numbers]))
+        try:
+            moved = await _move(asked, did, await _moving_numbers(asked, known, did, [number, *numbers]))
+        except ProblemError as problem:
+            if problem.code != "patient.unclaimed":
+                raise
+            is_move = False  # The node matches this hospital's chart with that DID instead.
     if is_move or moved.moved:
         asked = replace(asked, headers={**asked.headers, _CONFIRM: "true"})
     patient = await _identify(asked, [resource], may_link=True)
@@ -366,7 +371,7 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
             detail = f"{', '.join(own)[:200]}: this hospital does not accept these identifiers as MRNs"
             hint = "give an MRN of a system in the setting patient_identifier_systems, and no placeholder"
             raise ProblemError(422, "patient.unknown", detail, field="identifier", hint=hint)
-        return (await _by_did(asked, patient.patient)).named(own)
+        return (await _by_did(asked, compared["patient"])).named(own)
     patient = patient.named(own)
     if patient.named_by and any(map(trait_elements, people)):
         keep = {"keep": "true"} if may_link and _is_confirmed(asked) else {}

@@ -416,7 +416,7 @@ def parse_operation_query(kind: str, known: Sequence[str], query: Sequence[tuple
         if not isinstance(value, str | int):
             raise ProblemError(400, "request.invalid", f"{name[:64]} needs a value, such as a valueString")
         given.append((name, str(value)))
-    names = [name for name, _ in given if name != "_type" or name not in known]
+    names = [name for name, _ in given if name not in ("_type", "targetSystem") or name not in known]
     if unknown := sorted({*names} - {*known} - OF_EVERY_READ):
         raise _not_applied(f"{', '.join(unknown)[:200]}: this operation takes {', '.join(known)}")
     if len(names) > len({*names}):

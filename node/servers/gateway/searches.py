@@ -36,6 +36,7 @@ from node.servers.gateway.access import (
 )
 from node.servers.gateway.includes import add_included_resources
 from node.servers.gateway.incomplete import SearchGaps, may_omit_silently
+from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.requests import (
     RECORD_ID,
@@ -285,9 +286,13 @@ async def _searched_patients(asked: FhirRequest) -> dict[LocalPatient, dict[str,
                 raise
             continue
         owner = await resolve_patient(asked, {"reference": record.patient})
-        if patient in (None, owner):
+        if patient is None or patient == owner or await _is_matched(asked, patient, owner):
             found.setdefault(owner, {})[name if asked.kind == DOCUMENT else record.newest] = name
     return found
+
+
+async def _is_matched(asked: FhirRequest, patient: LocalPatient, other: LocalPatient) -> bool:
+    return any(each.patient == other.patient for each in (await find_matched_charts(asked, patient.patient)).linked)
 
 
 def _read_page(text: str) -> Rank | None:

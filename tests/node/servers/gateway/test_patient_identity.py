@@ -1,0 +1,69 @@
+"""The gateway treats matched charts as one patient, and tells their identifiers."""
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from node.formats.fhir.elements import URI_SYSTEM
+from tests.node.hospital.ehr.test_transfers import BOTH, transfer
+from tests.support.sso_hospital import FHIR, LABORATORY
+from tests.support.two_ehrs import ALLERGY, in_region
+
+pytestmark = pytest.mark.slow
+
+
+@in_region
+async def test_matched_charts_are_cross_referenced_paged_and_opened_together(north, south):
+    await transfer(north, south)
+    await south.region.settle()
+    gateway, mrn = await south.gateway(), f"{south.system}|901"
+    dids = [encode_did(south.chart("901")), encode_did(north.chart("101"))]
+
+    async def referenced():
+        found = await gateway.ask("ito", "GET", f"/Patient/$ihe-pix?sourceIdentifier={mrn}&targetSystem={URI_SYSTEM}")
+        return [each["valueIdentifier"]["value"] for each in found["parameter"]]
+
+    assert await referenced() == dids
+    await gateway.ask("ito", "GET", f"/Patient/$ihe-pix?sourceIdentifier={mrn}0", 404)
+    first = await gateway.ask("ito", "GET", f"/{ALLERGY}?patient.identifier={mrn}&_count=1")
+    second = await gateway.ask("ito", "GET", first["link"][1]["url"].removeprefix(FHIR))
+    found = [each["resource"] for page in (first, second) for each in page["entry"]]
+    assert sorted(each["code"]["text"] for each in found) == BOTH
+    by_id = f"/{ALLERGY}?patient.identifier={mrn}&_id={found[0]['id']},{found[1]['id']}"
+    assert (await gateway.ask("ito", "GET", by_id))["total"] == 2
+
+    await south.report("A03", "901")
+    assert await referenced() == dids[:1]
+    said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "found unconscious"}]
+    path = f"/{found[0]['patient']['reference']}/$break-the-glass"
+    await gateway.ask("ito", "POST", path, 201, json={"resourceType": "Parameters", "parameter": said})
+    assert await south.see("901") == BOTH
+
+
+@in_region
+async def test_a_match_is_certain_only_with_the_mrn(north):
+    for mrn, name in (("101", "Ada Berg"), ("102", "Ada Berg"), ("103", "Ada Burg")):
+        await north.admit(mrn, name)
+    gateway, patient = await north.gateway(), {"name": "resource", "resource": north.ehr.resources["Patient/p102"]}
+
+    async def match(*parameters, status=200):
+        body = {"resourceType": "Parameters", "parameter": [*parameters]}
+        entries = (await gateway.ask("ito", "POST", "/Patient/$match", status, json=body)).get("entry", ())
+        return [(e["resource"]["identifier"][0]["value"], e["search"]["extension"][0]["valueCode"]) for e in entries]
+
+    assert await match(patient) == [("102", "certain"), ("101", "probable"), ("103", "possible")]
+    assert await match(patient, {"name": "onlyCertainMatches", "valueBoolean": True}) == [("102", "certain")]
+    await match({"name": "resource", "resource": {"resourceType": "Patient", "name": [{"family": "Berg"}]}}, status=400)
+
+
+@in_region
+async def test_a_program_that_sends_the_shown_did_after_the_admission_matches_both_charts(north, south):
+    await (gateway := await south.gateway()).token(LABORATORY)
+    ada = await north.register_with_key("101", "Ada Berg", allergy="Penicillin")
+    await south.admit("901", "Ada Berg", allergy="Contrast")
+    identifiers = [{"system": south.system, "value": "901"}, {"system": URI_SYSTEM, "value": encode_did(ada.key)}]
+    patient = {"resourceType": "Patient", "identifier": identifiers}
+
+    await gateway.ask(LABORATORY, "PUT", f"/Patient?identifier={south.system}|901", json=patient)
+    await gateway.ask(LABORATORY, "POST", "/Patient", 201, json=patient)
+
+    assert await south.see("901") == BOTH
