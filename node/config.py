@@ -152,6 +152,16 @@ _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~
 ProtectionPolicy = Literal["closed", "emergency", "open"]
 
 
+CONVERTED_MESSAGES = {
+    "ORU": ("Observation", "DiagnosticReport", "DocumentReference"),
+    "ADT": ("AllergyIntolerance", "Condition", "Procedure", "Observation"),
+    "MDM": ("DocumentReference",),
+    "VXU": ("Immunization",),
+    "RDE": ("MedicationRequest", "AllergyIntolerance"),
+}
+"""The HL7 v2 message types that the node converts, and the FHIR types that they yield."""
+
+
 class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The EHR at ``fhir``, from which the node copies a patient's chart when somebody may read it. Off without it.
 
@@ -162,7 +172,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     are compared again after ``refresh_minutes``, and allergies and medicines at a read after ``fresh_seconds``.
     ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or ``off``. ``mllp_authority`` is the assigning
     authority of the hospital's MRNs. ``mllp_number_types`` are their types. An admission declares a treatment of
-    ``treatment_days``; none with 0.
+    ``treatment_days``; none with 0. ``mllp_store`` are the message types whose clinical content becomes records.
     ``protected_patients`` says what permits access to the records of patients whom the EHR protects.
     """
 
@@ -183,6 +193,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     mllp_national_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     placeholder_names: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_number_types: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ("MR", "MRN", "PI", "PT")
+    mllp_store: Annotated[tuple[str, ...], msgspec.Meta(max_length=16)] = ()
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0
@@ -506,6 +517,7 @@ def _check_source(config: Config, file: str) -> None:
             or (place and not is_loopback(place[0]) and not source.mllp_senders)
         )
         and "MLLP has no login, so list the IP addresses or networks that may send, such as 10.0.0.7",
+        "source.mllp_store": _find_store_problem(source),
         "source.searches": any(
             each.partition("?")[0] in ("Patient", "Binary", "Medication") for each in source.searches
         )
@@ -514,6 +526,17 @@ def _check_source(config: Config, file: str) -> None:
     for field, problem in problems.items():
         if problem:
             raise ConfigError("config.invalid", f"{file}: {field}: {problem}", field)
+
+
+def _find_store_problem(source: EhrSettings) -> str:
+    """Each type of fact may have only one channel. Otherwise a chart would show it twice."""
+    copied = {each.partition("?")[0] for each in (*source.searches, *source.export_types) if source.fhir}
+    for kind in map(str.upper, source.mllp_store):
+        if not (len(kind) == 3 and kind.isalnum()):
+            return f"list message types without their events, such as {', '.join(CONVERTED_MESSAGES)}"
+        if twice := ", ".join(sorted(copied.intersection(CONVERTED_MESSAGES.get(kind, copied)))):
+            return f"{kind} messages would repeat what the node copies by FHIR ({twice}); choose one of the two ways"
+    return ""
 
 
 def _is_network(text: str) -> bool:

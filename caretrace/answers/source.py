@@ -1,8 +1,8 @@
 """Responses about the synchronisation of charts from a hospital's EHR (the "source")."""
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
-from caretrace.answers.fields import Did, Id, Time
+from caretrace.answers.fields import Did, Id, Omittable, Time
 from caretrace.answers.gaps import RecordGap
 
 SourceGap = RecordGap
@@ -13,6 +13,7 @@ class SourceStatus(Struct, kw_only=True):
     """The EHR, and why it cannot be read if there is an ``outage``. ``mllp`` is where the node takes its messages.
 
     ``followed`` charts are kept in sync. ``waiting`` charts are not copied yet, the oldest since ``delay_seconds``.
+    ``messages`` counts the clinical ones since the start: ``stored``, ``repeated``, ``withheld`` and ``discarded``.
     """
 
     fhir: str | None
@@ -20,6 +21,7 @@ class SourceStatus(Struct, kw_only=True):
     answered: Time | None
     mllp: str | None
     last_message: Time | None
+    messages: Omittable[dict[str, int]] = UNSET
     followed: int
     waiting: int
     delay_seconds: int

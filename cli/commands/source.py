@@ -187,6 +187,7 @@ def status(session: Session) -> CommandResult:
         ("last response", found.answered),
         ("HL7 v2", found.mllp or "off"),
         ("last message", found.last_message or (found.mllp and "none since the node started")),
+        *((f"messages {outcome}", count) for outcome, count in (found.messages or {}).items()),
         ("charts in sync", found.followed),
         ("charts waiting", waiting),
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),

@@ -19,6 +19,7 @@ Commands, settings, routes and error codes call the EHR the ``source``. A ``numb
 | ``sync`` | synchronises one chart. ``workers`` schedule that, and ``refresh`` does it for a waiting reader |
 | ``coverage`` | computes a chart's gaps. ``gaps`` exchanges them between hospitals, as ``gap_messages`` |
 | ``mllp`` | receives HL7 v2. ``adt`` handles each message, and ``visits`` detects late ones |
+| ``message_store`` | stores the messages with clinical content, and reports the others as gaps |
 | ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
 | ``inventories`` | records what an export is missing, and reports it to readers |
 | ``unserved`` | reports the records whose hospital has left the network |

@@ -20,6 +20,8 @@ from node.config import Config
 from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
 from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient, control_id, parse_hl7_event
+from node.hospital.ehr.message_store import Hl7MessageStore
+from node.hospital.ehr.mllp import Hl7MessageError
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore, make_sync_problem
 from node.hospital.ehr.sync import RESULTS, ChartSynchroniser
@@ -53,15 +55,6 @@ _NEWS = {"ORU": (*RESULTS, "DocumentReference"), "OUL": RESULTS, "MDM": ("Docume
 log = logging.getLogger("caretrace.source")
 
 
-class Hl7MessageError(Exception):
-    """A message is not carried out. With ``is_passing``, the sender should send it again."""
-
-    def __init__(self, code: str, detail: str, *, is_passing: bool = False) -> None:
-        """Give the stable code and the reason."""
-        super().__init__(detail)
-        self.code, self.is_passing = code, is_passing
-
-
 class _Subject(NamedTuple):
     """A message's patient with this hospital's MRNs in PID-3, first one that has a chart, and those in MRG-1."""
 
@@ -86,11 +79,13 @@ class AdtHandler:
         pulls: ChartSynchroniser,
         progress: SyncStateStore,
         want: Callable[[bytes], None],
+        store: Hl7MessageStore,
     ) -> None:
         """``want`` enqueues a chart for synchronisation."""
         self._context, self._settings, self._system = context, config.source, config.patient_number_system
         self._national_system, self._registrar = config.national_identifier_system, index.store.registrar
         self._index, self._pulls, self._progress, self._want = index, pulls, progress, want
+        self._store = store
         self._locks = WeakValueDictionary[str, trio.Lock]()
         self.received_ms: int | None = None
 
@@ -99,7 +94,7 @@ class AdtHandler:
         self.received_ms, rejection = self._context.wall_ms(), None
         name = f"Message/{control_id(message)}"
         try:
-            await self._carry_out(await in_thread(_read, message, fault))
+            await self._carry_out(await in_thread(_read, message, fault), message)
             async with self._progress.change(HOSPITAL) as progress:
                 progress.replace_problems([name], ())
         except (Hl7MessageError, RegistrationError) as error:
@@ -123,8 +118,8 @@ class AdtHandler:
         except VaultError as error:
             log.error("a problem with the EHR's messages (%s) cannot be stored: %s", found.code, error)
 
-    async def _carry_out(self, notice: Hl7Event) -> None:
-        """Check the whole message, and then act on each of its patients."""
+    async def _carry_out(self, notice: Hl7Event, message: bytes) -> None:
+        """Check the whole message, act on each of its patients, and then store its clinical content."""
         if not notice.is_production:
             raise Hl7MessageError(_INVALID, "the message is for training or debugging (MSH-11)")
         event = notice.event if notice.kind == "ADT" else ""
@@ -139,6 +134,7 @@ class AdtHandler:
                     await self._act_once(notice, subject, subjects)
             if chart := await self._index.chart_of(*subject.mrns):
                 await self._follow_news(notice, chart)
+        await self._store.store_message(message, notice.kind, [each.mrns for each in subjects])
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> _Subject:
         charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}

@@ -24,6 +24,15 @@ class FramingError(Exception):
     """A sender has violated MLLP framing, or a limit of this listener."""
 
 
+class Hl7MessageError(Exception):
+    """A message is not carried out. With ``is_passing``, the sender should send it again."""
+
+    def __init__(self, code: str, detail: str, *, is_passing: bool = False) -> None:
+        """Give the stable code and the reason."""
+        super().__init__(detail)
+        self.code, self.is_passing = code, is_passing
+
+
 class MllpFrame(NamedTuple):
     """A message. If it is too large, ``content`` is only its beginning, and ``fault`` says so."""
 

@@ -21,6 +21,7 @@ from node.hospital.ehr.inventories import ExportReconciler
 from node.hospital.ehr.matched_charts import MatchedChartFinder
 from node.hospital.ehr.merged_restrictions import MergedRestrictions
 from node.hospital.ehr.merges import MergeReconciler
+from node.hospital.ehr.message_store import Hl7MessageStore
 from node.hospital.ehr.mllp import MllpListener
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, SyncProblem, SyncStateStore
@@ -94,7 +95,8 @@ class EhrConnector:
         self.followers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.followers += [self.coverage.rereads] if settings.fhir else []
         self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
-        self.admissions = AdtHandler(context, config, index, pulls, progress, self._want)
+        self.messages = Hl7MessageStore(settings, filing, index, pulls, progress)
+        self.admissions = AdtHandler(context, config, index, pulls, progress, self._want, self.messages)
         self.listener = MllpListener(
             settings.mllp_senders, self.admissions.handle_message, self.admissions.report_disconnect
         )
@@ -111,7 +113,7 @@ class EhrConnector:
         self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
         if self.system:
             coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
-            gaps.own = partial(self.matches.add_identity_gaps, coverage)
+            gaps.own = partial(self.matches.add_identity_gaps, partial(self.messages.add_message_gaps, coverage))
             self.followers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
             self.followers.append(self.lost_mrns)

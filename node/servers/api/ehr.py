@@ -79,6 +79,7 @@ class EhrRoutes:
             answered=format_time_ms(source.ehr.answered_ms) if source.ehr.answered_ms else None,
             mllp=None if source.settings.mllp == "off" else source.settings.mllp,
             last_message=None if received_ms is None else format_time_ms(received_ms),
+            messages=dict(source.messages.counts) or msgspec.UNSET,
             followed=figures.followed,
             waiting=figures.waiting,
             delay_seconds=round(figures.delay_s),

@@ -1,0 +1,203 @@
+"""Stores the HL7 v2 messages that have clinical content, for a hospital whose EHR does not offer that as FHIR.
+
+A stored message is an original, which ``node.hospital.records.conversion`` converts. One that is not stored is a gap.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from hashlib import blake2b
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from node.config import EhrSettings
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
+from node.formats.conversion.facts import ANY_TYPE
+from node.formats.conversion.originals import convert_original
+from node.formats.fhir.elements import FhirError
+from node.formats.hl7v2.events import msh_fields_of
+from node.hospital.ehr.gap_messages import ChartCoverage, CoverageGap, CoverageQuery
+from node.hospital.ehr.mllp import Hl7MessageError
+from node.hospital.ehr.patient_index import MasterPatientIndex
+from node.hospital.ehr.progress import HOSPITAL, SyncStateStore, make_sync_problem
+from node.hospital.ehr.sync import ChartSynchroniser
+from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.threads import in_thread
+from node.hospital.records.chart_view import ChartView
+from node.hospital.records.ingest import IngestService
+from node.hospital.records.ingest_executor import COMMIT_S
+from node.hospital.records.ingest_planner import DeliveredContent, DeliveryError, IngestError, IngestErrorKind
+from node.hospital.records.ingest_request import IMPORT, IngestComponents, IngestEntry, IngestOptions
+from node.hospital.records.labels import LabelError, LabelKeyError
+from node.hospital.records.release_policy import FROZEN
+from node.hospital.records.uploads import RecordMetadata, UploadError
+
+DISCARDED = "source.message_discarded"
+UNSTORED_MAX = 256
+"""A chart lists so many unstored messages. Further ones stay a gap even if they are sent again."""
+
+_CLINICAL = re.compile(rb"[\r\n] *(?:AL1|IAM|DG1|PRB|PR1|ORC|OB[RX]|RX[A-Z]|TXA)")
+_ORDERS = {"ServiceRequest"}
+_UNSTORED = b"messages not stored for "
+_Coverage = Callable[[bytes, CoverageQuery], Awaitable[ChartCoverage | None]]
+
+
+class Hl7MessageStore:
+    """Stores one hospital's messages.
+
+    Attributes:
+        counts: the clinical messages since the start: ``stored``, ``repeated``, ``withheld`` or ``discarded``.
+    """
+
+    def __init__(
+        self,
+        settings: EhrSettings,
+        parts: IngestComponents,
+        index: MasterPatientIndex,
+        pulls: ChartSynchroniser,
+        progress: SyncStateStore,
+    ) -> None:
+        """Store the types in ``settings.mllp_store``."""
+        self._settings, self._parts, self._index, self._pulls = settings, parts, index, pulls
+        self._progress, self._data_keys, self._ingest = progress, parts.known.data_keys, IngestService(parts)
+        self._noting = trio.Lock()
+        self.counts = Counter[str]()
+
+    async def store_message(self, message: bytes, kind: str, patients: Sequence[Sequence[str]]) -> None:
+        """Return when the ledger has a message, or it is not to be stored. ``patients`` has the MRNs of each PID.
+
+        Raises:
+            Hl7MessageError, VaultError: it must be stored, and is not.
+        """
+        is_wanted = kind in map(str.upper, self._settings.mllp_store)
+        if (self._settings.fhir and not is_wanted) or not (types := await in_thread(_clinical_types, message)):
+            return
+        charts, name = {await self._index.chart_of(*each) for each in patients}, _name_of(message)
+        try:
+            outcome = await (self._store(message, name, kind, patients) if is_wanted else self._discard(kind))
+        except Hl7MessageError:
+            await self._note_missing(charts, name, types)
+            raise
+        self.counts[outcome] += 1
+        await self._note_missing(charts, name, [] if is_wanted else types)
+
+    async def _discard(self, kind: str) -> str:
+        detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
+        problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._parts.wall_ms())
+        async with self._progress.change(HOSPITAL) as progress:
+            progress.replace_problems([problem.entry], [problem])
+        return "discarded"
+
+    async def _store(self, message: bytes, name: str, kind: str, patients: Sequence[Sequence[str]]) -> str:
+        if len({each[0] for each in patients}) != 1:
+            raise Hl7MessageError("source.message_invalid", "a message with clinical content must have one patient")
+        mrns = patients[0]
+        if (chart := await self._index.chart_of(*mrns)) is None:
+            if kind == "ADT" or await in_thread(self._must_have_no_chart, mrns):
+                return "withheld"
+            raise Hl7MessageError("patient.unknown", "no chart has the MRN in PID-3; send it again after the admission")
+        obstacle = await self._pulls.why_blocked(chart)
+        if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
+            detail = "the patient's identity is in doubt; send it again when the desk has decided"
+            raise Hl7MessageError("patient.unconfirmed", detail)
+        if bool(obstacle) or await in_thread(self._is_erased, chart, name):
+            return "withheld"
+        outcome = await self._ingest_message(message, name, chart, mrns)
+        async with self._progress.change(HOSPITAL) as progress:
+            progress.replace_problems([f"Messages/{kind}"], ())
+        return outcome
+
+    def _must_have_no_chart(self, mrns: Sequence[str]) -> bool:
+        registrar = self._index.store.registrar
+        is_protected = registrar.protections.policy_for(mrns) != "open"
+        return is_protected or bool(registrar.objections.find(mrns)) or registrar.is_forgotten(mrns)
+
+    def _is_erased(self, patient: bytes, name: str) -> bool:
+        chart = ChartView(self._parts.known, patient)
+        return any(map(self._parts.known.is_erased, chart.ids(chart.named(name))[-1:]))
+
+    async def _ingest_message(self, message: bytes, name: str, chart: bytes, mrns: Sequence[str]) -> str:
+        about = RecordMetadata(patient=chart, categories=())
+        delivery = DeliveredContent(
+            content=message,
+            resource=None,
+            facts=NO_IDENTITY_KEYS,
+            about=about,
+            source=name,
+            unless_named=True,
+            is_unclassified=True,
+        )
+        try:
+            (made,) = await self._ingest.ingest(
+                [IngestEntry(delivery, IMPORT, converts=True)], IngestOptions(named_by=mrns)
+            )
+        except IngestError as error:
+            if error.code == "record.erased":
+                return "withheld"
+            is_passing = error.obstacle in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
+            raise Hl7MessageError(error.code, str(error), is_passing=is_passing) from None
+        except (DeliveryError, UploadError, LabelKeyError) as error:
+            raise Hl7MessageError(error.code, str(error), is_passing=error.code != "labels.not_permitted") from None
+        except (FhirError, LabelError) as error:
+            raise Hl7MessageError(error.code, str(error)) from None
+        transaction = made.deposited.transaction if made.deposited else None
+        if transaction and (
+            refusal := await wait_for_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
+        ):
+            if refusal[0] == "record.not_permitted":
+                return "withheld"
+            raise Hl7MessageError(*refusal, is_passing=refusal[0].startswith("tx."))
+        return "repeated" if made.answer in ("same", "older") else "stored"
+
+    # --- Gaps ---------------------------------------------------------------------------------------------------------
+
+    async def add_message_gaps(self, coverage: _Coverage, chart: bytes, query: CoverageQuery) -> ChartCoverage | None:
+        """Return this hospital's ``coverage`` of a chart, with the types of the messages that it has not stored."""
+        found = await coverage(chart, query)
+        if self._settings.mllp == "off" or (found is not None and not self._settings.mllp_store):
+            return found  # Searches or exports bring the facts, and report their own gaps.
+        types = {each for some in (await in_thread(self._missing, chart, reads_only=True)).values() for each in some}
+        is_read = types and (query.is_own or self._pulls.occasions.of(chart, is_requested=False, with_demands=False))
+        if not is_read:
+            return found
+        found, gap = found or ChartCoverage(), CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),))
+        return replace(found, lacks=(*found.lacks, gap))
+
+    def _missing(self, chart: bytes) -> dict[str, list[str]]:
+        stored = self._data_keys.get_value(_UNSTORED + chart)
+        return msgspec.msgpack.decode(stored, type=dict[str, list[str]]) if stored else {}
+
+    async def _note_missing(self, charts: set[bytes | None], name: str, types: list[str]) -> None:
+        """List a message as missing from its charts. Without ``types``, take it off their lists."""
+
+        def note(chart: bytes) -> None:
+            missing, key = self._missing(chart), self._data_keys.digest(name)
+            if types:
+                key = key if key in missing or len(missing) < UNSTORED_MAX else ""
+                missing[key] = sorted({*missing.get(key, ()), *types})
+            if types or missing.pop(key, []):
+                self._data_keys.put_value(_UNSTORED + chart, msgspec.msgpack.encode(missing))
+
+        async with self._noting:
+            for chart in filter(None, charts):
+                await in_thread(note, chart)
+
+
+def _clinical_types(message: bytes) -> list[str]:
+    """Return the FHIR types of what a message says about the patient's health. A mere order says nothing yet."""
+    conversions = convert_original(message) if _CLINICAL.search(message) else []
+    types = {fact.type for each in conversions for fact in each.facts}
+    return sorted(types.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
+
+
+def _name_of(message: bytes) -> str:
+    """Name a message by its content. A resend may have another id and time, and a mended PID."""
+    header = msh_fields_of(message)
+    segments = (each.strip() for each in message.strip().splitlines()[1:])
+    said = [each for each in segments if each and not each.startswith(b"PID")]
+    # Without a time of its own, only the time of sending tells a second hold of an order from a resend of the first.
+    has_time = any(each.startswith((b"EVN", b"OBR", b"RXA")) for each in said)
+    named = (header[2:4], header[8], "" if has_time else header[6], said)
+    return f"urn:caretrace:message:{blake2b(repr(named).encode(), digest_size=16).hexdigest()}"

@@ -1,0 +1,97 @@
+"""A hospital without a FHIR server sends HL7 v2. What is acknowledged is stored, or readers and operator are told."""
+
+import hl7
+import pytest
+
+from node.config import CONVERTED_MESSAGES, ConfigError, parse_config
+from node.hospital.records.uploads import UploadError
+from node.ledger.contracts.entries import PEOPLE
+from tests.support.clinical_files import hl7_message, oru
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+
+STORING = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,)}
+POTASSIUM = ("K", 6.9, "F")
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path, **STORING) as made:
+        yield made
+
+
+async def send(town, message):
+    answer = hl7.parse((await town.north.source.admissions.handle_message(message)).decode())
+    await town.settle()
+    return str(answer.segment("MSA")[1])
+
+
+async def test_each_type_reaches_a_physician_elsewhere_and_a_resend_adds_nothing(town):
+    messages = [
+        hl7_message("ADT^A01", "PV1|1|I"),
+        hl7_message("ADT^A08", "AL1|1|DA|^Penicillin"),
+        hl7_message("RDE^O11", "ORC|NW|7", "RXE||^Ramipril|5||mg"),
+        hl7_message("VXU^V04", "RXA|0|1|20260101||03^MMR^CVX"),
+        hl7_message("MDM^T02", "TXA|1|DS^Letter", "OBX|1|TX|T||Dear colleague"),
+        oru(POTASSIUM),
+        oru(POTASSIUM, sent="20260302080000"),
+    ]
+
+    assert {await send(town, each) for each in messages} == {"AA"}
+
+    found = [await town.search(each) for each in ("AllergyIntolerance", "MedicationRequest", "Observation")]
+    assert found == [["Penicillin"], ["Ramipril"], ["K 6.9"]]
+    assert "MMR" in str(await town.resources("Immunization"))
+    assert "Letter" in str(await town.resources("DocumentReference"))
+    assert town.north.source.messages.counts == {"stored": 5, "repeated": 1}
+
+
+async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town):
+    await town.start(mllp=STORING["mllp"])
+    assert await send(town, oru(POTASSIUM)) == "AA"
+    assert (await town.search("Observation"), await town.search("Condition")) == (["gap"], [])
+    assert await town.town.problems() == [("Messages/ORU", "source.message_discarded")]
+
+    await town.start(**STORING)
+    await send(town, oru(POTASSIUM))
+
+    assert (await town.search("Observation"), await town.town.problems()) == (["K 6.9"], [])
+
+
+@pytest.mark.slow
+async def test_a_result_for_an_unknown_mrn_or_another_person_is_refused(town):
+    await send(town, hl7_message("ADT^A08"))
+
+    assert await send(town, oru(POTASSIUM, person="9||Holm^Ida||19800101")) == "AE"
+    assert await send(town, oru(POTASSIUM, person="4711||Holm^Ida||19800101")) == "AE"
+    assert await town.search("Observation") == ["gap"]
+
+    assert (await send(town, oru(POTASSIUM)), await town.search("Observation")) == ("AA", ["K 6.9"])
+
+
+@pytest.mark.slow
+async def test_the_sender_must_repeat_a_message_that_the_ledger_cannot_take_now(town, monkeypatch):
+    async def refuse(*_, **__):
+        raise UploadError("mempool.full", "too many transactions wait")
+
+    monkeypatch.setattr(town.north.deposits, "upload", refuse)
+
+    assert await send(town, oru(POTASSIUM)) == "AR"
+
+
+@pytest.mark.slow
+async def test_an_erased_message_does_not_come_back_with_another_id(town):
+    await town.north.source.admissions.handle_message(oru(POTASSIUM))
+    original = PEOPLE.get(town.chain.kept.state, PIA.key).newest_record
+    await town.settle()
+    await town.erase(original)
+
+    assert (await send(town, oru(POTASSIUM, sent="20260302080000")), await town.search("Observation")) == ("AA", [])
+
+
+@pytest.mark.parametrize(("kind", "why"), [("oru", "would repeat"), ("ORU^R01", "without their events")])
+def test_the_setting_refuses_a_second_channel_for_a_type(kind, why):
+    text = 'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/4101"]\npatient_number_system = "urn:oid:2.999.1"\n'
+
+    with pytest.raises(ConfigError, match=why):
+        parse_config(f'{text}[source]\nfhir = "http://127.0.0.1/fhir"\nmllp_store = ["{kind}"]'.encode(), {})
