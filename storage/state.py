@@ -177,7 +177,7 @@ class State:
     def check(self) -> Iterator[int]:
         """Compare all entries with the tree in short turns, and store the inner nodes that are missing or outdated.
 
-        Each turn yields how many entries it has read, or 0 if it has stored nodes: that work should not be slowed down.
+        Each turn yields how many entries it has read, except under nodes that it has stored: that work is urgent.
         Other threads may use the state between and during the turns.
 
         Raises:
@@ -342,7 +342,7 @@ class State:
         """Compare the entries of some buckets with the tree, unless that was done. Return what ``check`` yields."""
         if self._checked.find(0, first, after) < 0:
             return 0
-        tree, has_mended = self._tree, False
+        tree = self._tree
         stored = dict(self._subtrees.buckets(first, after))
         for index in range(first, after):
             if index not in stored and tree.bucket_hash(index) == EMPTY_ROOT:
@@ -351,11 +351,12 @@ class State:
             subtrees = compute_subtrees(path, stored.get(index, b""), splits=tree.splits)
             with self._storing_nodes:
                 if subtrees[path][0] == tree.bucket_hash(index):
-                    has_mended |= self._subtrees.mend(subtrees)
+                    if self._subtrees.mend(subtrees):
+                        del stored[index]
                     continue
             self._read_covered(index, self._scan_subtree)  # A block may have changed it meanwhile.
         self._checked[first:after] = b"\x01" * (after - first)
-        return 0 if has_mended else sum(map(len, stored.values())) // (2 * HASH_BYTES)
+        return sum(map(len, stored.values())) // (2 * HASH_BYTES)
 
 
 class _Values:

@@ -1,0 +1,77 @@
+"""Measures what a start, some requests and an idle minute cost real nodes, as their unrelated history grows.
+
+``python -m tests.cluster.measure_aged_network FOLDER ENTRIES ...`` creates four nodes with gateways, and ingests a
+chart of 750 records. For each size it ages the network, starts it, kills all nodes, and starts them again. It prints
+the processor time of all nodes together. Ten million entries take 3 GB and a few minutes.
+"""
+
+import signal
+import sys
+import time
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+from caretrace.client.http import Json, NodeClient
+from testnet.aging import age_network
+from testnet.cluster import Cluster, physician_token, send_signal
+from testnet.commands import close_network, open_network
+from testnet.gateway_bench import CHART, FhirClient, GatewayBenchmark, _laboratory, register_bench_patients
+from testnet.machine import cpu_seconds, memory_mib
+from tests.support.patience import PATIENCE_S, until
+
+
+def start(folder: Path) -> Cluster:
+    return open_network(folder, 4, "pbft", None, lambda _: None, has_gateways=True)
+
+
+def cost_ms(cluster: Cluster, work: Callable[[], object]) -> int:
+    before_s = sum(map(cpu_seconds, cluster.places))
+    work()
+    return round(1000 * (sum(map(cpu_seconds, cluster.places)) - before_s))
+
+
+def read_chart(cluster: Cluster, did: str) -> None:
+    reading = cluster.places[1]
+    with closing(FhirClient(f"http://{reading.gateway}/fhir", physician_token(cluster, reading, 0))) as client:
+        assert {kind: client.count(f"/{kind}?_count=200&patient.identifier={did}") for kind in CHART} == CHART
+
+
+def measure(cluster: Cluster, did: str) -> dict[str, float]:
+    start(cluster.folder)
+    register_bench_patients(cluster, 1)
+    for place in cluster.places:
+        send_signal(place, signal.SIGKILL)
+    until(lambda: all(place.pid is None for place in cluster.places))
+    start(cluster.folder)
+    figures: dict[str, float] = {"start_ms": round(1000 * sum(map(cpu_seconds, cluster.places)))}
+    north, *_, west = (NodeClient(each.name, each.socket, PATIENCE_S) for each in cluster.places)
+    time.sleep(15)  # Until the work that each start causes is done.
+    figures["idle_minute_ms"] = cost_ms(cluster, partial(time.sleep, 60))
+    figures["first_patient_list_ms"] = cost_ms(cluster, lambda: north.get(f"/v1/people/{did}/represented", Json))
+    figures["chart_ms"] = median(cost_ms(cluster, partial(read_chart, cluster, did)) for _ in range(3))
+    time.sleep(5)
+    audit = partial(west.get, "/v1/audit/network", Json, member="west")
+    figures["uninvolved_audit_ms"] = median(cost_ms(cluster, audit) for _ in range(3))
+    return figures | {"node_mib": memory_mib(cluster.places[0].pid, "RssAnon")}
+
+
+def main(folder: Path, sizes: list[int]) -> None:
+    cluster = start(folder)
+    try:
+        (chart,) = register_bench_patients(cluster, 1)
+        with closing(_laboratory(cluster)) as laboratory:
+            for kind, count in CHART.items():
+                GatewayBenchmark._ingest(laboratory, chart, kind, count)
+        for before, size in zip([0, *sizes], sizes, strict=False):
+            close_network(cluster)
+            age_network(cluster, size - before)
+            sys.stdout.write(f"{size:,} entries: {measure(cluster, chart.did)}\n")
+    finally:
+        close_network(cluster)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), [int(float(each)) for each in sys.argv[2:]])
