@@ -7,6 +7,7 @@
 * ``status``, ``alerts``, ``gauges``, ``last_hour``, ``logs``: what operators and Prometheus see of a node.
 * ``supervision``: the lock of a home, the errors that stop a node, and the monitors of the vault and the disks.
 * ``home_watch``, ``store_watch``, ``login_watch``, ``disk_proof``: monitor files, the store, logins and the disk.
+  ``file_check_schedule`` chooses the files to read.
 * ``settings_watch``, ``membership_log``: report changed settings, and changes of the members.
 * ``scheduled_backups``, ``at_rest``: make backups, and encrypt files of older releases.
 * ``adoptions``: imports the backup of a member that this one succeeds.

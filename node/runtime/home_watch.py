@@ -1,7 +1,7 @@
 """Detects missing and damaged data in a home. ``node.hospital.records.scrubbing`` does this for records.
 
-It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all files.
-``store_watch`` checks the rows of the store.
+It compares the files with their inventory every 15 seconds. At each start and once a day, it reads those that
+``file_check_schedule`` chooses. ``store_watch`` checks the rows of the store.
 """
 
 import logging
@@ -27,6 +27,7 @@ from node.hospital.vault.inventory import DataLoss, FileInventory, restore_advic
 from node.hospital.vault.line_files import read_lines
 from node.hospital.vault.mounts import written_folders
 from node.hospital.vault.store import ROWS_AT_ONCE
+from node.runtime.file_check_schedule import FileCheckSchedule
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
 from node.runtime.wiring import NodeComponents, wall_ms
 
@@ -84,7 +85,7 @@ class HomeIntegrityWatch:
 
     async def _read_daily(self) -> None:
         while True:
-            await self.read_all()
+            await self.read_due_files()
             await trio.sleep(CHECK_EVERY_S)
 
     async def quick_check(self) -> None:
@@ -95,15 +96,22 @@ class HomeIntegrityWatch:
             log.error("%s; %s", loss.what, loss.do)
         self.losses = losses
 
-    async def read_all(self) -> None:
-        """Read all files."""
-        await self.read_databases_and_keys()
-        self._damaged_lines = Counter(await _slowly(self._check_lines()))
+    async def read_due_files(self) -> None:
+        """Read the files whose turn it is, and those that were found damaged."""
+        inventory = self._inventory
+        paths = await in_thread(
+            lambda: {name: inventory.path_of(name) for name, _ in inventory.files()}, reads_only=True
+        )
+        schedule = FileCheckSchedule(self._parts.store, paths, wall_ms() // 1000)
+        due = await in_thread(schedule.choose_files, reads_only=True) | (paths.keys() & self._damaged_files.keys())
+        await self.read_databases_and_keys(due)
+        self._damaged_lines = Counter(await _slowly(self._check_lines(due)))
+        await in_thread(schedule.record_results, due, {*self._damaged_files, *self._damaged_lines})
         await self.quick_check()
 
-    async def read_databases_and_keys(self) -> None:
-        """Read the files that a backup checks too. Build the index of the key boxes again if it lacks something."""
-        self._damaged_files = await in_thread(self._inventory.damaged, reads_only=True)
+    async def read_databases_and_keys(self, names: set[str] | None = None) -> None:
+        """Read the files that a backup checks too, or some. Complete the index of the key boxes."""
+        self._damaged_files = await in_thread(self._inventory.damaged, names, reads_only=True)
         with suppress(VaultError):  # Readiness names a store that cannot be used.
             if self._boxes.path.name in self._damaged_files:
                 await in_thread(self._boxes.drop_index)
@@ -111,10 +119,10 @@ class HomeIntegrityWatch:
         self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
         await self.quick_check()
 
-    def _check_lines(self) -> Iterator[str | None]:
+    def _check_lines(self, names: set[str]) -> Iterator[str | None]:
         """Decrypt each entry of the journals and the search log. Yield its file's name if it is damaged."""
         secrets = self._parts.custodian.encryption_secrets
-        for name in [name for name, kind in self._inventory.files() if kind.form == "lines"]:
+        for name in [name for name, kind in self._inventory.files() if kind.form == "lines" and name in names]:
             try:
                 for line in read_lines(self._inventory.path_of(name)):
                     opens = (

@@ -142,7 +142,7 @@ async def watched(folder: Path) -> AsyncIterator[tuple[NodeComponents, HomeInteg
         watch = HomeIntegrityWatch(parts, Home(folder))
         with suppress(VaultError):
             assert not watch.store_watch.check_next_rows()
-        await watch.read_all()
+        await watch.read_due_files()
         yield parts, watch
 
 
