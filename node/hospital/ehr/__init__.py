@@ -9,6 +9,10 @@ Commands, settings, routes and error codes call the EHR the ``source``. A ``numb
 | ``presets`` | what US Core and each vendor require. ``searches`` searches one resource type accordingly |
 | ``patients``, ``demographic_search`` | find EHR patients by MRN, or by name. ``directory`` serves emergencies |
 | ``checks`` | tests all of this for ``caretrace source test`` |
+| ``patient_index`` | runs the master patient index. ``treatments`` follow its visits; ``worklist`` has its tasks |
+| ``discovery``, ``discovery_responder`` | match charts between hospitals, by ``discovery_messages`` |
+| ``consenting`` | remembers other hospitals' patients who have given this one a consent |
+| ``matched_charts`` | tells readers of a chart's matches |
 | ``merges`` | decides which EHR patients belong to a chart, and undoes a wrong merge |
 | ``merged_restrictions`` | copies objections and protections in a merge, and removes them in an unmerge |
 | ``sync_triggers`` | decides whether a consent, a treatment or an emergency requires a sync |

@@ -4,6 +4,8 @@ from itertools import permutations
 
 import pytest
 
+from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartRequest
+from tests.support.two_ehrs import ELI
 from caretrace.keys.did import encode_did
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.unclaimed import Objection
@@ -131,3 +133,25 @@ async def test_an_mrn_does_not_move_to_a_chart_that_would_refuse_its_records(nor
 
     assert await south.desk("/v1/patient-numbers/moves", **move) == "patient.unclaimed"
     assert await south.see("901") == ["Contrast"]
+
+
+@in_region
+async def test_a_match_is_named_only_for_a_clinician_who_may_read_the_chart(north, south):
+    await transfer(north, south)
+    await south.region.settle()
+    request = ChartRequest(north.chart("101"), 0, ELI.key)
+    assert await MATCHES_SERVICE.request(south.node.peers, "north", request) == (south.chart("901"),)
+
+    await south.report("A03", "901")
+    assert await MATCHES_SERVICE.request(south.node.peers, "north", request) is None
+
+
+@in_region
+async def test_the_other_hospitals_mrn_in_the_admission_matches_the_charts(north, south):
+    south.start(discovery_partners=("north",))
+    await north.admit("101", "Ada Berg", allergy="Penicillin")
+    south.put_patient("901", "Ada Berg")
+    south.ehr.resources["Patient/p901"]["identifier"].append({"system": north.system, "value": "101"})
+    await south.report("A01", "901")
+
+    assert await south.see("901") == ["Penicillin"]
