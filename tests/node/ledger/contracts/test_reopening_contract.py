@@ -105,7 +105,7 @@ Change = Callable[[Reopening], Reopening]
     ("change", "why"),
     [
         (with_a_used_key, "cannot be used"),
-        (with_a_stranger, "abbey is no member"),
+        (with_a_stranger, "abbey is not a member"),
         (with_another_organisation, "the organisation key of"),
         (with_another_node_key, "the node key of"),
     ],
