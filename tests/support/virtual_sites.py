@@ -82,7 +82,7 @@ class _Dialler:
     sites: Sites
     name: str
 
-    async def places(self, address: str) -> list[str]:
+    async def resolve(self, address: str) -> list[str]:
         return [name for name, member in self.sites.members.items() if member.address == address]
 
     async def connect(self, called: str, address: str) -> TcpStream:

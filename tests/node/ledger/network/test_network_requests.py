@@ -65,7 +65,7 @@ async def test_a_peer_without_a_connection_is_unreachable_and_the_error_says_why
 
         with pytest.raises(PeerUnreachableError, match="ben is not connected: connection refused"):
             await ada.network.request("ben", SERVICE, b"", timeout_s=1)
-        with pytest.raises(PeerUnreachableError, match="zoe is no peer"):
+        with pytest.raises(PeerUnreachableError, match="zoe is not a peer"):
             await ada.network.request("zoe", SERVICE, b"", timeout_s=1)
 
 

@@ -58,8 +58,8 @@ async def test_a_clock_is_compared_with_the_median_of_the_others(
         nursery.cancel_scope.cancel()
 
     assert north.clock_ahead_ms == ahead_ms
-    assert north.followers == frozenset()
-    assert others[0].followers == {"north"}
+    assert north.non_voting == frozenset()
+    assert others[0].non_voting == {"north"}
 
 
 @pytest.mark.parametrize(("validators", "asked"), [({"north"}, 5), (set(), 1)])

@@ -86,7 +86,7 @@ async def taken(west: WiredNode, givers: list[Giver]) -> list[str]:
         west.catch_up.want(HEIGHTS, tuple(giver.network._name for giver in givers))
         await until(west.restart.requested.is_set)
         return [
-            f"{peer.name} {peer.why}" for peer in west.network.statuses() if "gave" in peer.why or "off" in peer.why
+            f"{peer.name} {peer.why}" for peer in west.network.statuses() if "invalid" in peer.why or "off" in peer.why
         ]
 
 

@@ -129,4 +129,4 @@ def test_a_check_counts_the_uses_that_are_spent(story: Story) -> None:
     said = check_consent(story.ledger.state, story.ben.key, story.record, "TREAT", story.time_s, is_for_patient=True)
 
     assert said["code"] == "consent.denied"
-    assert "spent" in said["because"]
+    assert "used up" in said["because"]

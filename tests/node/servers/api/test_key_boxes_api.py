@@ -128,7 +128,7 @@ async def test_a_patient_signs_in_although_the_use_cannot_be_noted(
     monkeypatch.setattr(key_backups.KeyBoxStore, "record_use", Mock(side_effect=VaultFullError("the disk is full")))
 
     assert await hospitals.north.find(place("sheet")) == b"sheet"
-    assert "were not noted: the disk is full" in caplog.text
+    assert "were not recorded: the disk is full" in caplog.text
 
 
 async def test_only_the_patient_changes_boxes_and_a_place_alone_fetches_one(

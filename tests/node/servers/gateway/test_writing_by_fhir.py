@@ -283,7 +283,7 @@ async def test_others_are_answered_while_a_large_transaction_is_read(
     real, loop = getattr(module, step), get_ident()
 
     def go_slowly(*about: Any, **options: Any) -> Any:
-        if step != "with_references" or get_ident() != loop:  # Single references are replaced at once.
+        if step != "replace_references" or get_ident() != loop:  # Single references are replaced at once.
             is_reading.set()
             assert is_answered.wait(PATIENCE_S), "nobody was answered meanwhile"
         return real(*about, **options)
