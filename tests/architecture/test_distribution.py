@@ -11,6 +11,8 @@ from cli.main import COMMANDS
 from tests.support.built_package import build_wheel
 from tests.support.source_tree import PACKAGES, ROOT, files
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_no_other_distribution_owns_our_top_level_names(package: str) -> None:

@@ -12,6 +12,7 @@ HTTP_CLIENTS = {"httpx", "requests"}
 LOAD_NODE = "from node.runtime.libp2p_loading import load_libp2p; load_libp2p(); import node.runtime.process"
 
 
+@pytest.mark.slow
 def test_a_node_starts_without_the_libraries_that_few_nodes_use_and_without_the_test_network() -> None:
     program = f"{LOAD_NODE}; import cli.main, cli.running, json, sys; print(json.dumps(sorted(sys.modules)))"
 
@@ -23,12 +24,14 @@ def test_a_node_starts_without_the_libraries_that_few_nodes_use_and_without_the_
     assert "testnet" not in loaded
 
 
+@pytest.mark.slow
 def test_libp2p_can_still_use_the_http_clients_that_were_not_loaded() -> None:
     program = f"{LOAD_NODE}; from libp2p.security.tls.autotls.acme import requests as seen; import requests"
 
     subprocess.run([sys.executable, "-c", f"{program}; assert seen.get is requests.get"], cwd=ROOT, check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [

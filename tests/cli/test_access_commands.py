@@ -94,6 +94,7 @@ def test_other_hospitals_may_judge_what_one_opened_about_a_patient_of_its_own_an
     assert (shown["words"], shown["reviewers"]) == ("found unconscious", ["east", "south", "west"])
 
 
+@pytest.mark.slow
 def test_the_patients_hospital_finds_what_waits_and_judges_it(network: Operated) -> None:
     record = with_record(network)
     case = opened(network)

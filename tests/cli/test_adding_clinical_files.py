@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.clinical_files import FILES, cda, dicom, encoded, letter, message
 
+pytestmark = pytest.mark.slow
+
 NORTH = ("--patient", "pia", "--node", "north")
 
 

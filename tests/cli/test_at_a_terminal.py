@@ -10,6 +10,8 @@ from tests.support.operated_nodes import Operated
 from tests.support.program import PROGRAM, caretrace, environment
 from tests.support.terminal import terminal
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_new_passphrase_is_asked_for_twice_and_never_shown(tmp_path: Path) -> None:
     with terminal("key", "new", "pia", folder=tmp_path) as screen:

@@ -116,6 +116,7 @@ def test_root_restores_into_the_empty_folder_of_a_service_and_gives_it_all_files
     assert (restored["next"]["start"], not_of_service(place / "other")) == ("systemctl enable --now caretrace", [])
 
 
+@pytest.mark.slow
 def test_the_key_of_backups_is_sealed_private_and_never_overwritten(place: Path) -> None:
     recipient = new_key(place, SEALED)
     content = (place / "backup.key").read_bytes()

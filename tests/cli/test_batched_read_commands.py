@@ -41,6 +41,7 @@ def readings(network: Operated) -> list[dict[str, object]]:
     return [each for each in entries if each["action"] == "read"]
 
 
+@pytest.mark.slow
 def test_a_clinician_reads_all_that_the_patient_permits_into_a_folder(ward: Operated) -> None:
     out = ward.folder / "results"
     export = ("record", "export", "--patient", "pia", "--purpose", "TREAT", "--as", "ben", "--out", str(out))
@@ -74,6 +75,7 @@ def test_forty_excluded_results_block_none_of_the_twenty_granted_diagnoses(tmp_p
         assert {each["outcome"] for each in readings(network)} == {"ok"}
 
 
+@pytest.mark.slow
 def test_an_export_asks_for_no_more_records_than_a_limited_consent_permits(ward: Operated) -> None:
     pia = ("--patient", "pia", "--node", "north")
     ward.ask("consent", "grant", "--to", "ben", "--purpose", "HPAYMT", "--uses", "2", *pia)
@@ -82,6 +84,7 @@ def test_an_export_asks_for_no_more_records_than_a_limited_consent_permits(ward:
     assert {each["outcome"] for each in readings(ward)} == {"ok"}
 
 
+@pytest.mark.slow
 def test_a_patient_exports_many_records_and_anybody_verifies_them(ward: Operated) -> None:
     answer, folder = exported(ward)
 
@@ -93,6 +96,7 @@ def test_a_patient_exports_many_records_and_anybody_verifies_them(ward: Operated
     assert len(calls) == (1 if version == 2 else RESULTS + 1)
 
 
+@pytest.mark.slow
 def test_a_record_that_is_too_large_for_one_answer_is_fetched_by_itself(ward: Operated) -> None:
     add(ward, "document", "large " * 400_000)
 

@@ -13,6 +13,8 @@ from cli.main import COMMANDS
 from tests.support.program import PATIENCE_S, PROGRAM, answer_of, environment, shell
 from tests.support.source_tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def test_help_lists_every_command_and_none_that_is_missing(tmp_path: Path) -> None:
     done = shell("--help", folder=tmp_path)

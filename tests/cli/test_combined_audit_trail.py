@@ -34,6 +34,8 @@ from tests.support.required_programs import require_nodejs
 from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 86_400_000
 NUMBER, SECOND, AT_SOUTH = "urn:north|17", "urn:north|18", "urn:south|5"
 LOOKS = ("audit", "patient", "pia", "--looks", "--node", "north")

@@ -136,6 +136,7 @@ def test_patients_read_their_own_records_at_the_hospital_that_keeps_them(network
     assert answer["consent"] is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "limits",
     [
@@ -155,6 +156,7 @@ def test_a_grant_covers_nothing_beyond_its_limits(network: Operated, limits: tup
     assert network.refusal(*reading(record, network.folder / "x"), exit_code=4)["code"] == "consent.denied"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "limits",
     [

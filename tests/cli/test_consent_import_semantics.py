@@ -10,6 +10,8 @@ from tests.cli.test_consent_documents import with_record, written
 from tests.support.operated_nodes import Operated
 from tests.support.source_tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 CASES = ROOT / "tests" / "cases"
 PIA = ("--patient", "pia", "--node", "north")
 WHO = ("--refer", "Patient/17=pia", "--refer", "Organization/3=south", "--node", "north")

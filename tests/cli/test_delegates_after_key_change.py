@@ -8,6 +8,8 @@ import pytest
 from tests.support.operated_nodes import Operated
 from tests.support.terminal import on_screen
 
+pytestmark = pytest.mark.slow
+
 WAIT_MS = 7 * 24 * 3600 * 1000
 
 

@@ -91,6 +91,7 @@ def research(tmp_path: Path) -> Iterator[Research]:
         yield Research(network)
 
 
+@pytest.mark.slow
 def test_a_study_runs_and_the_ledger_shows_no_rule_and_only_the_participant_who_was_read(
     research: Research, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -136,6 +137,7 @@ def test_a_study_runs_and_the_ledger_shows_no_rule_and_only_the_participant_who_
     assert research.read(records["ada"], 4)["code"] == "consent.denied"
 
 
+@pytest.mark.slow
 def test_a_patient_and_her_delegate_open_her_rule_at_any_node_and_the_command_checks_its_terms(
     research: Research,
 ) -> None:
@@ -172,6 +174,7 @@ def test_a_patient_and_her_delegate_open_her_rule_at_any_node_and_the_command_ch
         assert do("max", "north", f"consent research set --permission GRU {wrong}", exit_code)["code"] == code
 
 
+@pytest.mark.slow
 def test_a_patient_with_a_new_key_still_withdraws_checks_her_hospital_and_exports_her_choices(
     research: Research,
 ) -> None:

@@ -10,6 +10,7 @@ from tests.support.live_node import DirectPeers
 from tests.support.operated_nodes import operated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "asked_at"), [(0, "north"), (2, "south"), (3, "north")])
 def test_a_hospital_that_later_adds_records_does_not_learn_what_is_hidden_from_it(
     tmp_path: Path, version: int, asked_at: str

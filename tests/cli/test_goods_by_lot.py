@@ -17,6 +17,8 @@ from tests.support.small_ledger import Actor
 from tests.support.terminal import on_screen
 from tests.support.trading_members import SSCC
 
+pytestmark = pytest.mark.slow
+
 PIA = Actor("pia")
 PATIENT = ("--patient", encode_did(PIA.key))
 SCREWS = ("--gtin", GTIN, "--lot", "S-9")

@@ -8,6 +8,8 @@ import pytest
 from node.hospital.records import ingest, ingest_executor
 from tests.support.ingest_cases import CASES, Json, Play, hospital
 
+pytestmark = pytest.mark.slow
+
 # Only FHIR has updates: tests/node/servers/gateway plays these cases.
 IMPORTED = [name for name, case in CASES.items() if not any("put" in step for step in case["steps"])]
 

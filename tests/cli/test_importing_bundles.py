@@ -8,6 +8,8 @@ import pytest
 from cli.progress import Progress
 from tests.support.operated_nodes import Operated
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_bundle_becomes_a_record_for_each_clinical_resource(network: Operated) -> None:
     bundle = {

@@ -27,6 +27,7 @@ def made(folder: Path, *protection: str) -> Home:
     return Home(folder / "north")
 
 
+@pytest.mark.slow
 def test_without_the_other_device_nothing_in_the_home_opens_its_keys(tmp_path: Path, device: Path) -> None:
     (tmp_path / "old").write_text("old passphrase\n")
     home = made(tmp_path, "--passphrase-file", "old")

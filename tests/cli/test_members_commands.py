@@ -10,6 +10,8 @@ from node.ledger.contracts.entries import MEMBERS
 from tests.support.governance_ledger import card, organisation
 from tests.support.operated_nodes import Operated
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("east", "north", "south", "west")
 
 

@@ -2,10 +2,13 @@ import json
 import tracemalloc
 from pathlib import Path
 
+import pytest
+
 from cli.commands.record.bundle_reader import read_patient_bundle
 from node.formats.analysis.identity_keys import dependency_order
 
 
+@pytest.mark.slow
 def test_reading_a_bundle_takes_at_most_three_times_its_size_in_memory(tmp_path: Path) -> None:
     coding = {"system": "http://terminology.hl7.org/CodeSystem/observation-category", "code": "laboratory"}
     observation = {

@@ -14,6 +14,8 @@ from tests.support.operated_nodes import Operated
 from tests.support.patient_match_cases import CASES, SYSTEM, TUNDE, Step, link, person
 from tests.support.small_ledger import Actor
 
+pytestmark = pytest.mark.slow
+
 _TESTS = count()
 
 

@@ -14,6 +14,8 @@ from tests.support.fhir_profiles import faults
 from tests.support.operated_nodes import Operated, operated
 from tests.support.running_network import until
 
+pytestmark = pytest.mark.slow
+
 NAME, HOSPITAL, ASK = "Dr Ben Osei-Müller", "South General", "Privacy office, privacy@south.example"
 
 

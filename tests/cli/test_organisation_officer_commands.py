@@ -20,6 +20,8 @@ from tests.support.small_ledger import of_member
 from tests.support.source_tree import ROOT
 from tests.support.terminal import on_screen
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 24 * 3600 * 1000
 LOST = "members propose officers north ann.key bob.key cem.key --needed 2 --lost --key south-organisation.key"
 

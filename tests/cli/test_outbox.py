@@ -21,7 +21,7 @@ from tests.support.lying_node import Lie, lying_node
 from tests.support.operated_nodes import Operated
 from tests.support.source_tree import ROOT
 
-pytestmark = pytest.mark.usefixtures("unhurried")
+pytestmark = [pytest.mark.usefixtures("unhurried"), pytest.mark.slow]
 
 NORTH = ("--node", "north")
 BRIEFLY = ("--timeout", "0.1")

@@ -16,6 +16,8 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
 from tests.support.source_tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def verified(folder: Path) -> subprocess.CompletedProcess[str]:
     """What a stranger's computer says of the file: Python, the export's own scripts, and nothing of ours."""

@@ -17,6 +17,8 @@ from tests.support.operated_nodes import Operated
 from tests.support.service_user_homes import home_of_service, not_of_service, only_for_root
 from tests.support.small_ledger import Actor, of_member
 
+pytestmark = pytest.mark.slow
+
 KINDS = ("node", "service", "encryption")
 
 

@@ -10,6 +10,8 @@ from tests.cli.conftest import enrol
 from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated, operated
 
+pytestmark = pytest.mark.slow
+
 EMERGENCY = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", "unconscious")
 OF_BEN = (*EMERGENCY, "--as", "ben", "--node", "south")
 AS_NAN = ("--as", "nan", "--node", "north")

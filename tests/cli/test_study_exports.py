@@ -24,6 +24,8 @@ from tests.support.research_ledger import rule
 from tests.support.studies import LOINC, NAMED_RECORD, Studies, concept, diagnosis, result
 from tests.support.terminal import on_screen
 
+pytestmark = pytest.mark.slow
+
 HOSPITALS = ("north", "south", "east")
 HOUR_MS = 3600 * 1000
 

@@ -43,6 +43,8 @@ from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
 from tests.support.vectors import vector_bytes, vectors
 
+pytestmark = pytest.mark.slow
+
 PROVE = ("audit", "patient", "pia", "--prove", "--node", "south")
 
 

@@ -60,6 +60,7 @@ def test_only_a_change_that_would_stop_the_network_is_refused(known: Any, change
     assert refused == silent
 
 
+@pytest.mark.slow
 def test_propose_vote_and_send_name_the_silent_and_can_be_overridden(
     network: Operated, monkeypatch: pytest.MonkeyPatch
 ) -> None:

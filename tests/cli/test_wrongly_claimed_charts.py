@@ -11,6 +11,8 @@ from caretrace.keys.did import parse_did
 from node.hospital.people.patient_search import PatientQuery
 from tests.support.operated_nodes import Operated, operated
 
+pytestmark = pytest.mark.slow
+
 SYSTEM = "urn:oid:2.999.1"
 
 

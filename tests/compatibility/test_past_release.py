@@ -7,6 +7,8 @@ from tests.support.past_release import COMMITS, VERSION_0, export, past_release
 from tests.support.program import environment
 from tests.support.source_tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_past_program_runs_its_own_source_and_libraries(tmp_path: Path) -> None:
     release = past_release()

@@ -70,6 +70,7 @@ def test_every_recorded_call_of_versions_1_and_2_still_gives_the_same_bytes() ->
     assert {check_body(bytes.fromhex(chain["genesis"])).body.version for chain in chains} == {1, 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 def test_later_versions_still_decide_the_recorded_calls_of_version_0_as_they_did(version: int) -> None:
     results = json.loads((SINCE_VERSION_1 / "calls_of_version_0.json").read_text())
@@ -77,6 +78,7 @@ def test_later_versions_still_decide_the_recorded_calls_of_version_0_as_they_did
     assert [replay(chain, version) for chain in recorded_chains()] == results[str(version)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", range(3, RELEASED + 1))
 def test_every_recorded_call_of_a_later_version_still_gives_the_same_bytes(version: int) -> None:
     chains = recorded_chains(FIXTURES.with_name(f"version_{version}"))
@@ -95,6 +97,7 @@ def result_under(version: int, chain: dict[str, Any]) -> str:
         return error.code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", range(3, RELEASED + 1))
 def test_a_later_version_still_decides_the_recorded_calls_of_version_0_as_it_did(version: int) -> None:
     results = json.loads((FIXTURES.with_name(f"version_{version}") / "calls_of_version_0.json").read_text())
@@ -102,6 +105,7 @@ def test_a_later_version_still_decides_the_recorded_calls_of_version_0_as_it_did
     assert [result_under(version, chain) for chain in recorded_chains()] == results
 
 
+@pytest.mark.slow
 def test_every_recorded_refusal_can_be_stored_and_shown_in_version_1(monkeypatch: pytest.MonkeyPatch) -> None:
     """The encoder does not check an outcome: one that no node can decode must never be written."""
     seen = set()

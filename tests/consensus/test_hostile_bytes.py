@@ -128,6 +128,7 @@ def test_what_a_peer_can_make_a_replica_hold_is_bounded() -> None:
     assert len(state.slot.blocks) <= 2
 
 
+@pytest.mark.slow
 def test_votes_of_a_hundred_thousand_views_of_one_peer_are_held_as_one_and_answered_by_one_question() -> None:
     bench = Bench()
     cast = bench.vote(2, VoteType.COMMIT, bench.header())

@@ -1,4 +1,5 @@
 import msgpack
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -116,6 +117,7 @@ def test_what_a_peer_can_make_a_replica_hold_is_bounded() -> None:
     assert len(state.reads) == READS_MAX
 
 
+@pytest.mark.slow
 def test_votes_of_a_hundred_thousand_terms_of_one_peer_are_held_as_one_and_answered_by_one_question() -> None:
     bench = RaftBench()
     cast = bench.vote(2, VoteType.COMMIT, bench.header())

@@ -11,6 +11,7 @@ ANNOUNCED = (b"\xdd\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff", b"\xc6\xff\xff\xf
 """Arrays, maps, bytes and texts of 4 GiB, of which nothing comes."""
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(st.sampled_from(DECODERS).flatmap(lambda decoder: st.tuples(st.just(decoder), hostile_bytes(decoder))))
 def test_whatever_is_accepted_encodes_to_itself_and_nothing_but_the_declared_error_is_raised(
@@ -21,6 +22,7 @@ def test_whatever_is_accepted_encodes_to_itself_and_nothing_but_the_declared_err
     decoder.accepts(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("decoder", DECODERS, ids=repr)
 def test_what_is_made_to_be_accepted_sometimes_is(decoder: Decoder) -> None:
     # Otherwise the law above would say nothing of this decoder.

@@ -3,12 +3,15 @@
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
 
 FAULTY = "export const twice = (value) => value * missing;\n"
 
 
+@pytest.mark.slow
 def test_a_new_file_is_checked_without_being_listed_and_an_exempt_one_is_not(tmp_path: Path) -> None:
     contents = {
         "node/web/js/bytes.js": FAULTY,

@@ -26,7 +26,10 @@ echo "import sys; print('pip', *sys.argv[1:], file=open('$HOME/installed', 'a'))
 """
 TOOLS = ("cat", "cut", "dirname", "mkdir", "readlink", "rm", "sed", "touch", "xargs")
 
-pytestmark = pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python 3.13 needs a compiler for plyvel")
+pytestmark = [
+    pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python 3.13 needs a compiler for plyvel"),
+    pytest.mark.slow,
+]
 
 
 @pytest.fixture

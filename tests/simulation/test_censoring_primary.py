@@ -56,6 +56,7 @@ def test_what_f_primaries_in_turn_leave_out_is_committed_by_the_next(count: int)
     pass_until(cluster, lambda: min(map(height, cluster.hosts)) >= goal, seconds=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [4, pytest.param(7, marks=pytest.mark.long)])
 def test_f_who_complain_without_end_of_an_honest_primary_change_no_view_and_cost_no_block(count: int) -> None:
     cluster = calm_cluster(quiet(count))

@@ -32,6 +32,7 @@ SEEN_MIN = {
 }
 
 
+@pytest.mark.slow
 def test_replicas_agree_keep_their_word_and_come_forward_whatever_the_faults() -> None:
     tally = Tally()
 
@@ -57,6 +58,7 @@ def test_a_raft_replica_that_loses_its_ledger_soon_after_a_restart_votes_again()
     live_through(16604, Setting("raft"))
 
 
+@pytest.mark.slow
 def test_what_chance_seldom_brings_about_goes_well() -> None:
     for seed in range(AIMED_SCHEDULES):
         live_through(seed, Setting(aimed=True))

@@ -26,6 +26,7 @@ def live_through(seed: int) -> Report:
         raise AssertionError(f"{error}\nreplay: {SETTING.command(seed)}") from error
 
 
+@pytest.mark.slow
 def test_raft_replicas_agree_keep_their_word_and_come_forward_whatever_the_faults() -> None:
     seen = Counter(name for seed in SEEDS for name, times in live_through(seed).seen.items() if times)
 

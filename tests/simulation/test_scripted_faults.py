@@ -65,6 +65,7 @@ def cut_off(cluster: Cluster, host: Host) -> set[tuple[str, str]]:
     return links
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [4, 5, 7, 10])
 def test_a_calm_cluster_stays_in_its_first_view(count: int) -> None:
     cluster = calm_cluster(quiet(count))

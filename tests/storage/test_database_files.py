@@ -191,6 +191,7 @@ def reads_whole(folder: Path) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["*.ldb", "*.log", "MANIFEST-*", "CURRENT"])
 def test_every_changed_byte_of_every_file_is_found(built: Path, tmp_path: Path, pattern: str) -> None:
     pick = random.Random(pattern)

@@ -168,6 +168,7 @@ def test_another_genesis_is_named(folder: Path) -> None:
     assert "othernet" in report.first_bad.why
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(1)
 @pytest.mark.parametrize("area", sorted(set(AREAS) - {META, TRAIL}), ids=lambda area: AREAS[area])
 def test_a_byte_changed_in_a_value_is_found_and_its_area_and_block_are_named(

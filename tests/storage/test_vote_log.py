@@ -178,6 +178,7 @@ def one_more_height(log: VoteLog) -> None:
     log.append([b"new vote", b"body" * 1050])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("action", "before", "after"),
     [
@@ -241,6 +242,7 @@ def test_a_vote_after_a_cut_tail_stands_where_the_tail_was(path: Path) -> None:
     assert found(path) == (b"first", b"second")
 
 
+@pytest.mark.slow
 def test_every_changed_byte_before_the_last_append_is_noticed(path: Path) -> None:
     with opened(path) as log:
         log.append([b"spent"])

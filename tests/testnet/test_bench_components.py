@@ -132,6 +132,7 @@ def test_a_folder_in_memory_is_refused() -> None:
     assert refused.value.code == "bench.in_memory"
 
 
+@pytest.mark.slow
 def test_one_core_verifies_thousands_of_signatures_a_second() -> None:
     assert measure_signature_rate() > 500
 

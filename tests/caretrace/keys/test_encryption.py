@@ -57,6 +57,7 @@ def pieces(data: bytes, sizes: list[int]) -> Iterator[bytes]:
     yield data
 
 
+@pytest.mark.slow
 @given(content=st.binary(max_size=200), sizes=st.lists(st.integers(0, 60)), again=st.lists(st.integers(0, 60)))
 def test_a_content_of_any_length_comes_back_however_it_is_cut_into_pieces(
     content: bytes, sizes: list[int], again: list[int]

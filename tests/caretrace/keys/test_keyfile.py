@@ -138,6 +138,7 @@ def test_every_changed_byte_is_told_from_a_wrong_passphrase(tmp_path: Path, pass
             load_key_file(path)
 
 
+@pytest.mark.slow
 @given(
     content=st.one_of(
         st.binary(max_size=200), st.text(max_size=50).map(lambda text: f'{{"schema": "{text}"}}'.encode())

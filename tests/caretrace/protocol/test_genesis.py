@@ -92,6 +92,7 @@ def test_a_body_that_cannot_found_a_network_is_refused(case: dict[str, str]) -> 
     assert "\x1b" not in str(error.value)
 
 
+@pytest.mark.slow
 def test_a_file_with_a_bit_of_any_byte_flipped_is_refused() -> None:
     accepted = []
     for at in range(len(FILE)):

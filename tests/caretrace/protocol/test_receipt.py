@@ -63,6 +63,7 @@ def test_a_receipt_signed_anew_over_the_same_content_verifies() -> None:
     assert verify(certified(good())).outcome.code == "ok"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_a_receipt_with_any_bit_of_any_byte_flipped_is_refused(name: str) -> None:
     original, genesis = vector_bytes(name), vector_genesis()

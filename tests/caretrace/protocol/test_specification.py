@@ -65,6 +65,7 @@ def bytes_shown(line: str) -> str:
     return "".join(takewhile(lambda word: re.fullmatch(r"([0-9a-f]{2})+", word), line.split()))
 
 
+@pytest.mark.slow
 def test_every_tag_in_the_code_stands_in_the_table_of_tags_and_the_other_way_round() -> None:
     in_code = set()
     for path in python_files(*PACKAGES):

@@ -330,6 +330,7 @@ def test_an_envelope_with_any_byte_put_in_left_out_or_changed_is_refused(written
         judge_mutation(original, original[:at] + byte + original[at + 1 :])
 
 
+@pytest.mark.slow
 @named
 def test_an_envelope_with_a_bit_flipped_in_any_byte_is_refused(vector: dict[str, Any], seed: int) -> None:
     generator = random.Random(seed)

@@ -489,6 +489,7 @@ denials = provisions().map(
 exclusions = st.builds(Exclude, denials, st.booleans(), patients, dates)
 
 
+@pytest.mark.slow
 @given(grants | exclusions, st.booleans())
 def test_a_call_is_what_it_was_once_it_has_been_a_resource_and_so_is_the_resource(
     call: Grant | Exclude, is_active: bool
@@ -505,6 +506,7 @@ def test_a_call_is_what_it_was_once_it_has_been_a_resource_and_so_is_the_resourc
     assert write_consent(read, NAMES) == resource
 
 
+@pytest.mark.slow
 @given(provisions().filter(permits), numbers, patients, numbers, dates)
 def test_so_is_a_document_that_shuts_out_and_permits(
     root: Provision, uses: int | None, patient: bytes | None, records: int | None, dated: str | None

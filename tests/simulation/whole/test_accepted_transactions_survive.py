@@ -33,6 +33,7 @@ WAYS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(2)
 @pytest.mark.parametrize("way", WAYS)
 def test_what_one_node_accepted_is_committed_and_all_vote_in_one_view(way: str, seed: int) -> None:

@@ -23,6 +23,7 @@ def test_a_burst_changes_no_view_and_holds_up_no_read_or_revocation_on_any_machi
     assert live_through_burst(seed).read_s > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_slow_nodes_refuse_a_burst_in_part_and_keep_their_view(engine: EngineName) -> None:
     report = play(lambda burst: watch_burst(burst, VALIDATORS[1:3], 2_400), SLOW_CORES, engine)

@@ -83,6 +83,7 @@ def test_one_new_line_costs_a_few_pages_and_no_new_line_costs_none(north: Loggin
     assert {f"log/{whole.name}", f"log/{changes.name}"} < damage.list_backup_files(north.backups).keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", range(3))
 def test_each_backup_has_the_lines_of_its_time_whatever_has_changed(north: Logging, order: int) -> None:
     changes = [

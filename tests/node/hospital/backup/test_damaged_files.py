@@ -43,6 +43,7 @@ def change(path: Path) -> None:
     flip(path, path.read_bytes().index(b"thing 499"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [cut, change])
 @pytest.mark.parametrize("name", ["key_boxes.db", "own_log/people.db", "own_log/2026-01.db", "trade/events.db"])
 def test_a_damaged_database_is_named_and_comes_back_from_the_last_backup_that_has_it(

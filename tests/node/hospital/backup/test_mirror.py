@@ -24,6 +24,8 @@ from tests.support.object_store import CREDENTIALS, ObjectStore, free_port, obje
 from tests.support.operated_nodes import founded
 from tests.support.program import answer_of, caretrace
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:

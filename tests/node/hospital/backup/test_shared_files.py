@@ -140,6 +140,7 @@ def test_a_deleted_month_goes_with_its_last_backup(north: Hospital) -> None:
     assert before - {path.name[8:15] for path in north.backups.months_folder.iterdir()} == {"2026-09"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["lost", "cut", "changed", "another month"])
 def test_a_damaged_month_is_named_and_copied_again_and_the_rest_is_restored(
     north: Hospital, tmp_path: Path, damage: str

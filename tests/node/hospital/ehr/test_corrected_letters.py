@@ -41,6 +41,7 @@ async def read(town):
     return letter.text, any(not code.endswith(".not_copied") for code in gaps)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["document message", "corrected result", "source pull", "a day"])
 async def test_a_corrected_text_arrives(town, cause):
     town.ehr.put(binary(WEEKLY))

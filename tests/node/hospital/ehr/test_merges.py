@@ -101,6 +101,7 @@ async def test_a_patient_whose_name_a_person_confirms_is_copied(town):
     assert (await compared(town), await send(town, "A01", pid(BRUNO))) == (BOTH, "AA")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("other", "tells"), [(BRUNO, True), (NAMESAKE, True), (NAMESAKE, False)])
 async def test_a_merge_that_the_ehr_undoes_is_undone_here_and_a_person_checks_the_file(town, other, tells):
     await know_her_name(town)

@@ -23,6 +23,8 @@ from tests.support.governance_ledger import merge
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
 
+pytestmark = pytest.mark.slow
+
 STAY = f"PV1|1|I{'|' * 17}V1"
 
 

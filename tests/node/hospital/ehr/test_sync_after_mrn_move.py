@@ -13,6 +13,8 @@ from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, patient
 from tests.support.small_ledger import Actor
 
+pytestmark = pytest.mark.slow
+
 SECOND, THIRD = Actor("second key"), Actor("third key")
 LATEX = entry(ALLERGY, "a2", "Latex")
 

@@ -4,13 +4,12 @@ from itertools import permutations
 
 import pytest
 
-from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartRequest
-from tests.support.two_ehrs import ELI
 from caretrace.keys.did import encode_did
+from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartRequest
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.unclaimed import Objection
 from tests.support.ehr_network import FOR_SOUTH
-from tests.support.two_ehrs import DIAGNOSIS, HIV, in_region
+from tests.support.two_ehrs import DIAGNOSIS, ELI, HIV, in_region
 
 pytestmark = pytest.mark.slow
 BOTH = ["Contrast", "Penicillin"]

@@ -18,6 +18,8 @@ from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, pat
 from tests.support.small_ledger import Actor
 from tests.support.vendor_ehrs import VENDORS, Athenahealth, Epic, UsCore
 
+pytestmark = pytest.mark.slow
+
 ALLERGY, MEDICINE = "AllergyIntolerance", "MedicationRequest"
 BEN = Actor("ben")
 

@@ -430,6 +430,7 @@ def prepared(request, tmp_path):
         yield world, Trial(world, closing), cause
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interruption", [Trial.restart, Trial.restore, Trial.snapshot, Trial.adoption])
 async def test_missed_work_is_done_and_has_its_effect_once(prepared, interruption):
     world, trial, cause = prepared

@@ -198,6 +198,7 @@ async def test_a_patient_who_has_returned_keeps_the_new_name(town: Town) -> None
     assert town.north.patient_search.names.by_did(PIA.key).person.family == "Neu"
 
 
+@pytest.mark.slow
 async def test_a_successor_does_not_take_in_what_was_forgotten_after_the_backup(town: Town) -> None:
     await town.fill()
     await backed_up(town)

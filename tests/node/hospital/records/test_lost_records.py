@@ -57,6 +57,7 @@ async def refused(hospitals: Hospitals, node: MemberNode) -> str:
     return error.value.code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage", [change_ciphertext, forge_ciphertext, lose_ciphertext, change_key, lose_key, lose_all]
 )

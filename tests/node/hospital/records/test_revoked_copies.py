@@ -164,6 +164,7 @@ async def test_the_last_copy_stays_when_the_custodian_has_left(sharing: Sharing)
     assert (refused, len(sharing.east.files())) == ("record.original", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["revoke", "take-back"])
 @pytest.mark.parametrize("trouble", ["offline", "key lost", "damaged"])
 async def test_a_copy_stays_shut_until_the_custodian_confirms_that_it_has_the_record(

@@ -129,6 +129,7 @@ def test_a_container_stays_closed_when_too_many_deliveries_would_mix_in_it(trade
     traders.run(story)
 
 
+@pytest.mark.slow
 def test_other_tasks_go_on_while_a_long_list_is_looked_up(traders: Traders) -> None:
     north = traders.houses["north"]
     serials = [f"{number:05}" for number in range(10_000)]

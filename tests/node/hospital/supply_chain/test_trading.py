@@ -140,6 +140,7 @@ def test_a_maker_sees_which_packs_wait_for_its_judgement(traders: Traders) -> No
     assert (case["units"], case["serials"]) == (2, [SERIALS[3], SERIALS[7]])
 
 
+@pytest.mark.slow
 def test_many_packs_that_do_not_lie_together_are_stopped_at_once(traders: Traders) -> None:
     north = traders.houses["north"]
     serials = [f"{number:04}" for number in range(5000)]

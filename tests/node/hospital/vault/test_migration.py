@@ -81,6 +81,7 @@ def test_unpacking_gives_the_same_files_and_the_marker_of_the_older_release(tmp_
     assert files_of(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_a_kill_at_any_step_of_a_migration_with_erasures_loses_nothing_and_brings_nothing_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -122,6 +123,7 @@ def test_a_kill_at_any_step_of_a_migration_with_erasures_loses_nothing_and_bring
     assert 40 < step < 999
 
 
+@pytest.mark.slow
 def test_after_a_kill_at_any_step_of_unpacking_the_node_has_everything_and_older_releases_never_a_part(
     tmp_path: Path,
 ) -> None:

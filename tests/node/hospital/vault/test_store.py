@@ -91,6 +91,7 @@ def test_a_row_is_always_found_while_it_is_replaced_and_purged(store: CustodySto
         replacing.result()
 
 
+@pytest.mark.slow
 def test_after_a_kill_at_any_step_batches_are_whole_and_nothing_confirmed_is_lost_or_back(tmp_path: Path) -> None:
     def file_and_erase(home: Path, confirm: Callable[[], None]) -> None:
         store = store_in(home)

@@ -1,6 +1,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -195,6 +196,7 @@ class Play:
         return [derived_id(tx_id)] if code == "ok" else []
 
 
+@pytest.mark.slow
 @settings(max_examples=120)
 @given(st.lists(acts, min_size=4, max_size=25))
 def test_every_act_has_the_outcome_that_the_plain_model_says_and_a_refused_one_writes_nothing(

@@ -165,6 +165,7 @@ def play(story: list[tuple[Any, ...]]) -> None:
             played.act(name, *details)
 
 
+@pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(stories)
 def test_every_pack_is_in_one_place_and_moves_only_by_its_holder(story: list[tuple[Any, ...]]) -> None:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -183,6 +184,7 @@ acts = st.integers(0, 9).flatmap(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.lists(acts, min_size=15, max_size=40))
 def test_members_and_decisions_are_those_of_the_plain_model(story: list[tuple[Any, ...]]) -> None:

@@ -1,3 +1,4 @@
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -53,6 +54,7 @@ entries = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=250)
 @given(st.lists(entries, max_size=4), requests, st.integers(0, 15))
 def test_the_policy_decides_as_the_plain_model_does(

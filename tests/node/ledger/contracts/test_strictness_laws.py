@@ -1,6 +1,7 @@
 from collections.abc import Sequence
 from itertools import product
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -35,6 +36,7 @@ def permits(consents: Consents, request: PolicyRequest, known: RecordFacts) -> b
     return evaluate_consents(consents, request.with_facts(known)).is_permitted
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(several, requests, knowledge)
 def test_a_strict_decision_is_never_laxer_than_the_ledgers(
@@ -46,6 +48,7 @@ def test_a_strict_decision_is_never_laxer_than_the_ledgers(
     assert decide_emergency(consents, request).is_permitted or not decide_emergency(consents, strict).is_permitted
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(several, requests, knowledge, st.sampled_from(CATEGORIES))
 def test_a_further_category_never_makes_a_request_permitted(
@@ -56,6 +59,7 @@ def test_a_further_category_never_makes_a_request_permitted(
     assert permits(consents, request, known) or not permits(consents, request, more)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(several, requests, knowledge, st.sampled_from([(TAGS[0],), (TAGS[1],), TAGS]))
 def test_a_further_label_never_makes_a_request_permitted(
@@ -68,6 +72,7 @@ def test_a_further_label_never_makes_a_request_permitted(
     assert permits(consents, request, labelled) or not permits(consents, request, more)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(entries, requests, knowledge)
 def test_a_consent_decides_as_if_each_category_with_each_label_was_asked_by_itself(

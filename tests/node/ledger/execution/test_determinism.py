@@ -3,6 +3,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.source_tree import ROOT
 from tests.support.story import Story
 
@@ -35,6 +37,7 @@ def run(hash_seed: str) -> str:
     return finished.stdout
 
 
+@pytest.mark.slow
 def test_the_same_blocks_give_the_same_digests_whatever_the_order_of_sets_and_dicts() -> None:
     digests = {run(hash_seed) for hash_seed in ("0", "1", "4242")}
 

@@ -15,7 +15,7 @@ from node.ledger.network.peers import NetworkLimits
 from tests.support.libp2p_members import Member, Node, make_node, members, running, until
 from tests.support.source_tree import ROOT
 
-pytestmark = pytest.mark.network
+pytestmark = [pytest.mark.network, pytest.mark.slow]
 
 # Importing libp2p takes a second, on a busy machine a minute or more.
 START_S_MAX = 200

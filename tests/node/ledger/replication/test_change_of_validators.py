@@ -24,7 +24,7 @@ from tests.support.libp2p_members import free_port, until
 from tests.support.small_ledger import of_member
 from tests.support.wired_nodes import WiredNode, are_level, is_registered, registration, running
 
-pytestmark = pytest.mark.network
+pytestmark = [pytest.mark.network, pytest.mark.slow]
 
 
 def signed(genesis: Genesis, member: str, method: str, arguments: Value) -> Transaction:

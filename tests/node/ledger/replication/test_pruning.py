@@ -44,6 +44,7 @@ async def met(nodes: list[WiredNode]) -> None:
     await until(lambda: all(peer.connected for node in nodes for peer in node.network.statuses()))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("chain")
 async def test_what_is_old_goes_and_stays_gone_until_it_is_wanted_again(genesis: Genesis, make: Make) -> None:
     nodes = [make(name, history_days=30) for name in NAMES]

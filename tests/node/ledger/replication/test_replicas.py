@@ -162,6 +162,7 @@ async def test_a_node_that_lost_everything_learns_from_the_others_that_it_must_n
     assert "missing from its vote log" in str(west.driver.halted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [-60_000, 60_000], ids=["behind", "ahead"])
 async def test_a_primary_whose_clock_is_wrong_gets_no_vote_and_is_replaced(
     genesis: Genesis, make: Make, ahead_ms: int

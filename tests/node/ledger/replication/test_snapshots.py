@@ -130,6 +130,7 @@ async def test_the_state_is_taken_from_several_members_at_once(genesis: Genesis,
     assert west.ledger.history_from == HEIGHTS + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lie", [a_changed_part, a_part_too_many, an_uncertified_state, a_list_left_out])
 async def test_who_gives_what_the_certificate_does_not_cover_is_dropped_and_the_others_give_it(
     genesis: Genesis, make: Make, kept: KeptLedger, lie: Lie
@@ -212,6 +213,7 @@ async def test_damage_in_what_was_taken_lets_it_begin_anew_and_the_ledger_alone(
     assert make("west").ledger.state.root == kept.ledger.state.root
 
 
+@pytest.mark.slow
 async def test_a_wiped_node_takes_the_state_goes_on_with_the_others_and_gets_all_history_back(
     genesis: Genesis, make: Make, tmp_path: Path
 ) -> None:

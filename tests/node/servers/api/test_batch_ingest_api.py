@@ -261,6 +261,7 @@ async def test_after_a_restart_the_sender_of_a_pending_record_is_told_which_tran
     assert (known.status_code, known.json()["record"]) == (200, sent.json()["record"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [10, 5_000, 500_000])
 async def test_what_several_clients_add_at_the_same_moment_is_added_once(
     newest: LiveChain, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, value: int

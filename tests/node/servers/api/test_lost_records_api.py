@@ -21,6 +21,8 @@ from tests.support.ingest_cases import Json, Play, hospital
 from tests.support.provisions import provision
 from tests.support.store_damage import damage_row
 
+pytestmark = pytest.mark.slow
+
 DAY = {"effectiveDateTime": "2026-03-01"}
 REPORT = {"resourceType": "DiagnosticReport", "id": "r", "result": [{"reference": "Observation/k"}], **DAY}
 ALLERGY = {"resourceType": "AllergyIntolerance", "id": "a", "code": {"text": "Cefazolin"}}

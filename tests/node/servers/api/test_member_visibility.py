@@ -225,6 +225,7 @@ async def leaks(network: Network, client: httpx.AsyncClient, routes: dict[str, A
     return found
 
 
+@pytest.mark.slow
 async def test_staff_of_an_unconcerned_hospital_learn_nothing_from_any_route(network: Network) -> None:
     routes = routes_of(network)
     async with network.staff_of("west") as client:
@@ -238,6 +239,7 @@ async def test_staff_of_an_unconcerned_hospital_learn_nothing_from_any_route(net
     assert {"/v1/staff", "/v1/consents", "/fhir/AuditEvent"} <= {each.split()[1] for each in of_the_operator}
 
 
+@pytest.mark.slow
 async def test_studies_copies_and_agreements_tell_an_unconcerned_hospital_nothing(tmp_path: Path) -> None:
     network = Network(tmp_path, version=3)
     network.go_on_with_version_3()
@@ -273,6 +275,7 @@ async def test_staff_cannot_tell_what_is_hidden_from_what_does_not_exist(network
     assert different == []
 
 
+@pytest.mark.slow
 async def test_unconcerned_people_learn_nothing_from_any_route(network: Network) -> None:
     routes = {path: methods for path, methods in routes_of(network).items() if path not in BY_SECRET_ID}
     with_a_right = {
@@ -288,6 +291,7 @@ async def test_unconcerned_people_learn_nothing_from_any_route(network: Network)
     assert found == {name: [] for name in found}
 
 
+@pytest.mark.slow
 async def test_programs_and_logins_of_an_unconcerned_hospital_learn_nothing_from_any_route(network: Network) -> None:
     routes = routes_of(network)
     network.chain.time_ms = int(time.time() * 1000)

@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import httpx
+import pytest
 
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import Pack
@@ -98,6 +99,7 @@ async def check(client: httpx.AsyncClient, case: dict) -> None:
     assert message.status_code == {"not-covered": 404, "cannot-say": 503}.get(case["answer"], 200), case
 
 
+@pytest.mark.slow
 def test_a_pack_is_good_only_if_it_is_here_was_read_for_certain_and_the_node_is_current(tmp_path: Path) -> None:
     async def work() -> None:
         expiry_s, moment, clients = await make_packs(traders), Moment(), {}

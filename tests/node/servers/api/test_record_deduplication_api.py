@@ -21,6 +21,8 @@ from tests.support.api_server import operating, services_of
 from tests.support.ingest_cases import Json, Play, hospital
 from tests.support.live_node import MemberNode
 
+pytestmark = pytest.mark.slow
+
 HIV = {"meta": {"security": [{"code": "HIV"}]}}
 REPORT = {
     "resourceType": "DiagnosticReport",

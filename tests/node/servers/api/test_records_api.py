@@ -44,6 +44,7 @@ async def add(client: httpx.AsyncClient, content: Any = CONTENT, **query: Any) -
     return await client.post("/v1/records", params=given, content=content)
 
 
+@pytest.mark.slow
 async def test_the_whole_way_of_a_record_from_one_hospital_to_a_reader_at_another(
     chain: LiveChain, north: MemberNode, south: MemberNode, tmp_path: Path
 ) -> None:
@@ -76,6 +77,7 @@ async def test_the_whole_way_of_a_record_from_one_hospital_to_a_reader_at_anothe
     assert (shown["year"], shown["custodian"]) == (2026, "north")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "code", "field"),
     [

@@ -100,6 +100,7 @@ async def test_an_answer_that_needs_no_body_does_not_wait_for_it_and_harms_no_co
             assert answer.text == "no need to read it"
 
 
+@pytest.mark.slow
 async def test_a_client_that_sends_without_end_gets_its_answer_and_is_cut_off(tmp_path: Path) -> None:
     path = tmp_path / "n.sock"
     chunk = b"10000\r\n" + bytes(65_536) + b"\r\n"

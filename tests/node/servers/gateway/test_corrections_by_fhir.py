@@ -13,6 +13,8 @@ from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 
+pytestmark = pytest.mark.slow
+
 ORDER = [{"system": "urn:oid:2.999.2", "value": "ORDER-7"}]
 
 

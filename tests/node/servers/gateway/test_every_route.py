@@ -288,6 +288,7 @@ async def over_the_network(clinic: Clinic) -> AsyncIterator[httpx.AsyncClient]:
         yield client
 
 
+@pytest.mark.slow
 async def test_no_token_gets_planted_data_from_the_node_without_its_right_and_its_trace(clinic: Clinic) -> None:
     result = await clinic.sweep(clinic.socket, [*OWN_ROUTES, *declared_routes()], clinic.token_holders())
 
@@ -296,6 +297,7 @@ async def test_no_token_gets_planted_data_from_the_node_without_its_right_and_it
     assert clinic.node.patient_search.names.by_did(PIA.key).person.name == f"Wilma {FAMILY}"
 
 
+@pytest.mark.slow
 async def test_each_look_of_an_office_is_in_the_patients_list(clinic: Clinic) -> None:
     await clinic.post(clinic.login("ito"), "/readings", clinic.bodies["POST /readings"])
     async with over_the_network(clinic) as client:
@@ -311,6 +313,7 @@ async def test_each_look_of_an_office_is_in_the_patients_list(clinic: Clinic) ->
     }
 
 
+@pytest.mark.slow
 async def test_no_signer_gets_planted_data_without_their_right_and_its_trace(clinic: Clinic) -> None:
     def by_rule(route: Route) -> object:
         return route.people not in (None, researcher_of_study)
@@ -403,6 +406,7 @@ _TELLING = (
 """Their answers tell of a hidden topic without naming it."""
 
 
+@pytest.mark.slow
 async def test_no_route_tells_an_excluded_delegate_or_guardian_what_it_tells_the_patient(clinic: Clinic) -> None:
     until_s = clinic.chain.time_s + 3600
     for each in (DORA, GUS):
@@ -473,6 +477,7 @@ async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and
     assert result.traced >= {"GET /fhir/Patient/{id}/$everything", "GET /fhir/Patient/{id}/$summary"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "caller", "fault"),
     [

@@ -28,6 +28,7 @@ def transaction(*resources: Any) -> Any:
     return {"resourceType": "Bundle", "type": "transaction", "entry": entries}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_did", [False, True], ids=("by number", "with the DID"))
 @pytest.mark.parametrize("steps", CASES.values(), ids=CASES)
 async def test_a_transaction_is_stored_only_if_its_person_fits_the_number(

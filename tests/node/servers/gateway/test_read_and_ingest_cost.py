@@ -37,6 +37,8 @@ from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
+pytestmark = pytest.mark.slow
+
 OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
 SEARCH = f"/Observation?patient.identifier={DID['value']}"
 

@@ -4,6 +4,7 @@ from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 
@@ -92,6 +93,7 @@ async def test_each_login_that_gets_a_content_is_a_line_and_the_custodian_logs_i
     assert len(nodes["north"].own_log.page(patient_did()).waiting) == 3
 
 
+@pytest.mark.slow
 async def test_thirty_results_that_an_ehr_opens_at_once_all_come(
     north: Hospital, south: Hospital, chain: LiveChain
 ) -> None:

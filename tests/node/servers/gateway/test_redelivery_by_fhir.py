@@ -14,6 +14,8 @@ from tests.support.fhir_gateways import PROGRAMS, Hospital, code_of, gateway_of
 from tests.support.ingest_cases import CASES, Json, Play, hospital
 from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
+pytestmark = pytest.mark.slow
+
 SCOPE = "system/*.cu"
 SYSTEMS = dict.fromkeys(("ehr", "lab", "ward", "patient"), ServiceClientSettings(keys="program.json", scopes=(SCOPE,)))
 REFUSALS = {

@@ -132,6 +132,7 @@ async def test_a_search_names_the_documents_with_allergies_and_no_others(north, 
     assert other not in said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", FACTS)
 async def test_the_first_page_names_a_letter_that_was_not_searched_however_old_it_is(north, south, deposit, kind):
     record = await deposit(cda(body="<section><entry/></section>").encode(), "document")

@@ -94,6 +94,7 @@ async def test_a_home_without_an_index_gets_it_in_the_background_once(records, n
     assert (counts, stored_pages(nodes["north"])) == (Counter(), pages_then)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["damaged page", "other release", "newer than the ledger", "later records"])
 async def test_an_index_that_does_not_fit_hides_no_record(records, north, south, nodes, chain, monkeypatch, fault):
     node, expected = nodes["north"], [*range(RESULTS)]

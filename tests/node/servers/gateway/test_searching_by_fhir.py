@@ -91,6 +91,7 @@ def as_older_release(north: MemberNode, monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(north.catalogue, "on_request", not_known)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["this", "older"])
 async def test_results_are_found_by_the_usual_parameters_whichever_release_holds_them(
     north: Hospital,

@@ -47,6 +47,7 @@ async def imported(play: Play, who: str, person: Json, exit_code: int = 0) -> Js
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shared", "settings"), SHARED.values(), ids=SHARED)
 async def test_two_patients_are_imported_with_one_number(play: Play, shared: Json, settings: Json) -> None:
     # An earlier release has linked every number.

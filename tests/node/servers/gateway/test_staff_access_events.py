@@ -133,6 +133,7 @@ async def test_an_officer_who_is_also_a_nurse_cannot_review_her_own_emergency(wa
     assert answers == ["review.own", 200]
 
 
+@pytest.mark.slow
 async def test_the_patients_page_shows_the_look_in_their_language(ward: Ward) -> None:
     await register(ward)
     async with ward.running():

@@ -20,6 +20,8 @@ from node.servers.gateway.large_records import LargeRecord, LargeRecordSpool
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.provisions import provision
 
+pytestmark = pytest.mark.slow
+
 KEY = bytes(32)
 PDF = b"%PDF-1.7\n" + random.Random(1).randbytes(1_500_000)
 TEXT = b64encode(PDF).decode()

@@ -18,6 +18,8 @@ from tests.support.fhir_profiles import faults
 from tests.support.live_node import LiveChain, all_is_done
 from tests.support.sso_hospital import TOKEN_URL, token_form
 
+pytestmark = pytest.mark.slow
+
 AT_EIGHT, AT_NOON = "2025-12-01T08:00:00Z", "2025-12-01T12:00:00Z"
 CONDITION = "?identifier=urn:oid:2.999.2|K-1"
 ORDER = {"identifier": [{"system": "urn:oid:2.999.2", "value": "K-1"}]}

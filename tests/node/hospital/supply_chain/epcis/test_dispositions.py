@@ -27,6 +27,8 @@ from tests.support.product_ledger import GTIN, LOT
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import drop_old_blocks
 
+pytestmark = pytest.mark.slow
+
 PIA = encode_did(Actor("pia").key)
 GIVING = {"@context": {"caretrace": "urn:caretrace:"}, "caretrace:patient": PIA, "bizStep": "dispensing"}
 BACK = [{"type": "owning_party", "destination": "urn:epc:id:pgln:0614141.00001"}]

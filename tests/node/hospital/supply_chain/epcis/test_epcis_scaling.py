@@ -23,6 +23,7 @@ def partners(tmp_path: Path) -> Iterator[Partners]:
     partners.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_shipped", [False, True], ids=["stored", "stored and shipped together"])
 def test_the_time_for_a_document_grows_with_the_number_of_its_events(partners: Partners, is_shipped: bool) -> None:
     packs = [f"{ITEM}.{number:05}" for number in range(LARGE + SMALL)]
