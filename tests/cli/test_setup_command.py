@@ -150,6 +150,14 @@ def test_a_secret_that_the_provider_accepts_only_in_the_body_is_sent_there(
     assert "a+b/c=" not in done.stderr + (folder / "north/config.toml").read_text()
 
 
+def test_a_hospital_without_fhir_stores_all_message_types_unless_it_names_some(folder: Path) -> None:
+    done = setup(folder, f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM} --mllp-authority NORTH")
+
+    assert (done.returncode, saved(folder)["source"]["mllp_store"]) == (0, ["ORU", "ADT", "MDM", "VXU", "RDE"]), (
+        done.stderr
+    )
+
+
 def test_the_ehr_is_saved_only_if_it_has_the_test_patient(folder: Path) -> None:
     with mock_ehr() as ehr:
         ehr.put(patient("p1", "4711", "Weiß", "Otto"), entry("AllergyIntolerance", "a1", "Penicillin", "p1"))

@@ -18,6 +18,7 @@ from cli.commands.setup.steps import (
     configure_atna_sender,
     configure_ehr,
     configure_gateway_address,
+    configure_hl7,
     configure_sso,
 )
 from cli.founding.new_member import await_readiness, session_for_home
@@ -36,9 +37,16 @@ _PARTS = {
     "address": configure_gateway_address,
     "login": configure_sso,
     "ehr": configure_ehr,
+    "hl7": configure_hl7,
     "audit": configure_atna_sender,
 }
 _USUAL = ("address", "login", "ehr")
+_MRN_SYSTEM = ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs.")
+_REGISTRATION = (
+    ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
+    ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient."),
+    ("--national-system", "URI", "The system of the national patient identifier."),
+)
 _OPTIONS = {
     "address": (
         ("--url", "URL", "The address at which staff reach the gateway."),
@@ -62,12 +70,18 @@ _OPTIONS = {
         ("--vendor", "NAME", "epic, oracle-health, athenahealth or other."),
         ("--practice", "NUMBER", "Your practice at athenahealth."),
         ("--ehr-ca", "FILE", "The EHR's private CA certificate, or none."),
-        ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs."),
+        _MRN_SYSTEM,
         ("--ehr-client-id", "ID", "The node's client at the EHR, or none."),
-        ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
-        ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient."),
-        ("--national-system", "URI", "The system of the national patient identifier."),
+        *_REGISTRATION,
         ("--test-patient", "MRN", "The patient for the test searches."),
+    ),
+    "hl7": (
+        ("--mllp", "HOST:PORT", "Where the node receives HL7 v2, or none."),
+        ("--mllp-senders", "ADDRESSES", "The IP addresses that may send, with commas; none for this machine."),
+        ("--mllp-authority", "NAME", "The assigning authority of your MRNs in PID-3, or none."),
+        ("--mllp-store", "TYPES", "The message types that become records, with commas, or none."),
+        _MRN_SYSTEM,
+        *_REGISTRATION,
     ),
     "audit": (
         ("--sender", "NAME", "The name in the certificate of a system that sends ATNA messages."),
@@ -78,25 +92,27 @@ _OPTIONS = {
 
 
 def _answers(function: Function) -> Function:
-    options = (each for part in _OPTIONS.values() for each in part)
+    options = dict.fromkeys(each for part in _OPTIONS.values() for each in part)
     return with_options(function, *(click.option(name, metavar=kind, help=text) for name, kind, text in options))
 
 
 @click.command(cls=CliCommand, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
-@click.argument("part", metavar="[address|login|ehr|audit]", type=click.Choice(list(_PARTS)), required=False)
+@click.argument("part", metavar="[address|login|ehr|hl7|audit]", type=click.Choice(list(_PARTS)), required=False)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @force_option
 @_answers
 def setup(part: str | None, home: Path | None, force: bool, **options: str | None) -> CommandResult:
-    """Set up the gateway's address, the logins and the EHR; with audit, a system that reports its accesses.
+    """Set up the gateway's address, the logins and the EHR; with hl7, an HL7 v2 feed; with audit, a log source.
 
     The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
     a value. At the end it restarts what needs it, and runs doctor. A renewed certificate needs no restart.
     Exit code 8 if a check fails.
     """
     parts = (part,) if part else _USUAL
-    for other in _PARTS.keys() - parts:
-        if given := [name for name, _, _ in _OPTIONS[other] if options[name[2:].replace("-", "_")] is not None]:
+    own = {each for name in parts for each in _OPTIONS[name]}
+    for other in sorted(_PARTS.keys() - parts):
+        foreign = (each for each in _OPTIONS[other] if each not in own)
+        if given := [name for name, _, _ in foreign if options[name[2:].replace("-", "_")] is not None]:
             raise usage_error(f"{given[0]} belongs to another part", f"caretrace setup {other}")
     run = SetupWizard(*home_and_service(home), options)
     in_force = load_config_in_force(run.home)
@@ -127,7 +143,7 @@ def _find_restarts(run: SetupWizard, parts: Collection[str], in_force: Config) -
     """Return which of "node" and "gateway" must start again. Both read a renewed certificate by themselves."""
     changed = {each.partition(".")[0] for each in find_changed_settings(in_force, run.config)}
     # The parts login and ehr also write secrets and CA certificates, which are read at the start.
-    node = changed & {"gateway", "log_sources"} or {"login", "ehr"} & {*parts} or not running_pid(run.home)
+    node = changed & {"gateway", "log_sources"} or {"login", "ehr", "hl7"} & {*parts} or not running_pid(run.home)
     gateway = run.config.gateway.url and (
         "gateway" in changed or "login" in parts or run.gateway.has_changed or not run.gateway.is_listening()
     )

@@ -27,7 +27,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, print_status, prompt_user
 from cli.service import SystemdService
 from cli.settings_file import SettingPath, with_settings
-from node.config import Config, GatewaySettings, parse_config, parse_host_port, without_default_port
+from node.config import CONVERTED_MESSAGES, Config, GatewaySettings, parse_config, parse_host_port, without_default_port
 from node.home import Home, load_config
 
 NONE = "none"
@@ -319,38 +319,25 @@ def _with_names(table: dict[str, str], names: Sequence[str], meaning: str) -> di
 
 def configure_ehr(setup: SetupWizard) -> str:
     """Connect the EHR, and search it for a test patient."""
-    config, old = setup.config, setup.config.source
+    old = setup.config.source
     fhir = setup.ask("FHIR address of the EHR", "--ehr", old.fhir or NONE).rstrip("/")
     if not fhir:
         setup.save(_in("source", fhir=""))
+        print_status("An EHR without FHIR can send its results and letters as HL7 v2: caretrace setup hl7")
         return "The node reads no EHR."
     vendor = setup.ask("Its vendor: epic, oracle-health, athenahealth or other", "--vendor", old.preset or "other")
     changes = _in("source", fhir=fhir, preset="" if vendor.lower() == "other" else vendor.lower())
     if vendor.lower() == "athenahealth":
         changes |= _in("source", practice=setup.ask("Number of your practice", "--practice", old.practice or None))
     ca = setup.ask_authority("the EHR", "--ehr-ca", old.ca)
-    question = "Identifier system of your MRNs, such as urn:oid:2.999.1"
-    changes["patient_number_system",] = setup.ask(question, "--number-system", config.patient_number_system or None)
+    changes["patient_number_system",] = _ask_for_mrn_system(setup)
     setup.preview_config(changes)
     write_private(
         _KEYS_FILE, json.dumps(ensure_ehr_client_keys(setup.home)[0], indent=2).encode() + b"\n", replace=True
     )
     print_status(f"Register a client with the public keys in {_KEYS_FILE} at the EHR.")
     changes |= _in("source", ca=ca, client_id=setup.ask("Its client id", "--ehr-client-id", old.client_id or NONE))
-    print_status(
-        "Emergencies can find patients who never registered. Settle the legal ground first: patients-without-a-key.md"
-    )
-    question = "Register patients without a key (yes or no)"
-    without_key = setup.ask(question, "--without-key", "yes" if config.register_without_key else "no").lower()
-    if without_key not in ("y", "yes", "n", "no"):
-        raise usage_error(f"{without_key!r} is neither yes nor no")
-    changes["register_without_key",] = without_key.startswith("y")
-    if without_key.startswith("y"):
-        question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
-        partners = setup.ask(question, "--partners", ",".join(config.discovery_partners) or NONE)
-        changes["discovery_partners",] = partners.lower().replace(",", " ").split()
-        question, system = "System of the national patient identifier", config.national_identifier_system
-        changes["national_identifier_system",] = setup.ask(question, "--national-system", system or NONE)
+    changes |= _ask_about_registration(setup)
     tested = check_ehr_searches(
         setup.home, setup.preview_config(changes), setup.ask("MRN of a test patient", "--test-patient")
     )
@@ -361,6 +348,60 @@ def configure_ehr(setup: SetupWizard) -> str:
         raise CareTraceError("setup.failed", "some searches of the EHR fail", exit_code=Exit.UNHEALTHY)
     setup.save(changes | _in("source", ca=setup.keep_authority("ehr-ca.pem", ca)))
     return f"The node reads the EHR at {fhir}."
+
+
+def configure_hl7(setup: SetupWizard) -> str:
+    """Let the node receive HL7 v2 by MLLP, and choose the messages that become records."""
+    old = setup.config.source
+    address = setup.ask(
+        "Where the node receives HL7 v2, as HOST:PORT", "--mllp", None if old.mllp == "off" else old.mllp
+    )
+    if address in ("", "off"):
+        setup.save(_in("source", mllp="off"))
+        return "The node receives no HL7 v2."
+    print_status("MLLP has no login and no encryption. Let only your integration engine send.")
+    senders = setup.ask("Its IP addresses", "--mllp-senders", ",".join(old.mllp_senders) or NONE)
+    system = _ask_for_mrn_system(setup)
+    authority = setup.ask(
+        "Their assigning authority in PID-3, such as NORTH", "--mllp-authority", old.mllp_authority or NONE
+    )
+    usual = ",".join(old.mllp_store or (() if old.fhir else CONVERTED_MESSAGES)) or NONE
+    stored = (*setup.ask("Message types that become records", "--mllp-store", usual).upper().replace(",", " ").split(),)
+    changes = _in(
+        "source",
+        mllp=address,
+        mllp_senders=(*senders.replace(",", " ").split(),),
+        mllp_authority=authority,
+        mllp_store=stored,
+    )
+    changes["patient_number_system",] = system
+    changes |= _ask_about_registration(setup)
+    setup.save(changes)
+    return f"The node receives HL7 v2 at {address}, and stores {', '.join(stored) or 'no'} messages."
+
+
+def _ask_for_mrn_system(setup: SetupWizard) -> str:
+    question = "Identifier system of your MRNs, such as urn:oid:2.999.1"
+    return setup.ask(question, "--number-system", setup.config.patient_number_system or None)
+
+
+def _ask_about_registration(setup: SetupWizard) -> Changes:
+    config = setup.config
+    print_status(
+        "Emergencies can find patients who never registered. Settle the legal ground first: patients-without-a-key.md"
+    )
+    question = "Register patients without a key (yes or no)"
+    without_key = setup.ask(question, "--without-key", "yes" if config.register_without_key else "no").lower()
+    if without_key not in ("y", "yes", "n", "no"):
+        raise usage_error(f"{without_key!r} is neither yes nor no")
+    changes: Changes = {("register_without_key",): without_key.startswith("y")}
+    if without_key.startswith("y"):
+        question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
+        partners = setup.ask(question, "--partners", ",".join(config.discovery_partners) or NONE)
+        changes["discovery_partners",] = partners.lower().replace(",", " ").split()
+        question, system = "System of the national patient identifier", config.national_identifier_system
+        changes["national_identifier_system",] = setup.ask(question, "--national-system", system or NONE)
+    return changes
 
 
 # --- Audit messages ---------------------------------------------------------------------------------------------------
