@@ -2,6 +2,7 @@
 
 import codecs
 import json
+import logging
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -33,6 +34,8 @@ from node.hospital.supply_chain.epcis.model import (
 
 # --- Reading and checking ---------------------------------------------------------------------------------------------
 
+
+log = logging.getLogger("caretrace.epcis")
 
 SCHEMA_VERSION = "2.0"
 CONTEXT_NAME = "epcis-context.jsonld"
@@ -422,6 +425,8 @@ def _read_xml(text: str) -> Json:
     if is_master_data and any(child.name == "EventList" for child in body.children):
         raise XmlError(f"{root.name}: must not contain events; send them in an EPCISDocument")
     listed = _only(body, "EventList").children if body.children and not is_master_data else []
+    if left_out := ", ".join(sorted(_drop_unknown_attributes(listed))):
+        log.warning("an EPCIS document has attributes that GS1 does not define; they are left out: %.200s", left_out)
     events = {"eventList": [_event_in(each) for each in listed]}
     version = root.attributes.get("schemaVersion", "1" if root.name == "QueryResults" else "")
     dated = {"creationDate": root.attributes.get("creationDate", "")}
@@ -432,6 +437,15 @@ def _read_xml(text: str) -> Json:
         "schemaVersion": "2.0" if re.fullmatch(r"[01](\.[0-9]+)*", version) else version,
         "epcisBody": {"queryResults": {"resultsBody": events}} if is_answer else events,
     }
+
+
+def _drop_unknown_attributes(events: list[_Element]) -> set[str]:
+    """Remove and name what vendors add to a transaction, source or destination, such as the date of an order."""
+    pairs = (each for event in events for listed in event.children if listed.name in _PAIRS for each in listed.children)
+    unknown = [(each, name) for each in pairs for name in each.attributes if name != "type"]
+    for each, name in unknown:
+        del each.attributes[name]
+    return {f"{each.name}/@{name}" for each, name in unknown}
 
 
 def _unwrapped(root: _Element) -> _Element:
