@@ -299,3 +299,13 @@ def test_an_export_asks_only_for_the_vendor_s_types_and_outlasts_a_transient_err
 
     assert (done.exit_code, len(failures)) == (exit_code, 2 * exit_code)
     assert exit_code or "_type=Patient" in (tmp_path / "export" / "manifest.json").read_text()
+
+
+def test_the_log_of_the_export_client_is_no_part_of_an_export(tmp_path):
+    (tmp_path / "Patient.ndjson").write_text('{"resourceType": "Patient", "id": "p1"}\n')
+    (tmp_path / "log.ndjson").write_text('{"eventId": "kickoff"}\n')
+
+    index = ExportIndex(tmp_path, tmp_path / "index")
+    index.close()
+
+    assert index.faults == []

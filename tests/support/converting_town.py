@@ -11,7 +11,7 @@ from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.records.conversion import ConversionWorker
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_planner import DeliveredContent
-from node.hospital.records.ingest_request import IMPORT, IngestEntry
+from node.hospital.records.ingest_request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.uploads import RecordMetadata
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
@@ -45,14 +45,19 @@ class ConvertingTown:
         for each in self.workers * 2:
             await each.step()
 
-    async def ingest(self, content, *labels, converts=True):
-        about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=labels)
-        delivery = DeliveredContent(
-            content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True
-        )
-        (made,) = await IngestService(self.north.filing).ingest([IngestEntry(delivery, IMPORT, converts=converts)])
-        await self.settle()
+    async def ingest(self, content, *labels, **more):
+        (made,) = await self.ingest_together([content], *labels, **more)
         return made.deposited.record
+
+    async def ingest_together(self, contents, *labels, converts=True, patient=PIA):
+        about = RecordMetadata(patient=patient.key, categories=(), sensitivities=labels)
+        unread = {"resource": None, "facts": NO_IDENTITY_KEYS, "about": about, "is_unclassified": True}
+        entries = [
+            IngestEntry(DeliveredContent(content=each, **unread), IMPORT, converts=converts) for each in contents
+        ]
+        made = await IngestService(self.north.filing).ingest(entries, IngestOptions(goes_on=True))
+        await self.settle()
+        return made
 
     async def resources(self, kind, did=PIA.key):
         """The matches of a search, and its OperationOutcomes."""

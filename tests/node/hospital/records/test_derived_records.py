@@ -8,6 +8,7 @@ from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, MrnMover, MrnMoveRequest
+from node.hospital.records.release_policy import DERIVED
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
@@ -258,3 +259,40 @@ async def test_a_successor_gets_the_table_under_its_own_keys(town):
     successor.adopt_chart(table, town.chain.kept.state, PIA.key)
 
     assert [*successor.histories_of(original)] == [*table.histories_of(original)] != []
+
+
+@slow
+async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
+    summary = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("11450-4", "<text>Gout</text>")))
+    result, correction = [await town.ingest(oru(("K", *each))) for each in ((6.8, "F"), (4.1, "C"))]
+    catalogue, requests = town.town.south.catalogue, []
+    select = catalogue.select
+    catalogue.select = lambda request: requests.append(request) or select(request)
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+
+    status = await catalogue.conversions(PIA.key, requests[0].reader)
+    town.exclude(categories=("condition",))
+
+    found = {each.record: (each.unconverted, each.is_outdated) for each in status.originals}
+    assert found == {summary: (("Condition",), False), result: ((), True), correction: ((), False)}
+    assert {*(await catalogue.conversions(PIA.key, requests[0].reader)).withheld} == {summary, medicine}
+
+
+@slow
+async def test_no_other_hospital_gets_a_copy_of_a_derived_record(town):
+    await town.ingest(ccd(HEPARIN))
+    policy = town.north.clearance.for_request()(await town.record_of(ALLERGY, "Heparin"), None)
+
+    assert policy.for_copy(town.chain.kept.state, "south", town.chain.time_s) == DERIVED
+
+
+@slow
+async def test_forgetting_an_erased_original_removes_the_digests_of_its_facts(town):
+    original = await town.ingest(ccd(HEPARIN))
+    allergy = await town.record_of(ALLERGY, "Heparin")
+    await town.erase(original)
+
+    RecordConverter(town.north.filing).forget_original(original, PIA.key)
+
+    assert (town.north.known.find(allergy).facts, [*town.north.held.derivations.histories_of(original)]) == (None, [])
+    assert await town.search(ALLERGY) == []
