@@ -9,7 +9,7 @@ import msgspec
 
 from node.formats.analysis.contents import is_hl7
 from node.formats.conversion.cda import convert_cda
-from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, Stage
+from node.formats.conversion.facts import ANY_TYPE, Conversion, ConversionGap, Fact, Json, Stage
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import CDA_ID, is_markup, may_be_json, read_file_as_resource
 from node.formats.text_extraction import decode_text, from_base64
@@ -46,9 +46,12 @@ def convert_original(content: bytes) -> list[Conversion]:
         found = _convert(content)
         _require_limits([fact for each in found for fact in each.facts])
     except ValueError as error:
-        found = [Conversion("ccda")]
-        found[0].add_gap(f"it cannot be converted: {error}", ANY_TYPE)
-    return found
+        why = f"it cannot be converted: {error}"
+    except (ArithmeticError, LookupError, TypeError) as error:  # One document must not stop all conversions.
+        why = f"the converter has a bug ({type(error).__name__}); please report it"
+    else:
+        return found
+    return [Conversion("ccda", gaps=[ConversionGap(ANY_TYPE, why)])]
 
 
 def _convert(content: bytes) -> list[Conversion]:

@@ -10,6 +10,7 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOfKinds, DestroyedRecord, RequestErasure
 from caretrace.protocol.transaction import calls_of, registered_records
+from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.facts import ConversionGap
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
@@ -131,9 +132,12 @@ class RecordConverter:
         plan.converted.gaps += (
             ConversionGap(kind, each.why) for kind, each in pairs if each.answer in ("ask", "erased")
         )
-        # The original says what the patient has excluded or erased, so her decision covers it too.
-        held_back = (each.candidates or (each.first,) for each in results if each.answer in ("ask", "erased"))
-        hidden = [IdKind.RECORD.parse(record) for each in held_back for record in each if record]
+        # The original says what the patient has excluded or erased, so her decision covers it too. But a result that
+        # only has the same test and day may be a second measurement.
+        same = (
+            each for kind, each in pairs if each.answer == "erased" or (each.answer == "ask" and kind not in RESULTS)
+        )
+        hidden = [IdKind.RECORD.parse(record) for each in same for record in each.candidates or (each.first,) if record]
         await self._parts.wholes.link(deliveries[0].about.patient, {plan.converted.version: hidden})
         return [(kind, each.deposited) for kind, each in pairs]
 

@@ -241,4 +241,4 @@ def test_no_odd_value_stops_a_conversion():
     for content in (document, oru(("K", 4, "F")), mdm("T10", "D2", "D1", "New")) * 60:
         changed = re.sub(rb'(?<==")[^":]*(?=")|(?<=\|)\w*', lambda old: chance.choice([*odd, *[old[0]] * 40]), content)
 
-        assert convert_original(changed)
+        assert "bug" not in str(convert_original(changed)[0].gaps)
