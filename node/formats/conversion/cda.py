@@ -9,6 +9,7 @@ from itertools import islice
 from xml.etree.ElementTree import Element
 
 from node.formats.conversion.cda_dosage import read_dosage
+from node.formats.conversion.cda_narrative import copy_narrative_allergies
 from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute, read_id, read_time
 from node.formats.conversion.datatypes import (
     TERMINOLOGY,
@@ -116,8 +117,9 @@ class _CdaMapper:
         entries = [each for each in section.iterfind("entry/*") if each.tag in _STATEMENTS]
         mapper = self._mappers.get(kinds[0]) if code in sections.SECTION_BY_CODE else None
         if not entries:
-            if not section.get("nullFlavor") and any(map(render_text, section.iterfind("text"))):
+            for text in () if section.get("nullFlavor") else filter(render_text, section.iterfind("text")):
                 self._found.add_gap("a section has only narrative", *types)
+                self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
         elif mapper is None:
             self._found.add_gap("sections of this kind are not converted", *(types if kinds else [ANY_TYPE]))
         else:

@@ -43,7 +43,9 @@ class CdaValueReader:
         self._targets: dict[str, Element | None] = {}
         for each in document.iterfind(".//*[@ID]"):
             self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each
-        self._headings = {row: names for table in document.iter("table") for row, names in _rows_with_headings(table)}
+        self._headings = {
+            row: names for table in document.iter("table") for row, names in find_rows_with_headings(table)
+        }
         self._rendered: dict[str, str] = {}
         self._characters_left = COPIED_CHARACTERS_MAX
 
@@ -150,7 +152,8 @@ class CdaValueReader:
         return ends and {"valueQuantity": ends[side] | {"comparator": comparator}}
 
 
-def _rows_with_headings(table: Element) -> list[tuple[Element, list[str]]]:
+def find_rows_with_headings(table: Element) -> list[tuple[Element, list[str]]]:
+    """Return a table's rows of data, each with the headings above it. Rows with joined cells are left out."""
     rows, headings, found = [*table.iterfind("*/tr"), *table.iterfind("tr")], list[str](), []
     for row in rows:
         if any(cell.get("colspan", "1") != "1" for cell in row):

@@ -89,6 +89,17 @@ def test_a_medicine_is_completed_only_after_its_end(end, status):
     assert convert(ccd((MEDICINES, cda_medicine("A", every(f'<high value="{end}"/>')))))[0]["status"] == status
 
 
+@pytest.mark.parametrize(
+    ("before", "text"), [("", "Heparin"), ("Ruled out:", "Ruled out: Reaction Substance HIT Heparin")]
+)
+def test_allergies_without_entries_are_copied_from_the_narrative_and_stay_a_gap(before, text):
+    table = "<table><tr><th>Reaction</th><th>Substance</th></tr><tr><td>HIT</td><td>Heparin</td></tr></table>"
+
+    (found,) = convert(ccd((ALLERGIES, f"<text>{before}{table}</text>")), ["AllergyIntolerance"])
+
+    assert (found["code"], "HIT" in str(found)) == ({"text": text}, True)
+
+
 def test_a_negated_allergy_denies_its_substance_or_else_its_type():
     peanut, none = convert(
         ccd((ALLERGIES, cda_allergy("Peanut", attributes=NEGATED), cda_allergy("", attributes=NEGATED)))
@@ -107,7 +118,7 @@ def test_a_negated_allergy_denies_its_substance_or_else_its_type():
         ("47519-4", observation("", 'moodCode="RQO"'), "Procedure"),
         (VACCINES, cda_medicine("Tetanus", attributes='moodCode="INT"'), "Immunization"),
         (ALLERGIES, cda_allergy(""), "AllergyIntolerance"),
-        (ALLERGIES, "<text>Penicillin</text>", "AllergyIntolerance"),
+        (PROBLEMS, "<text>Gout</text>", "Condition"),
         ("local", observation(""), "*"),
     ],
 )

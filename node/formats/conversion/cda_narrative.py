@@ -1,0 +1,41 @@
+"""Copies the allergies of a section that has no coded entries.
+
+No other narrative becomes a record. This one does, because a private line elsewhere must not hide an allergy.
+"""
+
+import re
+from xml.etree.ElementTree import Element
+
+from node.formats.conversion.cda_values import find_rows_with_headings
+from node.formats.conversion.datatypes import build_hl7_concept, build_notes
+from node.formats.conversion.facts import Fact
+from node.formats.xml_tree import render_text
+
+_ALLERGEN = re.compile(r"substan[cz]e?|allerg(en|y|ie)|agent", re.IGNORECASE)
+_ENDED = ("inactive", "resolved")
+_ORIGIN = "Copied from the text of an allergy section without coded entries."
+
+
+def copy_narrative_allergies(text: Element) -> list[Fact]:
+    """Return a fact for each row of a plain table with a column for the allergen, or else one with the whole text."""
+    rows = find_rows_with_headings(text[0]) if len(text) == 1 and render_text(text) == render_text(text[0]) else []
+    facts = [fact for row, headings in rows if (fact := _copy_row([*map(render_text, row)], headings))]
+    return facts if facts and len(facts) == len(text.findall(".//tr[td]")) else [_build_fact(render_text(text))]
+
+
+def _copy_row(cells: list[str], headings: list[str]) -> Fact | None:
+    named = [each for each in zip(headings, cells, strict=False) if each[1] and len(cells) == len(headings)]
+    allergen = next((cell for heading, cell in named if _ALLERGEN.fullmatch(heading)), "")
+    rest = "; ".join(f"{heading:.100}: {cell}" for heading, cell in named if cell != allergen)
+    ended = (cell.lower() for heading, cell in named if heading.lower() == "status" and cell.lower() in _ENDED)
+    return _build_fact(allergen, rest, next(ended, "active")) if allergen else None
+
+
+def _build_fact(text: str, details: str = "", status: str = "active") -> Fact:
+    resource = {
+        "resourceType": "AllergyIntolerance",
+        "clinicalStatus": build_hl7_concept("allergyintolerance-clinical", status),
+        "code": {"text": text},
+        "note": build_notes((details, _ORIGIN)),
+    }
+    return Fact(resource, (text.casefold(),))
