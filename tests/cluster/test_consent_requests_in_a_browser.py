@@ -48,7 +48,7 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetw
         assert "Dr Ben Osei asks to read your patient summary" in asked
         check(phone)
         phone.press(".request .yes")
-        phone.see("[data-consent]", "Dr Ben Osei may read your diagnoses")
+        phone.see("[data-consent]", "Dr Ben Osei may read your patient summary")
         check(phone)
 
         find_the_patient(ward, r"/v1/records\?patient=.* 403")

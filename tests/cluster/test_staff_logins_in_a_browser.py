@@ -335,7 +335,7 @@ def get_the_name_late(pc: Browser) -> None:
 
 
 def read_the_chart(pc: Browser) -> None:
-    pc.see("#details", "male · South Hospital no. 7001")
+    pc.see("#details", "male · South Hospital MRN 7001")
     for other in ("Deutsch", "English"):
         pc.see("#chart[aria-busy=false] #basis", "41")
         pc.see("#details", "7001")

@@ -8,6 +8,8 @@ from datetime import datetime
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from node.formats.hl7v2.contacts import read_contact_elements
+
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
 
@@ -187,6 +189,7 @@ def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
             {"line": [each[0].partition("&")[0], each[1]], "city": each[2], "postalCode": each[4]}
             for each in repetitions(11)
         ],
+        **read_contact_elements(message),
         **({"multipleBirthInteger": int(order)} if re.fullmatch("0?[1-9]", order) else {}),
     }
 

@@ -219,6 +219,10 @@ class Hl7Message:
         """Return the first component of such a field; empty if there is none."""
         return next((parts[0] for parts in self.all(name, number)), "")
 
+    def fields_by_segment(self, name: str, *numbers: int) -> list[list[list[list[str]]]]:
+        """Return the repetitions of some fields, for each segment with a name."""
+        return [[[*self._field(each, number)] for number in numbers] for each in self._named(name)]
+
     def pairs(self, name: str, one: int, other: int) -> list[tuple[str, str]]:
         """Return the first components of two fields, for each segment with a name."""
         return [(self._value(each, one), self._value(each, other)) for each in self._named(name)]
