@@ -5,6 +5,7 @@ An admission never waits for this. Until a hospital has answered once, the chart
 
 import logging
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from functools import partial
 
 from msgspec.structs import replace
@@ -30,13 +31,16 @@ from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.linked_charts import ChartLink, ChartRelations, ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore
+from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.possible_matches import PatientMatchWorker
 from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.records.guardian_limits import ADULT_AGE, age_on
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, acts_for, current_member_name
-from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.signers import DELEGATES, is_unclaimed
 from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
@@ -83,11 +87,12 @@ class DiscoveryWorker(PatientWorker):
         store: MpiStore,
         treatments: VisitTreatments,
         notices: PatientMatchWorker,
+        tombstones: PatientErasureService,
     ) -> None:
         """``notices`` tells patients of another chart."""
         super().__init__(context, data_keys)
         self._config, self._index, self._treatments, self._notices = config, store, treatments, notices
-        self._relations = ChartRelationStore(data_keys)
+        self._relations, self._tombstones = ChartRelationStore(data_keys), tombstones
         self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
 
     async def request(self, chart: bytes, *, is_visit: bool, is_first: bool = False) -> None:
@@ -110,14 +115,30 @@ class DiscoveryWorker(PatientWorker):
             await in_thread(self._relations.change, chart, marked)
             self.enqueue(chart)
 
-    async def on_linked(self, chart: bytes, link: ChartLink) -> None:
-        """Have the members keep a new link's restrictions, and tell this hospital's patient of their other chart."""
+    async def store_link(self, chart: bytes, link: ChartLink) -> None:
+        """Store a link, have the members keep its restrictions, and tell this hospital's patient of it."""
         state, member = self._context.state, self._context.member
+        for pair in await in_thread(self._relations.set_link, state, chart, link):
+            await self._tombstones.record_possible_match(*pair)
         if link.grade in ("match", "possible"):
-            self._notices.on_found()
             for own, other in ((chart, link.chart), (link.chart, chart)):
                 if hospital_of_chart(state, own) == member and is_unclaimed(state, other):
                     await self._notices.notify_patient(own, hospital_of_chart(state, other))
+
+    def needs_desk(self, chart: bytes) -> bool:
+        """Tell whether only a desk may match a chart. This blocks.
+
+        That is so if an unmerged chart here fits as well. It is also so for an adolescent with a guardian, who would
+        see the other hospital's treatment.
+        """
+        if (known := self._index.names.by_did(chart)) is None or not known.person.birth_date:
+            return False
+        person, same = known.person, {None, chart, *self._relations.relations(chart).matched}
+        rivals = (each for each in self._index.names.by_national_id(person.national_id) if each.did not in same)
+        if any(grade_match(person, each.person).grade == "match" for each in rivals):
+            return True
+        age = age_on(datetime.fromtimestamp(self._context.now_s(), UTC).date(), person.birth_date, at_most=True)
+        return self._config.private_from_age <= age < ADULT_AGE and bool(DELEGATES.get(self._context.state, chart))
 
     def warning(self) -> str:
         """Name the configured partners that cannot be asked; empty if there is none."""
@@ -177,10 +198,9 @@ class DiscoveryWorker(PatientWorker):
             return member not in silent
         links = (each for each in relations.graded if keeps_chart(context.state, member, each.chart))
         decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
-        request = DiscoveryRequest(
-            chart, context.ledger.head.height, await self._traits_of(chart), decided[-LINKS_MAX:]
-        )
-        if not (request.traits or decided):
+        traits, needs_desk = await self._traits_of(chart), await in_thread(self.needs_desk, chart)
+        request = DiscoveryRequest(chart, context.ledger.head.height, traits, decided[-LINKS_MAX:], needs_desk)
+        if not (traits or decided):
             return True
         try:
             response = await DISCOVERY_SERVICE.request(context.peers, member, request)
@@ -207,9 +227,7 @@ class DiscoveryWorker(PatientWorker):
                 continue
             kept = before if before and before.grade == found.grade else ChartLink(found.chart, found.grade)
             link = replace(kept, traits=found.traits, is_review=found.grade == "possible")
-            await in_thread(self._relations.set_link, state, chart, link)
-            if before is None:
-                await self.on_linked(chart, link)
+            await self.store_link(chart, link)
 
     async def _traits_of(self, chart: bytes) -> PatientTraits | None:
         """Return what other hospitals compare; None if the patient is unidentified, or must not be named."""

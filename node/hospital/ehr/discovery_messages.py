@@ -56,12 +56,14 @@ class DiscoveryRequest(Value, frozen=True):
     """Asks for the charts of the person who has ``chart`` at the asking hospital.
 
     ``decided`` are its staff's decisions about the other hospital's charts. Without ``traits``, only these are told.
+    With ``needs_desk``, no rule may match this chart.
     """
 
     chart: Bytes32
     height: Uint
     traits: PatientTraits | None
     decided: Annotated[tuple[tuple[Bytes32, LinkGrade], ...], _Few]
+    needs_desk: bool
 
 
 class DiscoveredChart(Value, frozen=True):

@@ -32,9 +32,7 @@ from node.hospital.people.linked_charts import ChartLink, LinkGrade
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.unclaimed import EMERGENCY_WAIT_S, RegistrationError
-from node.hospital.records.guardian_limits import ADULT_AGE, age_on
 from node.ledger.contracts.people import was_registered_without_key
-from node.ledger.contracts.signers import DELEGATES
 from node.ledger.contracts.treatment import treats_patients
 
 PEOPLE_PER_DAY = 20_000
@@ -89,7 +87,9 @@ class DiscoveryResponder:
         for chart in dict.fromkeys((*decided, *(each.chart for each in before.graded), *found)):
             if self._may_link(chart, request.chart):
                 links += filter(None, [await self._grade(chart, asked, before.link_to(chart), decided.get(chart))])
-        links = await in_thread(lambda: self._with_duplicates(self._for_one_person(links), request.chart)[:LINKS_MAX])
+        links = await in_thread(
+            lambda: self._with_duplicates(self._leave_to_desk(links, request), request.chart)[:LINKS_MAX]
+        )
         for link in links:
             await self._store_link(peer, request.chart, link, before.link_to(link.chart))
         charts = tuple(DiscoveredChart(each.chart, each.grade, each.traits) for each in links)
@@ -155,24 +155,22 @@ class DiscoveryResponder:
         if asked is None or (own := await discoverable_person(self._store, chart)) is None:
             return link if is_confirmed else before
         has_mrn = bool({*self._own_mrns_in(asked)} & {*await in_thread(self._store.mrns_of, chart)})
+        # If this hospital has the peer's MRN, only its own request has shown that.
+        has_mrn |= bool(before and ("MRN", True) in before.traits)
         grade, traits = grade_match(asked, own, has_mrn=has_mrn, is_confirmed=is_confirmed)
         # A peer can claim a confirmation for any chart, and must not learn traits by guessing them one at a time.
         link = replace(link, traits=(*traits.items(),) if grade_match(asked, own, has_mrn=has_mrn).grade else ())
-        if grade == "match" and (is_confirmed or not self._has_watching_guardian(chart, own)):
+        if grade == "match":
             return link
         if grade is None and (before is None or before.grade == "ended"):
             return before
         return ChartLink(chart, "possible", traits=link.traits)
 
-    def _has_watching_guardian(self, chart: bytes, person: Demographics) -> bool:
-        """A guardian would see the other hospital's treatment, which an adolescent may want to keep private."""
-        age = age_on(self._search.today, person.birth_date, at_most=True)
-        return self._config.private_from_age <= age < ADULT_AGE and bool(DELEGATES.get(self._context.state, chart))
-
-    def _for_one_person(self, links: list[ChartLink]) -> list[ChartLink]:
-        """Leave it to the desk if several people match. Merged charts are one person."""
+    def _leave_to_desk(self, links: list[ChartLink], request: DiscoveryRequest) -> list[ChartLink]:
+        """Downgrade the matches if several people match, or a chart needs the desk. Merged charts are one person."""
         matched = {each.chart for each in links if each.grade == "match"}
-        if any(matched <= {chart, *self._relations.relations(chart).matched} for chart in matched):
+        is_one_person = any(matched <= {chart, *self._relations.relations(chart).matched} for chart in matched)
+        if is_one_person and not request.needs_desk and not any(map(self._discovery.needs_desk, matched)):
             return links
         return [replace(e, grade="possible") if e.chart in matched and not e.is_confirmed else e for e in links]
 
@@ -196,7 +194,6 @@ class DiscoveryResponder:
         elif link.grade == "possible":
             stored = (await in_thread(self._relations.relations, link.chart)).link_to(asking)
             own = replace(own, is_review=bool(stored and stored.is_review))
-        await in_thread(self._relations.set_link, self._context.state, link.chart, own)
+        await self._discovery.store_link(link.chart, own)
         if before is None or before.grade != link.grade:
-            await self._discovery.on_linked(link.chart, own)
             self._discovery.enqueue(link.chart)

@@ -93,8 +93,7 @@ class MasterPatientIndex:
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
         link = ChartLink(other, grade, by=by, is_review=grade == "possible")
-        await in_thread(self.relations.set_link, self._context.state, chart, link)
-        await self._discovery.on_linked(chart, link)
+        await self._discovery.store_link(chart, link)
         for each in (chart, other):
             if await in_thread(self.store.mrns_of, each):
                 await self._discovery.request(each, is_visit=False)
@@ -194,13 +193,11 @@ class MasterPatientIndex:
         if has_withdrawn or objection or await registrar.is_closed(chart):
             return chart
         own, numbers = await registrar.register_second_chart(mrn, person), await in_thread(self._numbers.mrns_of, chart)
-        link = ChartLink(chart, "match", by="the registration desk")
-        await in_thread(self.relations.set_link, state, own, link)
+        await self._discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
         await in_thread(self.store.names.learn, chart, numbers, person)
         cause = ChangeCause(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
         await self._numbers.link(own, numbers, cause)
         await registrar.register([mrn], person, is_admitted=True)
-        await self._discovery.on_linked(own, link)
         return own
 
     async def _attach_mrn(self, effect: mpi.AttachMrn) -> None:

@@ -79,7 +79,7 @@ class EhrConnector:
         entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
         relations = ChartRelationStore(data_keys)
         treatments = VisitTreatments(context, relations, settings.treatment_days, settings.follow_up_days)
-        self.discovery = DiscoveryWorker(context, config, data_keys, entries, treatments, notices)
+        self.discovery = DiscoveryWorker(context, config, data_keys, entries, treatments, notices, forgetting)
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
         )

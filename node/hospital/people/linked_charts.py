@@ -132,7 +132,7 @@ class ChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     def with_link(self, link: ChartLink, *, restricts: bool) -> "ChartRelations":
         """Return them with a new or changed link. If it ``restricts``, the other chart's exclusions apply."""
         graded = (*(each for each in self.graded if each.chart != link.chart), link)
-        if not restricts or link.grade not in ("match", "possible"):
+        if not restricts:
             return msgspec.structs.replace(self, graded=graded)
         namesakes = tuple(dict.fromkeys((*self.namesakes, link.chart)))
         separated = tuple(each for each in self.separated if each[0] != link.chart)
@@ -172,14 +172,16 @@ class ChartRelationStore:
     def __init__(self, data_keys: DataKeyStore) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows, self._unsettled = data_keys.rows("otherfiles"), data_keys.rows("unsettled")
+        # Most admitted patients have no other chart. Their rows are kept apart, so that ``all`` stays short.
+        self._unrelated = data_keys.rows("unrelated")
 
     def relations(self, patient: bytes) -> ChartRelations:
         """Return what is stored about one chart."""
-        row = self._rows.get(patient)
+        row = self._rows.get(patient) or self._unrelated.get(patient)
         return msgspec.msgpack.decode(row, type=ChartRelations) if row else _NONE
 
     def all(self) -> Iterator[tuple[bytes, ChartRelations]]:
-        """Yield every chart about which something is stored."""
+        """Yield every chart about which more is stored than which hospitals were asked for it."""
         return ((did, msgspec.msgpack.decode(row, type=ChartRelations)) for did, row in self._rows.items())
 
     def change(self, patient: bytes, changed: Callable[[ChartRelations], ChartRelations]) -> None:
@@ -187,19 +189,28 @@ class ChartRelationStore:
         with _CHANGING, self._rows.store.transaction():
             before = self.relations(patient)
             if (after := changed(before)) != before:
-                self._rows.put(patient, msgspec.msgpack.encode(after))
+                asked = ChartRelations(to_ask=after.to_ask, discovered_at=after.discovered_at, revision=after.revision)
+                kept, other = (self._unrelated, self._rows) if after == asked else (self._rows, self._unrelated)
+                kept.put(patient, msgspec.msgpack.encode(after))
+                other.remove(patient)
             if after.is_unsettled and not before.is_unsettled:
                 self._unsettled.put(patient, b"\x01")
             elif before.is_unsettled and not after.is_unsettled:
                 self._unsettled.remove(patient)
 
-    def set_link(self, state: StateReader, chart: bytes, link: ChartLink) -> None:
-        """Store a link of the index under both charts. It restricts only a chart that began without a key."""
-        back = msgspec.structs.replace(link, chart=chart, is_review=False)
+    def set_link(self, state: StateReader, chart: bytes, link: ChartLink) -> list[tuple[bytes, bytes]]:
+        """Store a link of the index under both charts. It restricts only a chart that began without a key.
+
+        Return each chart that has come under the other one's exclusions, with that other one.
+        """
+        back, restricted = msgspec.structs.replace(link, chart=chart, is_review=False), []
         with _CHANGING, self._rows.store.transaction():
             for did, each in ((chart, link), (link.chart, back)):
-                restricts = was_registered_without_key(state, did)
+                restricts = each.grade in ("match", "possible") and was_registered_without_key(state, did)
+                if restricts and each.chart not in self.relations(did).namesakes:
+                    restricted.append((did, each.chart))
                 self.change(did, partial(ChartRelations.with_link, link=each, restricts=restricts))
+        return restricted
 
     def unsettled_charts(self) -> list[bytes]:
         """Return the charts that wait for another hospital, or for the desk."""

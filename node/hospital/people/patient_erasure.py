@@ -44,7 +44,7 @@ NOTES_WAIT_S = 3.0
 _NUMBERS_MAX = 5
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
-_REPLAY = "replay"
+_REPLAY, _ANNOUNCE = "replay", "announce"
 
 TombstoneKind = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
@@ -278,6 +278,7 @@ class PatientErasureService(Worker[str]):
         # Attack: somebody has a replaced encryption key, and makes tombstones with it.
         self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
         self._removing = trio.Lock()
+        self._unannounced: list[bytes] = []
         self.replayed = trio.Event()
         data.names.are_withheld = is_restored
         data.numbers.on_move = self.replay_soon
@@ -331,6 +332,12 @@ class PatientErasureService(Worker[str]):
             raise
         return await self.exchange.announce(made)
 
+    async def record_possible_match(self, chart: bytes, other: bytes) -> None:
+        """Have the other members keep that a chart is under another one's exclusions. This reads no other tombstone."""
+        made = await in_thread(self._store, [Tombstone("namesake", 0, chart, (encode_did(other),))])
+        self._unannounced += made
+        self.enqueue(_ANNOUNCE)
+
     def _merge(self) -> list[bytes]:
         """Carry out the tombstones that need no row. Return the tombstones that were missing."""
         return self._store(self._eraser.merge(self._file.of(self._context.member)))
@@ -356,12 +363,17 @@ class PatientErasureService(Worker[str]):
 
     @override
     async def pending_jobs(self) -> Iterable[str]:
-        """Return the only job: the custody store says which tombstones are done."""
+        """Return the replay: the custody store says which tombstones are done."""
         return (_REPLAY,)
 
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Carry out all tombstones that are not done."""
+        if new := self._unannounced:
+            self._unannounced = []
+            await self.exchange.announce(new)
+        if _REPLAY not in keys:
+            return ()
         has_asked_all, failures = self.exchange.has_asked_all, dict[TombstoneKind, VaultError]()
         try:
             async with self._removing:

@@ -154,3 +154,23 @@ async def test_the_other_hospitals_mrn_in_the_admission_matches_the_charts(north
     await south.report("A01", "901")
 
     assert await south.see("901") == ["Penicillin"]
+
+
+@in_region
+async def test_the_exclusions_of_a_match_outlast_a_restore(north, south):
+    await transfer(north, south)
+    backup = dict(south.node.store.rows())
+    await south.region.settle()
+    south.node.store.change(dict.fromkeys(dict(south.node.store.rows())) | backup)
+
+    await south.node.forgetting.step()
+
+    assert south.node.source.index.relations.relations(south.chart("901")).possible_charts == [north.chart("101")]
+
+
+@in_region
+async def test_two_unmerged_patients_with_one_identifier_are_left_to_the_desk(north, south):
+    await north.admit("102", "Ada Berg", national="X123")
+    await transfer(north, south)
+
+    assert (await south.see("901"), len(await south.tasks())) == (["Contrast", "source.possible_match"], 2)
