@@ -50,6 +50,8 @@ def test_an_id_check_and_seven_days_bring_her_account_back(
         with staff_pages(network, "north") as desk:
             desk.resize(*DESKTOP)
             register_phone(desk, old, "Olga Lind", "815")
+            old.see("nav a", "Account")
+            assert "not switched on" not in old.see("#said")
             old.press("nav a", "Account")
             olga = own_code(old)
             old.run("location.hash = '#recovery'")

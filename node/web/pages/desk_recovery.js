@@ -3,7 +3,7 @@ import { parseDid, unhex } from '../js/bytes.js';
 import { commit } from '../js/ledger.js';
 import { get } from '../js/node.js';
 import { loadWordsOf, words } from '../words/words.js';
-import { doing, h, say, several } from './view.js';
+import { doing, h, say, several, troubleWords } from './view.js';
 
 export const PARTIES_MAX = 5;
 
@@ -50,13 +50,14 @@ export const deskRecoveryOffer = ({ names, hospitals }) => h('div', { class: 'ti
 
 /**
  * Sign the agreement from the registration form, which the ledger accepts only from a registered patient.
+ * Returns a sentence if that fails, because the registration stands without it.
  * @param {any} here
  */
 export async function saveOfferedAgreement(here) {
   try {
     await saveRecoveryChoice(here, [], here.hospitals.member);
-    return true;
-  } catch {
-    return false; // The registration stands, and the caller says what is missing.
+    return '';
+  } catch (error) {
+    return words('deskRecovery.notSaved', { reason: troubleWords(error) });
   }
 }

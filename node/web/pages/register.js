@@ -175,11 +175,11 @@ async function isRegistered(here, isFirst = same(here.me.inception, here.me.sign
     if (error.code === 'signature.unknown_key') return false;
     throw error;
   }
-  const isSaved = !wantsDeskRecovery || await saveOfferedAgreement({ ...here, me: { ...me, member: found.member } });
+  const failure = wantsDeskRecovery && await saveOfferedAgreement({ ...here, me: { ...me, member: found.member } });
   // They may have left the page while that was signed.
   if (here.me?.did !== me.did) return true;
   await here.enter({ ...me, member: found.member });
-  if (!isSaved) say(words('deskRecovery.notSaved'), true);
+  if (failure) say(failure, true);
   else say(words(isFirst ? 'register.done' : 'newKey.inPlace', { hospital: here.names.hospital(found.member) }));
   return true;
 }

@@ -9,7 +9,7 @@ export default {
   'deskRecovery.withdraw': 'Nicht mehr erlauben',
   'deskRecovery.saved': 'Gespeichert.',
   'deskRecovery.full': 'Wählen Sie dafür zuerst unten höchstens vier Personen.',
-  'deskRecovery.notSaved': 'Sie sind registriert, aber die Hilfe am Empfang ist nicht eingeschaltet. Erlauben Sie sie unter „Konto“.',
+  'deskRecovery.notSaved': 'Sie sind registriert, aber die Hilfe am Empfang ist nicht eingeschaltet. Erlauben Sie sie unter „Konto“. {reason}',
   'deskRecovery.lead': 'Wählen Sie jetzt, wer Ihren Zugang ersetzen darf. Sie können es immer sieben Tage lang stoppen.',
   'deskRecovery.stopEnds': 'Wenn Sie es stoppen, kann dieser Empfang es erst wieder versuchen, wenn Sie es erlauben.',
   'deskRecovery.lostLead': 'Das geht, wenn Sie es vorher erlaubt haben: am Empfang Ihres Krankenhauses oder mit zwei Personen, die Sie gewählt haben. Es dauert sieben Tage.',

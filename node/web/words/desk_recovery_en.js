@@ -9,7 +9,7 @@ export default {
   'deskRecovery.withdraw': 'No longer allow it',
   'deskRecovery.saved': 'Saved.',
   'deskRecovery.full': 'To allow this, first choose at most four people below.',
-  'deskRecovery.notSaved': 'You are registered, but help at the desk is not switched on. Allow it under “Account”.',
+  'deskRecovery.notSaved': 'You are registered, but help at the desk is not switched on. Allow it under “Account”. {reason}',
   'deskRecovery.lead': 'Choose now who may let you back in. You always have seven days to stop it.',
   'deskRecovery.stopEnds': 'If you stop it, this desk cannot try again until you allow it.',
   'deskRecovery.lostLead': 'This works if you allowed it earlier: at your hospital’s desk, or with two people whom you chose. It takes seven days.',
