@@ -200,3 +200,38 @@ def test_what_came_with_an_earlier_primarys_block_is_not_passed_on_with_it() -> 
 
     (proposal,) = said(effects, Proposal)
     assert (proposal.view, proposal.header, proposal.bodies) == (1, header, b"")
+
+
+def test_a_backup_that_restarts_is_still_in_the_new_view_and_bound_to_its_block() -> None:
+    bench = Bench(position=3)
+    required = bench.header()
+    bench.receive(1, bench.new_view(1, 1, bench.changes(1, (0, 1, 2), bench.prepared(required))))
+
+    bench.restart()
+
+    assert (bench.state.view, bench.state.selected) == (1, required.digest())
+
+
+def test_a_primary_cannot_strip_the_prepared_block_from_a_view_change_that_we_have_verified() -> None:
+    bench = Bench(position=3)
+    genuine = bench.change(0, 1, prepared=bench.prepared(bench.header()))
+    bench.receive(0, genuine)
+    stripped = replace(genuine, signed=replace(genuine.signed, change=bench.change(0, 1).signed.change))
+
+    effects = bench.receive(1, bench.new_view(1, 1, [stripped, *bench.changes(1, (1, 2))]))
+
+    assert (len(of_kind(effects, PeerFault)), of_kind(effects, ViewEntered)) == (1, [])
+
+
+def test_a_second_new_view_from_below_our_head_does_not_begin_the_view_again() -> None:
+    bench = Bench(position=3)
+    first = bench.header(view=1)
+    bench.receive(1, bench.new_view(1, 1, bench.changes(1, (0, 1, 2))))
+    second = bench.header(height=2, view=1, parent=first)
+    bench.commit_it(first, view=1)
+    bench.commit_it(second, view=1)
+    late = [bench.change(0, 1, head=bench.certificate(VoteType.COMMIT, first, signers=(0, 1, 2)))]
+
+    effects = bench.receive(1, bench.new_view(1, 1, [*late, *bench.changes(1, (1, 2))]))
+
+    assert (bench.state.head.height, effects) == (2, [])

@@ -379,3 +379,15 @@ def test_a_home_on_a_read_only_disk_is_backed_up_with_the_last_writes_of_its_dat
     assert (made.blobs, north.not_opening()) == (2, {})
     with closing(sqlite3.connect(other.path / "trade" / "book.db")) as book:
         assert book.execute("SELECT seed FROM keys").fetchall() == [("a key that holds goods",)]
+
+
+def test_backups_of_the_same_member_in_another_network_are_left_alone(
+    north: Hospital, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made = north.back_up()
+    monkeypatch.setattr("tests.support.backup_home.CHAIN", b"a test network".ljust(32))
+
+    with pytest.raises(BackupError) as refused:
+        north.back_up(day=1, keep_days=0)
+
+    assert (refused.value.code, north.backups.names()) == ("backup.other_home", [made.name])

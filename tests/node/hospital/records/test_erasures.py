@@ -8,7 +8,7 @@ import trio
 
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
-from node.hospital.records.erasure import ErasureWorker
+from node.hospital.records.erasure import ErasureWorker, is_destroyed_at
 from node.hospital.records.store_maintenance import StaleKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
@@ -230,3 +230,13 @@ async def test_the_key_is_destroyed_although_a_large_ciphertext_cannot_be_remove
 
     assert holder(hospitals).destroyed_ms is not None
     assert list(hospitals.north.data_keys.records()) == []
+
+
+async def test_a_record_counts_as_destroyed_only_at_a_member_that_held_it(hospitals: Hospitals) -> None:
+    ask(hospitals)
+    await settled(erasures(hospitals, hospitals.north))
+    state = hospitals.chain.kept.state
+
+    assert is_destroyed_at(state, "north", hospitals.record)
+    assert not is_destroyed_at(state, "south", hospitals.record)
+    assert not is_destroyed_at(state, "north", bytes(32)), "a record whose registration is still pending"

@@ -1,9 +1,12 @@
 """A search leaves out in silence only what is not permitted or erased. Every other record that it lacks is a gap."""
 
+from unittest.mock import AsyncMock
+
 import httpx
 import pytest
 from msgspec.structs import replace
 
+from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import WithheldError
 from node.hospital.records.key_release import KeyReleaseService
@@ -14,6 +17,7 @@ from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT,
 from tests.support.api_server import services_of
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.governance_ledger import vote_out
+from tests.support.small_ledger import Actor
 
 ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"text": "Cefazolin"}}
 
@@ -83,3 +87,23 @@ def test_only_what_is_not_permitted_or_erased_is_left_out_whatever_the_status():
     silent = [code for code, status in statuses.items() if may_omit_silently(ProblemError(status, code, ""))]
 
     assert silent == ["consent.denied", "record.erased"]
+
+
+async def test_a_search_by_id_fails_if_the_node_cannot_say_whether_the_record_exists(north, south, chain, monkeypatch):
+    (allergy,) = await store(north, ALLERGY)
+    chain.grant(PIA, OF_SOUTH)
+    unavailable = AsyncMock(side_effect=ProblemError(503, "node.behind", "the node is catching up"))
+    monkeypatch.setattr("node.servers.gateway.searches.find_record", unavailable)
+
+    outcome = await south.ask("ito", "GET", f"/AllergyIntolerance?_id={allergy}", 503)
+
+    assert outcome["resourceType"] == "OperationOutcome"
+
+
+async def test_a_search_by_id_and_patient_does_not_find_the_record_of_another_patient(north, south, chain):
+    (allergy,) = await store(north, ALLERGY)
+    chain.register(paul := Actor("paul"))
+    for patient, matches in ((PIA, 1), (paul, 0)):
+        chain.grant(patient, OF_SOUTH)
+        bundle = await south.ask("ito", "GET", f"/AllergyIntolerance?_id={allergy}&patient={encode_did(patient.key)}")
+        assert len(bundle.get("entry", ())) == matches
