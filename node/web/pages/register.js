@@ -175,7 +175,7 @@ async function isRegistered(here, isFirst = same(here.me.inception, here.me.sign
     if (error.code === 'signature.unknown_key') return false;
     throw error;
   }
-  const failure = wantsDeskRecovery && await saveOfferedAgreement({ ...here, me: { ...me, member: found.member } });
+  const failure = wantsDeskRecovery && await saveOfferedAgreement({ me: { ...me, member: found.member }, network: here.network, hospitals: here.hospitals });
   // They may have left the page while that was signed.
   if (here.me?.did !== me.did) return true;
   await here.enter({ ...me, member: found.member });
