@@ -215,9 +215,7 @@ class _Adoption:
             if key := await in_thread(self._keys.find_label_key, patient):
                 await parts.label_keys.adopt(patient, key)
             await parts.wholes.add(patient, set((await in_thread(load_part_links, self._keys, patient)).all))
-            await in_thread(
-                parts.held.derivations.adopt_chart, DerivationTable(self._keys), self._ledger.state, patient
-            )
+            await in_thread(self._take_derivations, patient)
         owed = {
             record
             for each in (await in_thread(load_pending_registrations, self._keys)).values()
@@ -291,6 +289,9 @@ class _Adoption:
         if kept is None or kept.blob != adopted.blob:
             self._parts.vault.remove(adopted.blob)
         keys.destroy(record)
+
+    def _take_derivations(self, patient: bytes) -> None:
+        DerivationTable(self._parts.data_keys).adopt_chart(DerivationTable(self._keys), self._ledger.state, patient)
 
     def _take_ciphertext(self, keys: DataKeyStore, blob: bytes) -> None:
         """Copy a ciphertext that is stored as a database row. The command has copied those stored as files."""

@@ -21,6 +21,8 @@ from tests.support.small_ledger import Actor
 from tests.support.source_tree import ROOT
 from tests.support.vendor_ehrs import OracleHealth
 
+pytestmark = pytest.mark.slow
+
 CASES = ROOT / "tests" / "cases" / "bulk-data"
 NORTH = ("--node", "north")
 

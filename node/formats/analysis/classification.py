@@ -161,8 +161,7 @@ def classify_resource(
         labels = (*strictest, *_missing_labels({*labels} - {*CONFIDENTIALITY}, strictest))
         guesses.append(UNREADABLE_DOCUMENT.format(contents.faults[0]))
     guessed = _missing_labels(topics - {GENETICS}, labels)
-    guesses += [category_guess, days.guess, *map(LABEL_GUESSES.__getitem__, guessed)]
-    guesses += [] if is_whole else [UNREAD]
+    guesses += [category_guess, days.guess, *map(LABEL_GUESSES.__getitem__, guessed), "" if is_whole else UNREAD]
     return Classification(
         categories=sort_strictest_first(names),
         first_day=days.first,

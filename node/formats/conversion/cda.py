@@ -122,6 +122,11 @@ class _CdaMapper:
                 self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
         elif mapper is None:
             self._found.add_gap("sections of this kind are not converted", *(types if kinds else [ANY_TYPE]))
+            # Such as the placement of an implant.
+            for entry in (
+                section.iterfind("entry/procedure[@moodCode='EVN']") if code in sections.EQUIPMENT.codes else ()
+            ):
+                self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
         else:
             for entry in entries:
                 self._map_entry(entry, mapper, kinds[0])

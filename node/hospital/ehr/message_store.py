@@ -36,7 +36,7 @@ from node.hospital.records.uploads import RecordMetadata, UploadError
 
 DISCARDED = "source.message_discarded"
 UNSTORED_MAX = 256
-"""A chart lists so many unstored messages. Further ones stay a gap even if they are sent again."""
+"""An MRN lists so many unstored messages. Further ones stay a gap even if they are sent again."""
 
 _CLINICAL = re.compile(rb"[\r\n] *(?:AL1|IAM|DG1|PRB|PR1|ORC|OB[RX]|RX[A-Z]|TXA)")
 _ORDERS = {"ServiceRequest"}
@@ -74,14 +74,14 @@ class Hl7MessageStore:
         is_wanted = kind in map(str.upper, self._settings.mllp_store)
         if (self._settings.fhir and not is_wanted) or not (types := await in_thread(_clinical_types, message)):
             return
-        charts, name = {await self._index.chart_of(*each) for each in patients}, _name_of(message)
+        mrns, name = {each for some in patients for each in some}, _name_of(message)
         try:
             outcome = await (self._store(message, name, kind, patients) if is_wanted else self._discard(kind))
         except Hl7MessageError:
-            await self._note_missing(charts, name, types)
+            await self._note_missing(mrns, name, types)
             raise
         self.counts[outcome] += 1
-        await self._note_missing(charts, name, [] if is_wanted else types)
+        await self._note_missing(mrns, name, [] if is_wanted else types)
 
     async def _discard(self, kind: str) -> str:
         detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
@@ -158,31 +158,32 @@ class Hl7MessageStore:
         found = await coverage(chart, query)
         if self._settings.mllp == "off" or (found is not None and not self._settings.mllp_store):
             return found  # Searches or exports bring the facts, and report their own gaps.
-        types = {each for some in (await in_thread(self._missing, chart, reads_only=True)).values() for each in some}
+        lists = [await in_thread(self._missing, each, reads_only=True) for each in await self._pulls.numbers_of(chart)]
+        types = {each for missing in lists for some in missing.values() for each in some}
         is_read = types and (query.is_own or self._pulls.occasions.of(chart, is_requested=False, with_demands=False))
         if not is_read:
             return found
         found, gap = found or ChartCoverage(), CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),))
         return replace(found, lacks=(*found.lacks, gap))
 
-    def _missing(self, chart: bytes) -> dict[str, list[str]]:
-        stored = self._data_keys.get_value(_UNSTORED + chart)
+    def _missing(self, mrn: str) -> dict[str, list[str]]:
+        stored = self._data_keys.get_value(_UNSTORED + mrn.encode())
         return msgspec.msgpack.decode(stored, type=dict[str, list[str]]) if stored else {}
 
-    async def _note_missing(self, charts: set[bytes | None], name: str, types: list[str]) -> None:
-        """List a message as missing from its charts. Without ``types``, take it off their lists."""
+    async def _note_missing(self, mrns: set[str], name: str, types: list[str]) -> None:
+        """List a message as missing by its MRNs: the chart may come later. Without ``types``, take it off."""
 
-        def note(chart: bytes) -> None:
-            missing, key = self._missing(chart), self._data_keys.digest(name)
+        def note(mrn: str) -> None:
+            missing, key = self._missing(mrn), self._data_keys.digest(name)
             if types:
                 key = key if key in missing or len(missing) < UNSTORED_MAX else ""
                 missing[key] = sorted({*missing.get(key, ()), *types})
             if types or missing.pop(key, []):
-                self._data_keys.put_value(_UNSTORED + chart, msgspec.msgpack.encode(missing))
+                self._data_keys.put_value(_UNSTORED + mrn.encode(), msgspec.msgpack.encode(missing))
 
         async with self._noting:
-            for chart in filter(None, charts):
-                await in_thread(note, chart)
+            for mrn in mrns:
+                await in_thread(note, mrn)
 
 
 def _clinical_types(message: bytes) -> list[str]:

@@ -36,7 +36,6 @@ from node.hospital.records.labels import LabelError, LabelKeyError
 from node.hospital.records.record_identity import DeliveryOptions, Pairing
 from node.hospital.records.uploads import RecordMetadata, UploadError
 from node.hospital.services import NodeServices
-from node.hospital.sso.service_clients import has_scope_for
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.execution.includable import TransactionRejection
@@ -308,10 +307,17 @@ def _entry(request: Request, stated: RecordUpload, about: RecordMetadata, system
         links=stated.links,
         is_unclassified=stated.category == BY_CONTENT,
     )
-    # Attack: a client that may only send documents writes an allergy by sending a CDA.
-    login = request.scope.get("login")
-    converts = login is None or all(has_scope_for(login, kind, "c") for kind in DERIVED_TYPES)
-    return IngestEntry(delivery, system, stated.url, converts)
+    return IngestEntry(delivery, system, stated.url, _may_convert(request))
+
+
+def _may_convert(request: Request) -> bool:
+    """Attack: a client that may only send documents writes an allergy by sending a CDA."""
+    if (login := request.scope.get("login")) is None:
+        return True
+    # Imported late: only nodes with a gateway need its library.
+    from node.hospital.sso.service_clients import has_scope_for
+
+    return all(has_scope_for(login, kind, "c") for kind in DERIVED_TYPES)
 
 
 def _system(request: Request, stated: str) -> str:

@@ -9,6 +9,7 @@ from node.ledger.contracts.entries import PEOPLE
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
+from tests.support.small_ledger import Actor
 
 STORING = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,)}
 POTASSIUM = ("K", 6.9, "F")
@@ -56,6 +57,17 @@ async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town
     await send(town, oru(POTASSIUM))
 
     assert (await town.search("Observation"), await town.town.problems()) == (["K 6.9"], [])
+
+
+@pytest.mark.slow
+async def test_a_result_that_came_before_its_patient_is_a_gap_until_it_is_sent_again(town):
+    early, ida = oru(POTASSIUM, person="9123||Holm^Ida||19800101"), Actor("ida")
+    assert await send(town, early) == "AE"
+    await town.town.link(ida, "9123")
+    town.town.grant(ida)
+    assert await town.search("Observation", ida.key) == ["gap"]
+
+    assert (await send(town, early), await town.search("Observation", ida.key)) == ("AA", ["K 6.9"])
 
 
 @pytest.mark.slow
