@@ -276,10 +276,11 @@ class AdtHandler:
     async def _merge(self, subject: _Subject, how: Literal["merge", "renumber"]) -> None:
         index, mrn, report = self._index, subject.mrns[0], subject.report
         for old in subject.former:
-            # A restore may have lost this MRN's chart, and after the merge nothing would look it up.
-            if await index.chart_of(old) is None:
-                is_forgotten = await in_thread(self._registrar.is_forgotten, [old])
-                await self._registrar.recover(old, report.person, stores_name=not is_forgotten)
+            # A restore may have lost these MRNs' charts, and after the merge nothing would look them up.
+            for each in (old, mrn) if how == "merge" else (old,):
+                if await index.chart_of(each) is None:
+                    is_forgotten = await in_thread(self._registrar.is_forgotten, [each])
+                    await self._registrar.recover(each, report.person, stores_name=not is_forgotten)
             before, survivor = await index.chart_of(old), await index.chart_of(mrn)
             await index.apply(replace(report, may_hold=how == "merge" and before != survivor))
             await index.apply(mpi.MrnsRelated(mrn, old, how, report.event_s))
