@@ -4,26 +4,52 @@ import time
 from collections.abc import Awaitable, Callable
 from itertools import count
 from urllib.parse import parse_qs
+from zlib import crc32
 
 from tests.simulation.years.stories.model import Fact, Person
 from tests.support.mock_ehr import Json, MockEhr, Response, entry, outcome, patient
 
 NUMBER_SYSTEMS = {"north": "urn:oid:2.999.1", "south": "urn:oid:2.999.2"}
+NATIONAL_SYSTEM = "urn:oid:2.999.9"
 TERMS = "http://terminology.hl7.org/CodeSystem"
 LABORATORY = [{"coding": [{"system": f"{TERMS}/observation-category", "code": "laboratory"}]}]
 HBA1C = {"coding": [{"system": "http://loinc.org", "code": "4548-4"}]}
+CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">
+<id root="2.999.7" extension="d{serial}"/><code code="34133-9" codeSystem="2.16.840.1.113883.6.1"/>
+<title>Summary of care {serial}</title><effectiveTime value="{day}"/>
+<recordTarget><patientRole><id root="{oid}" extension="{mrn}"/><patient>
+<name><given>{person.given}</given><family>{person.family}</family></name><birthTime value="{born}"/>
+</patient></patientRole></recordTarget>
+<component><structuredBody><component><section><code code="48765-2" codeSystem="2.16.840.1.113883.6.1"/>
+<title>Allergies</title><text>finding {marker}</text>
+<entry><act classCode="ACT" moodCode="EVN"><templateId root="2.16.840.1.113883.10.20.22.4.30"/>
+<statusCode code="active"/><entryRelationship typeCode="SUBJ"><observation classCode="OBS" moodCode="EVN">
+<templateId root="2.16.840.1.113883.10.20.22.4.7"/><id root="2.999.8" extension="a{serial}"/>
+<value xsi:type="CD" code="419199007" codeSystem="2.16.840.1.113883.6.96"/>
+<participant typeCode="CSM"><participantRole><playingEntity>
+<code nullFlavor="OTH"><originalText>finding {marker}</originalText></code>
+</playingEntity></participantRole></participant></observation></entryRelationship></act></entry>
+</section></component></structuredBody></component></ClinicalDocument>"""
+
+
+def _serial_and_day(fact: Fact, day_format: str) -> tuple[int, str]:
+    serial = int(float(fact.versions[0].marker))
+    return serial, time.strftime(day_format, time.gmtime(1_700_000_000 + serial * 86_400))
 
 
 def resource_of(fact: Fact, patient_id: str) -> Json:
-    marker, number = fact.now.marker, int(float(fact.versions[0].marker))
+    marker, (number, day) = fact.now.marker, _serial_and_day(fact, "%Y-%m-%d")
     more: Json = {}
     if fact.kind == "Observation":
-        day = time.strftime("%Y-%m-%d", time.gmtime(1_700_000_000 + number * 86_400))
         value = {"value": float(marker), "unit": "%"}
         more = {"category": LABORATORY, "code": HBA1C, "valueQuantity": value, "effectiveDateTime": day}
     if fact.now.labels:
         more["meta"] = {"security": [{"system": f"{TERMS}/v3-ActCode", "code": each} for each in fact.now.labels]}
     return entry(fact.kind, f"f{number}", f"finding {marker}", patient_id, **more)
+
+
+def patient_link(kind: str, other: str) -> Json:
+    return {"link": [{"type": kind, "other": {"reference": f"Patient/{other}"}}]}
 
 
 class Ehr:
@@ -49,12 +75,21 @@ class Ehr:
 
     def patient_of(self, person: Person, own_id: str = "", number: str = "") -> Json:
         """Return a person's Patient resource, or a duplicate with another id and number."""
-        identifier = {"system": NUMBER_SYSTEMS[self._hospital], "value": number or person.numbers[self._hospital]}
+        identifiers = [{"system": NUMBER_SYSTEMS[self._hospital], "value": number or person.numbers[self._hospital]}]
+        if person.born and not number:
+            identifiers.append({"system": NATIONAL_SYSTEM, "value": f"N{crc32(person.nickname.encode())}"})
         found = patient(own_id or person.nickname, "", person.family, person.given, person.born)
-        return found | {"identifier": [identifier], "gender": "female"}
+        return {name: each for name, each in found.items() if each} | {"identifier": identifiers, "gender": "female"}
 
     def write_person(self, person: Person) -> None:
-        self.server.put(self.patient_of(person))
+        self.server.put(self.server.resources.get(f"Patient/{person.nickname}", {}) | self.patient_of(person))
+
+    def merge(self, duplicate: Json, person: Person) -> None:
+        links = self.server.resources[f"Patient/{person.nickname}"].get("link", [])
+        self.server.put(
+            self.patient_of(person) | {"link": links + patient_link("replaces", duplicate["id"])["link"]},
+            duplicate | {"active": False} | patient_link("replaced-by", person.nickname),
+        )
 
     def write_fact(self, fact: Fact, patient_id: str = "") -> None:
         resource = resource_of(fact, patient_id or fact.now.owner.nickname)
@@ -64,9 +99,28 @@ class Ehr:
             self.server.delete(name)
 
     def pid(self, person: Person) -> str:
-        return (
-            f"PID|1||{person.numbers[self._hospital]}||{person.family}^{person.given}||{person.born.replace('-', '')}|F"
+        identifiers = "~".join(
+            f"{each['value']}^^^&{each['system'].removeprefix('urn:oid:')}&ISO^{kind}"
+            for each, kind in zip(self.patient_of(person)["identifier"], ("MR", "NI"), strict=False)
         )
+        return f"PID|1||{identifiers}||{person.family}^{person.given}||{person.born.replace('-', '')}|F"
+
+    def result_message(self, fact: Fact) -> str:
+        serial, day = _serial_and_day(fact, "%Y%m%d")
+        return "\r".join(
+            [
+                f"MSH|^~\\&|LAB|{self._hospital}|CareTrace|{self._hospital}|{day}||ORU^R01|r{serial}|P|2.5",
+                self.pid(fact.now.owner),
+                f"OBR|1||o{serial}|4548-4^HbA1c^LN|||{day}{'|' * 18}F",
+                f"OBX|1|NM|4548-4^HbA1c^LN||{fact.now.marker}|%|||||F",
+            ]
+        )
+
+    def allergy_document(self, fact: Fact) -> str:
+        person, (serial, day) = fact.now.owner, _serial_and_day(fact, "%Y%m%d")
+        ids = {"oid": NUMBER_SYSTEMS[self._hospital].removeprefix("urn:oid:"), "mrn": person.numbers[self._hospital]}
+        born = person.born.replace("-", "")
+        return CCDA.format(serial=serial, day=day, person=person, born=born, marker=fact.now.marker, **ids)
 
     async def send(self, event: str, *segments: str) -> bool:
         sent = time.strftime("%Y%m%d%H%M%S+0000", time.gmtime(time.time()))

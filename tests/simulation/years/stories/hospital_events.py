@@ -7,7 +7,6 @@ from tests.simulation.years.stories.laws import Answer
 from tests.simulation.years.stories.model import Asker, Key
 from tests.simulation.years.stories.patient_events import CHECKED, name_options, relative_named
 from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
-from tests.simulation.years.stories.town import RefusedError
 from tests.simulation.years.stories.ways_out import export_claimed_file, file_at, find_everywhere
 
 
@@ -19,23 +18,11 @@ async def _file(s: Scene) -> str:
     return (await s.desk(f"patient register --without-key {s.number}"))["patient"]
 
 
-@event(when=lambda s: s.at == "north" and "north" not in s.person.treated_at, weight=3)
-async def admit(s: Scene) -> None:
-    """North admits {s.person}"""
-    s.person.stay = f"PV1|1|I{'|' * 17}{s.world.new_number()}"
-    is_accepted = await s.ehr.send("A01", s.ehr.pid(s.person), s.person.stay)
-    s.person.treated_at.add("north")
-    s.person.asked_by.add(Asker.WARD)
-    s.person.undecided -= {Asker.WARD}
-    s.person.undecided |= set() if is_accepted else {Asker.WARD}
-
-
-@event(when=lambda s: s.at == "north" and "north" in s.person.treated_at, weight=2)
-async def discharge(s: Scene) -> None:
-    """North discharges {s.person}"""
-    if not await s.ehr.send("A03", s.ehr.pid(s.person), s.person.stay):
-        raise RefusedError("the message is not accepted")
-    s.person.treated_at.remove("north")
+@event(when=lambda s: s.at in s.person.reviews, weight=16)
+async def work_off_tasks(s: Scene) -> None:
+    """The desk of {s.at} works off its worklist"""
+    await s.work_off_tasks()
+    s.concerns_the_hospital()
 
 
 @event(when=lambda s: not s.person.is_in_emergency, weight=4)
@@ -65,19 +52,13 @@ async def declare_treatment(s: Scene) -> None:
 async def import_record(s: Scene) -> None:
     """The desk of {s.at} imports one {s.kind} of {s.person} that the EHR does not have"""
     did = await _file(s)
-    fact = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s)
-    fact.is_imported = True
-    s.remarks.append(fact.now.marker)
-    resources = [s.ehr.patient_of(s.person, "p"), resource_of(fact, "p")]
-    bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in resources]}
-    try:
+    with s.importing(s.kind) as fact:
+        resources = [s.ehr.patient_of(s.person, "p"), resource_of(fact, "p")]
+        bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in resources]}
         await s.desk(f"record import {s.town.file_with(json.dumps(bundle))} --patient {did}")
-    except RefusedError:
-        s.world.facts.remove(fact)
-        raise
 
 
-@event(when=lambda s: s.record and s.at == s.person.home, weight=3)
+@event(when=lambda s: s.record and not s.record.is_converted and s.at == s.person.home, weight=3)
 async def copy_record(s: Scene) -> None:
     """{s.person} lets east keep a copy of {s.record}, and east takes it"""
     await s.choose(f"consent grant --patient {s.key.did} --to east --action share --purpose TREAT")
@@ -126,8 +107,7 @@ async def freeze_file(s: Scene) -> None:
 async def correct_number(s: Scene) -> None:
     """The desk of {s.at} gives {s.person} another number"""
     old, s.person.numbers[s.at] = s.number, s.world.new_number()
-    known = s.ehr.server.resources[f"Patient/{s.person.nickname}"]
-    s.ehr.server.put(known | s.ehr.patient_of(s.person))
+    s.ehr.write_person(s.person)
     await s.ehr.send("A47", s.ehr.pid(s.person), f"MRG|{old}")
 
 
@@ -152,11 +132,15 @@ async def correct_wrong_claim(s: Scene) -> None:
     s.person.take_key(s.at, Key(s.town.dids[own], own, s.at))
     person.asked_by.add(Asker.IMPOSTOR)
     person.doubt_treatments()
+    person.reviews |= {*person.numbers}
 
 
 @event(when=lambda s: s.town.sites[s.at].name == s.at)
 async def merge_hospital(s: Scene) -> None:
     """A new member takes over {s.at}, with its EHR"""
     await s.town.merge(s.at)
+    for person in s.world.people:
+        # The successor enrols whoever logs in anew, and its predecessor's treatments are not for them.
+        person.undecided |= {Asker.CLINIC} if s.at == "south" and s.at in person.treated_at else set()
     await s.back_up()
     s.concerns_the_hospital()

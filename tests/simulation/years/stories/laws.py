@@ -1,11 +1,13 @@
-"""The five laws (docs/reliability.md): compares what somebody was given with the truth of the model."""
+"""The six laws (docs/reliability.md): compares what somebody was given with the truth of the model."""
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
+from itertools import product
 from typing import NamedTuple
 
 from tests.simulation.years.stories.model import KINDS, Asker, Fact, Person, Version, World
+from tests.simulation.years.stories.obstacles import obstacles_behind_gap, obstacles_to_fact
 
 LAWS = {
     1: "the right person",
@@ -13,6 +15,7 @@ LAWS = {
     3: "every look is seen",
     4: "complete, or it says so",
     5: "good means good",
+    6: "yes means yes",
 }
 
 
@@ -33,6 +36,7 @@ class Served(NamedTuple):
     marker: str
     record: str = ""
     is_current: bool = True
+    is_original: bool = False
 
 
 class Gap(NamedTuple):
@@ -40,6 +44,7 @@ class Gap(NamedTuple):
 
     hospital: str = ""
     kinds: Collection[str] = ()
+    cause: str = ""
 
 
 MISFILED = "a record in another file"
@@ -82,9 +87,19 @@ class Answer:
 
     def may_show(self, fact: Fact) -> list[Version | None]:
         """Return the versions that fit what the answer says about its gaps and its age. None is no version yet."""
+        return [None, *fact.versions] if self.has_gap_for(fact) else self.fits_age(fact)
+
+    def shows_one_of(self, versions: list[Version | None]) -> bool:
+        """Tell whether the answer is right for one of a fact's versions."""
+        current = {each.marker for each in self.served if each.is_current}
+        return any(
+            each is None or each.is_deleted or each.owner is not self.about or each.marker in current
+            for each in versions
+        )
+
+    def fits_age(self, fact: Fact) -> list[Version | None]:
+        """Return the versions that a fact has had since the hospital last asked its EHR."""
         history = [None, *fact.versions]
-        if self.has_gap_for(fact):
-            return history
         as_of_s = self.as_of_s.get((fact.hospital, fact.kind))
         if fact.is_imported or as_of_s is None:
             return [fact.now]
@@ -121,11 +136,34 @@ class Judge:
             self._check_looks(answer)
         self.note_looks(answer)
 
+    def check_service(self, answer: Answer) -> None:
+        """Law 6. Unlike in law 4, what the answer admits is no excuse."""
+        self.require(not (faults := [*self.needless_lacks(answer)]), 6, answer.way, "; ".join(faults[:2]))
+
+    def needless_lacks(self, answer: Answer) -> Iterator[str]:
+        """Describe each missing fact and each warning for which the model knows no cause."""
+        world, person, asker = self._world, answer.about, answer.asker
+        asked = (
+            each for each in world.facts_of(person) if each.hospital in answer.hospitals and each.kind in answer.kinds
+        )
+        due = [each for each in asked if person.is_open(asker, each) and not answer.withholds(each)]
+        for fact in due:
+            if not answer.shows_one_of(answer.fits_age(fact)) and not any(obstacles_to_fact(world, fact, asker)):
+                said = sorted({each.cause for each in answer.gaps}) or "no gap"
+                yield f"{asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}: {said}"
+        # A study's warnings are about all its participants.
+        for gap in answer.gaps if due and asker is not Asker.STUDY else ():
+            kinds = {*KINDS}.intersection(gap.kinds or KINDS)  # The nodes are set up to copy no others.
+            places = product([gap.hospital] if gap.hospital else person.numbers, kinds)
+            if kinds and not any(any(obstacles_behind_gap(world, person, asker, *each, gap.cause)) for each in places):
+                yield f"{asker.value} is warned about {person} through {answer.way} without a cause: {gap}"
+
     def note_looks(self, answer: Answer) -> None:
         """Remember who got what, for the lists of the people concerned."""
         for served in answer.served:
             fact = self._world.fact_with(served.marker)
-            if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT:
+            # An exception to law 3: a duplicate chart has a list of its own.
+            if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT and not fact.is_in_duplicate:
                 self._looks[answer.about, Look(answer.asker, served.record)] = fact
 
     def drop_looks(self, person: Person, hospital: str) -> dict[Asker, Fact]:
@@ -157,6 +195,8 @@ class Judge:
         self.require(is_theirs, 1, answer.way, f"{got}, although it is about {fact.now.owner}")
         if not is_theirs:
             return
+        if served.is_original and fact.is_erased and answer.asker is Asker.PATIENT:
+            return  # Erasing one fact leaves its document to the patient.
         reasons = [person.why_closed(answer.asker, fact, each) for each in theirs]
         if all(reasons):
             self.require(False, 2, answer.way, f"{got}, although {reasons[-1]}")
@@ -170,10 +210,7 @@ class Judge:
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
             self.missed += [fact] * (fact.now.marker not in current)
-            is_explained = (fact.hospital, fact.kind) in answer.unread or any(
-                each is None or each.is_deleted or each.owner is not person or each.marker in current
-                for each in answer.may_show(fact)
-            )
+            is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
             self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")
 
@@ -183,7 +220,11 @@ class Judge:
         for (whose, look), fact in self._looks.items():
             is_hidden = answer.withholds(fact) or (person.is_child and not person.is_open(Asker.PATIENT, fact))
             is_hidden |= look.record == MISFILED and fact.hospital in answer.silent_logs
-            if whose is person and person.sees_looks_at(fact.hospital) and not (is_hidden or Gap() in answer.gaps):
+            if (
+                whose is person
+                and person.sees_looks_at(fact.hospital)
+                and not (is_hidden or any(each[:2] == ("", ()) for each in answer.gaps))
+            ):
                 lacks = f"{person}'s list does not show that {look.asker.value} got {fact} of {fact.hospital}"
                 self.require(look in answer.looks, 3, "the list", lacks)
 

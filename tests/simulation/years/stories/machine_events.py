@@ -19,12 +19,19 @@ async def _let_hours_pass(s: Scene, hours: int) -> None:
         person.is_in_emergency = False
 
 
+async def _ask_while_broken(s: Scene) -> None:
+    s.world.broken_nodes.add(s.at)
+    await s.everybody_asks(RARE_MOMENT)
+    s.world.broken_nodes.remove(s.at)
+
+
 @event()
 async def pass_hours(s: Scene) -> None:
     """Five hours pass, and all emergencies end"""
     await _let_hours_pass(s, 5)
     s.town.calendar.clock.jump(CHECK_S)
     await s.town.let_pass(minutes=0, working_s=2)
+    s.world.ehr_faults = {(at, kind) for at, ehr in s.town.ehrs.items() for kind in ehr.withheld | ehr.failing}
     s.concerned = s.world.people
 
 
@@ -41,7 +48,7 @@ async def outage(s: Scene) -> None:
     """The node of {s.at} is down while everybody asks, and starts again"""
     s.concerns_the_hospital()
     await s.town.sites[s.at].stop()
-    await s.everybody_asks(RARE_MOMENT)
+    await _ask_while_broken(s)
     s.town.sites[s.at].start()
     await s.town.network.settle()
 
@@ -71,7 +78,7 @@ async def damage_file(s: Scene) -> None:
     site.start()
     await s.town.network.settle()
     s.concerns_the_hospital()
-    await s.everybody_asks(RARE_MOMENT)
+    await _ask_while_broken(s)
     if not await s.is_healthy():
         s.remarks.append("health is bad, so the last backup is restored")
         await _restore(s, files)
@@ -113,6 +120,7 @@ async def _start_from_the_past(s: Scene, files: dict[Person, str]) -> None:
     for fact in s.world.facts:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
         fact.is_lost |= is_newer and fact.is_imported and not fact.is_erased
+        fact.was_restored |= fact.hospital == s.at
     s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
     site.start()
     await network.settle()
@@ -126,6 +134,9 @@ async def _start_from_the_past(s: Scene, files: dict[Person, str]) -> None:
     await network.until(f"{site.name} votes again", site.votes)
     await s.town.let_pass(minutes=1, working_s=3)
     await _enter_numbers_again(s, files)
+    for person in files:
+        person.reviews.add(s.at)
+    await s.work_off_tasks()
     await s.back_up()
     s.concerns_the_hospital()
 
@@ -142,7 +153,7 @@ async def _enter_numbers_again(s: Scene, files: dict[Person, str]) -> None:
     for message in (messages := s.ehr.messages[s.ehr.backed_up :]):
         await s.ehr.deliver(message)
     for person, found in (await _files_here(s)).items():
-        has_new_number = any("ADT^A47" in each and s.ehr.pid(person) in each for each in messages)
+        has_new_number = any("ADT^A47" in each and f"||{person.numbers[s.at]}^" in each for each in messages)
         if s.at not in person.keys and files[person] not in ("", found) and has_new_number:
             s.remarks.append(f"nobody knows {person}'s file any more")
             person.lose_file(s.at)

@@ -18,7 +18,12 @@ class Asker(Enum):
     PHYSICIAN = "east's physician"
     RESCUER = "the emergency physician"
     WARD = "north's physician"
+    CLINIC = "south's physician"
     STUDY = "the study"
+
+
+WARDS = {"north": Asker.WARD, "south": Asker.CLINIC, "east": Asker.PHYSICIAN}
+"""Who reads while a hospital treats a person."""
 
 
 @dataclass(frozen=True)
@@ -40,9 +45,15 @@ class Fact:
     hospital: str
     versions: list[Version]
     is_imported: bool = False
+    is_converted: bool = False
+    """It came in an HL7 v2 message or a C-CDA document, which is a record too."""
+    is_in_duplicate: bool = False
+    """It was copied into the chart of an unidentified patient, which stays a chart of its own after the merge."""
     is_erased: bool = False
     is_lost: bool = False
     is_in_lost_file: bool = False
+    was_restored: bool = False
+    """Its hospital has gone back to a backup, which may lack a record of it."""
     unseen_moves: list["Person"] = field(default_factory=list)
     """Those from whom the EHR has moved it, until the node reads it by its id."""
     record: str = ""
@@ -105,8 +116,10 @@ class Person:
     is_in_emergency: bool = False
     treated_at: set[str] = field(default_factory=set)
     frozen_at: str = ""
-    stay: str = ""
+    stays: dict[str, str] = field(default_factory=dict)
     """The PV1 segment of the last admission."""
+    reviews: set[str] = field(default_factory=set)
+    """The hospitals whose desk has a reason to check who this is."""
     impostor: Key | None = None
 
     known_at: set[str] = field(default_factory=set)
@@ -130,6 +143,17 @@ class Person:
     def take_key(self, hospital: str, key: Key) -> None:
         self.keys[hospital] = key
         self.asked_by.add(Asker.PATIENT)
+
+    def has_left(self, hospital: str) -> bool:
+        """Tell whether the person has chosen another hospital for the chart that they have there."""
+        return hospital in self.keys and self.keys[hospital].node != hospital
+
+    def begin_stay(self, hospital: str) -> None:
+        """Note an admission, at which the hospital asks its partner for the person."""
+        self.treated_at.add(hospital)
+        self.asked_by.add(WARDS[hospital])
+        self.undecided.discard(WARDS[hospital])
+        self.note_search({*self.numbers})
 
     def note_search(self, hospitals: set[str]) -> None:
         """Note that these hospitals were asked for the person by name. Only those that still have the name can tell."""
@@ -160,6 +184,8 @@ class Person:
         is_excluded = any(each.covers(asker, fact, fact.now) for each in self.exclusions)
         is_above_exclusions = asker is Asker.RESCUER or (asker is Asker.PATIENT and not self.is_child)
         is_unclear = self.undecided & {asker, fact.hospital} or (is_excluded and not is_above_exclusions)
+        if asker is Asker.STUDY and fact.is_converted:
+            return False  # Studies get no derived records.
         return not (is_unclear or fact.is_in_lost_file) and not self.why_closed(asker, fact, fact.now)
 
     # The exceptions to the laws. docs/security.md lists them.
@@ -179,7 +205,7 @@ class Person:
 
     def doubt_treatments(self) -> None:
         """Note that the treatments were declared for a file that the person no longer has."""
-        self.undecided |= {Asker.WARD if each == "north" else Asker.PHYSICIAN for each in self.treated_at}
+        self.undecided |= {WARDS[each] for each in self.treated_at}
 
     def _has_ground(self, asker: Asker) -> bool:
         return {
@@ -187,6 +213,7 @@ class Person:
             Asker.PHYSICIAN: bool(self.consent) or "east" in self.treated_at,
             Asker.RESCUER: self.is_in_emergency,
             Asker.WARD: "north" in self.treated_at,
+            Asker.CLINIC: "south" in self.treated_at,
             Asker.STUDY: self.is_in_study,
         }.get(asker, False)
 
@@ -201,7 +228,11 @@ def _casts() -> list[list[Person]]:
     return [[vera, namesake], [namesake, anna], [anna, namesake, twin], [vera, tessa], [twin, tessa, vera]]
 
 
-BIRTH_DATES = sorted({each.born for cast in _casts() for each in cast})
+def with_corrected_day(born: str) -> str:
+    return f"{born[:8]}17"
+
+
+BIRTH_DATES = sorted({day for cast in _casts() for each in cast for day in (each.born, with_corrected_day(each.born))})
 
 
 class World:
@@ -211,6 +242,9 @@ class World:
         self.people = chance.choice(_casts())
         self.facts: list[Fact] = []
         self.backed_up_s: dict[str, float] = {}
+        self.broken_nodes: set[str] = set()
+        self.ehr_faults: set[tuple[str, str]] = set()
+        """The hospital and the kind for which an EHR does not answer properly."""
         self._numbers = count(1)
 
     def new_number(self) -> str:

@@ -149,8 +149,7 @@ async def withdraw_objection(s: Scene) -> None:
     """{s.person} withdraws the objection at {s.at}"""
     await s.desk(f"patient object {s.number} --withdraw")
     s.person.objections.remove(s.at)
-    s.person.undecided |= {Asker.PHYSICIAN} if "east" in s.person.treated_at else set()
-    s.person.undecided |= {Asker.WARD} if "north" in s.person.treated_at else set()
+    s.person.doubt_treatments()
 
 
 @event(when=lambda s: s.record, weight=3)

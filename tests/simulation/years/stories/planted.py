@@ -1,4 +1,4 @@
-"""Faults of release 0.6.0, planted again to test the search: ``scripts/replay_seed --story SEED --bug NAME``."""
+"""Faults that are planted to test the search: ``scripts/replay_seed --story SEED --bug NAME``."""
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -14,7 +14,8 @@ from node.hospital.people import unclaimed
 from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
 from node.hospital.people.tombstone_exchange import TombstoneExchange
 from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.release_policy import RecordReleasePolicy, ReleasePolicy
+from node.ledger.contracts.entries import AccessEntry
 from node.ledger.contracts.signers import is_unclaimed
 from node.servers.gateway import incomplete
 
@@ -115,3 +116,14 @@ def lost_objection(patch: pytest.MonkeyPatch) -> None:
 def study_export(patch: pytest.MonkeyPatch) -> None:
     """The own export of a study's participant does not verify."""
     patch.setattr(export, "EXPORT_ACTION", "")
+
+
+@_bug
+def refused_emergency(patch: pytest.MonkeyPatch) -> None:
+    """Every read in an emergency is refused, with a proper warning."""
+    real = RecordReleasePolicy.for_permit
+
+    def for_permit(own: RecordReleasePolicy, state: object, permit: AccessEntry, time_ms: int) -> str:
+        return "record.in_doubt" if permit.case else real(own, state, permit, time_ms)
+
+    patch.setattr(RecordReleasePolicy, "for_permit", for_permit)

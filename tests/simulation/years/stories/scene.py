@@ -2,7 +2,8 @@
 
 import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
 from random import Random
@@ -12,11 +13,14 @@ from caretrace.client.http import Json
 from tests.simulation.years.stories.ehr import Ehr
 from tests.simulation.years.stories.laws import Answer, Judge
 from tests.simulation.years.stories.model import KINDS, Asker, Fact, Key, Person, World
-from tests.simulation.years.stories.town import Town
-from tests.simulation.years.stories.ways_out import WAYS_OUT
+from tests.simulation.years.stories.town import RefusedError, Town
+from tests.simulation.years.stories.ways_out import WAYS_OUT, WayOut
 
 RARE_MOMENT = 0.5
 """The least curiosity while a node is down, or a file is frozen or damaged."""
+PASSING_CAUSES = ("copying", "matching", "outdated")
+PATIENCE_S = 5
+"""After so long, a gap with one of these causes must be gone."""
 
 
 @dataclass
@@ -118,10 +122,45 @@ class Scene:
             # At the end, the patient asks last: nobody else would check that the last looks are listed.
             for way in sorted(ways, key=lambda each: curiosity == math.inf and each.asker is Asker.PATIENT):
                 if way.asker in person.asked_by and self.chance.random() < way.share * curiosity:
-                    answer = Answer(way.name, way.asker, person)
-                    await way.ask(self.town, self.world, answer)
-                    self.judge.check(answer)
-                    self.remember(answer)
+                    await self._ask(way, person)
+
+    async def _ask(self, way: WayOut, person: Person) -> None:
+        """Ask, and ask once more if a hospital says that it is still at work."""
+        for is_last in (False, True):
+            answer = Answer(way.name, way.asker, person)
+            await way.ask(self.town, self.world, answer)
+            self.judge.check(answer)
+            self.remember(answer)
+            is_at_work = any(each.cause in PASSING_CAUSES for each in answer.gaps)
+            if is_last or not is_at_work or not any(self.judge.needless_lacks(answer)):
+                break
+            await self.town.let_pass(minutes=0, working_s=PATIENCE_S)
+        self.judge.check_service(answer)
+
+    async def work_off_tasks(self) -> None:
+        """Answer the desk's worklist truthfully. Law 6: only a mistake of the EHR or of a machine makes a task."""
+        _, listed = await self.town.run("patient worklist", self.at)
+        concerned = [each for each in self.world.people if self.at in each.reviews]
+        for task in listed.get("tasks", ()):
+            self.judge.require(concerned, 6, "the worklist", f"the desk of {self.at} gets a needless task: {task}")
+            entries = (task["first"], task["second"] or {})
+            is_same = len({(each.get("name"), each.get("birth_date")) for each in entries}) == 1
+            decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
+            await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
+        for person in concerned:
+            person.reviews.remove(self.at)
+
+    @contextmanager
+    def importing(self, kind: str) -> Iterator[Fact]:
+        """Make a fact that only the node will have. It does not exist if the node refuses it."""
+        fact = self.world.add_fact(self.person, self.at, kind, (), self.now_s)
+        fact.is_imported = True
+        self.remarks.append(fact.now.marker)
+        try:
+            yield fact
+        except RefusedError:
+            self.world.facts.remove(fact)
+            raise
 
     def remember(self, answer: Answer) -> None:
         for served in answer.served:

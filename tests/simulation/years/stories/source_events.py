@@ -1,11 +1,8 @@
 """What an EHR does."""
 
+from tests.simulation.years.stories.ehr import patient_link
 from tests.simulation.years.stories.model import Fact, Person
 from tests.simulation.years.stories.scene import Scene, event
-
-
-def _link(kind: str, other: str) -> dict:
-    return {"link": [{"type": kind, "other": {"reference": f"Patient/{other}"}}]}
 
 
 def _is_movable(s: Scene) -> bool:
@@ -20,7 +17,7 @@ async def _publish(s: Scene, fact: Fact, *people: Person) -> None:
             await s.ehr.send("A08", s.ehr.pid(person))
 
 
-@event(weight=2)
+@event(weight=8)
 async def add_entry(s: Scene) -> None:
     """The EHR of {s.at} gets a new {s.kind} of {s.person}"""
     labels = ("HIV",) * (s.kind != "AllergyIntolerance" and s.maybe("about HIV"))
@@ -63,17 +60,12 @@ async def move_entry(s: Scene) -> None:
     await _publish(s, s.entry, s.other)
 
 
-@event()
+@event(weight=4)
 async def merge_duplicate(s: Scene) -> None:
     """The EHR of {s.at} finds a second chart of {s.person} with one {s.kind}, and merges it into the first"""
     fact, number = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s), s.world.new_number()
     s.remarks.append(fact.now.marker)
-    survivor, duplicate = s.ehr.patient_of(s.person), s.ehr.patient_of(s.person, f"duplicate{number}", number)
-    links = s.ehr.server.resources[f"Patient/{survivor['id']}"].get("link", [])
-    s.ehr.server.put(
-        survivor | {"link": links + _link("replaces", duplicate["id"])["link"]},
-        duplicate | {"active": False} | _link("replaced-by", survivor["id"]),
-    )
+    s.ehr.merge(duplicate := s.ehr.patient_of(s.person, f"duplicate{number}", number), s.person)
     s.ehr.write_fact(fact, duplicate["id"] * s.maybe("the entry stays in the second chart"))
     if s.maybe("with an HL7 message"):
         await s.ehr.send("A40", s.ehr.pid(s.person), f"MRG|{number}")
@@ -83,7 +75,7 @@ async def merge_duplicate(s: Scene) -> None:
 async def merge_and_undo(s: Scene) -> None:
     """The EHR of {s.at} merges {s.person} into {s.other} by mistake, and takes that back"""
     before = s.ehr.server.resources[f"Patient/{s.person.nickname}"]
-    s.ehr.server.put(before | {"active": False} | _link("replaced-by", s.other.nickname))
+    s.ehr.server.put(before | {"active": False} | patient_link("replaced-by", s.other.nickname))
     is_silent = s.chance.random() > 0.75
     s.remarks += ["without HL7 messages"] * is_silent
     if not is_silent:
@@ -92,6 +84,8 @@ async def merge_and_undo(s: Scene) -> None:
     s.ehr.server.put(before)
     if not is_silent:
         await s.ehr.send("A37", s.ehr.pid(s.person), s.ehr.pid(s.other))
+    for person in (s.person, s.other):
+        person.reviews.add(s.at)
     s.concerns_the_hospital()
 
 
@@ -99,6 +93,7 @@ async def merge_and_undo(s: Scene) -> None:
 async def withhold_type(s: Scene) -> None:
     """The EHR of {s.at} begins to leave each {s.kind} out of its answers, with a warning"""
     s.ehr.withheld.add(s.kind)
+    s.world.ehr_faults.add((s.at, s.kind))
     s.concerns_the_hospital()
 
 
@@ -106,6 +101,7 @@ async def withhold_type(s: Scene) -> None:
 async def fail_for_type(s: Scene) -> None:
     """The EHR of {s.at} begins to fail for each {s.kind}"""
     s.ehr.failing.add(s.kind)
+    s.world.ehr_faults.add((s.at, s.kind))
     s.concerns_the_hospital()
 
 

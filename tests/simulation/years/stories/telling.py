@@ -22,12 +22,13 @@ from tests.simulation.whole.whole_network import memory_folder, node_logs
 from tests.simulation.years.sites import Calendar
 from tests.simulation.years.stories.laws import Breach, Judge
 from tests.simulation.years.stories.model import KINDS, World
+from tests.simulation.years.stories.obstacles import is_refusal_expected
 from tests.simulation.years.stories.scene import EVENTS, Scene
 from tests.simulation.years.stories.shortcuts import shortcuts
 from tests.simulation.years.stories.town import RefusedError, Town
 from tests.simulation.years.stories.turns import Turns
 
-for _who in ("source", "patient", "hospital", "machine"):
+for _who in ("daily", "source", "patient", "hospital", "machine"):
     import_module(f"tests.simulation.years.stories.{_who}_events")
 
 LENGTH = 30
@@ -165,6 +166,8 @@ class _Story:
                 return
         end = Scene(town, self._world, self._judge, self._world.people[0], "north", 0)
         end.concerned = self._world.people
+        for at in town.ehrs:
+            await replace(end, at=at).work_off_tasks()
         await end.everybody_asks(math.inf)
         for at in town.ehrs:
             await replace(end, at=at).is_healthy()
@@ -200,6 +203,8 @@ class _Story:
         except RefusedError as refusal:
             report.refusals[len(report.steps)] = str(refusal)
             scene.remarks.append(f"refused: {refusal}")
+            is_expected = is_refusal_expected(step.event, scene.person, scene.at, str(refusal))
+            self._judge.require(is_expected, 6, step.event, f"this is refused without a cause: {refusal}")
         report.sentences[-1] += f" ({'; '.join(scene.remarks)})." if scene.remarks else "."
         await scene.everybody_asks()
         await scene.is_healthy()

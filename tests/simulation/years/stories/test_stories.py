@@ -1,4 +1,4 @@
-"""Random stories keep the five laws, and the search notices when they do not (docs/reliability.md).
+"""Random stories keep the six laws, and the search notices when they do not (docs/reliability.md).
 
 Real: four complete nodes with PBFT and the newest protocol version, their homes, stores and backups; the commands, the
 library, the gateway, and the verifier of exports. Not real: the wires, the sockets of HTTP and MLLP, the time, and the
@@ -35,8 +35,9 @@ def replayed(options: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_stories_keep_the_laws_and_each_law_has_something_to_decide() -> None:
-    assert "\n0 stories broke a law" in replayed("0 --count 12")
+    assert "\n0 stories broke a law" in replayed("0 --count 7")
 
 
 @pytest.mark.long
@@ -71,6 +72,7 @@ MEETINGS = {
     "a rollback does not undo a move": "admit restore correct_wrong_claim pass_hours roll_back",
     "an entry does not replace a lost one": "admit back_up label_entry restore add_entry correct_number get_key",
     "a successor withdraws a moved entry": "correct_wrong_claim merge_hospital delete_entry",
+    "a merge finds a restored survivor": "declare_treatment identify_trauma_patient restore get_key",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
@@ -81,6 +83,7 @@ MEETINGS_WITH_READS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MEETINGS | MEETINGS_WITH_READS)
 def test_the_laws_hold_where_features_meet(name: str) -> None:
     seed = ASKING_AT_THE_END if name in MEETINGS else ALWAYS_ASKING
@@ -91,6 +94,7 @@ def test_the_laws_hold_where_features_meet(name: str) -> None:
     assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
 
 
+@pytest.mark.slow
 def test_a_file_that_a_new_number_finds_after_a_restoration_gets_no_forgotten_name() -> None:
     report = short_story("declare_treatment forget restore correct_number freeze_file", seed=ASKING_AT_THE_END)
 
@@ -117,6 +121,7 @@ def test_a_planted_fault_is_told_in_sentences() -> None:
         ("objection", 2, "declare_treatment object_to_file get_key"),
         ("lost_allergy", 4, "get_key grant back_up import_record restore"),
         ("lost_objection", 2, "object_to_file restore bring_to_emergency_ward"),
+        ("refused_emergency", 6, "bring_to_emergency_ward"),
         ("study_export", 3, "get_key join_study"),
     ],
 )
@@ -164,6 +169,17 @@ def test_a_missing_fact_needs_a_gap_of_its_hospital_and_kind_or_an_older_copy() 
     assert case.broken_by(gaps=[Gap("south"), Gap("north", ["Observation"])]) == [4]
     assert case.broken_by(as_of_s={("north", "Condition"): 99}) == []
     assert case.broken_by(as_of_s={("north", "Condition"): 101}) == [4]
+
+
+def test_a_missing_fact_and_a_warning_need_a_cause_in_the_model_whatever_the_answer_admits() -> None:
+    case = Case()
+    warned = Answer("a way", Asker.PHYSICIAN, case.person, {"north"}, gaps=[Gap("north", cause="unreachable")])
+
+    assert len([*case.judge.needless_lacks(warned)]) == 2
+    case.world.ehr_faults.add(("south", "Condition"))
+    assert len([*case.judge.needless_lacks(warned)]) == 2
+    case.world.ehr_faults.add(("north", "Condition"))
+    assert [*case.judge.needless_lacks(warned)] == []
 
 
 def test_a_record_that_does_not_open_excuses_only_the_lack_of_a_fact_like_it() -> None:

@@ -5,7 +5,8 @@ To add one, write a function that fills an ``Answer``, and decorate it with ``wa
 
 import json
 import re
-from collections.abc import Awaitable, Callable, Iterable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from datetime import datetime
 from functools import cache
 from importlib import import_module
@@ -19,15 +20,17 @@ import pytest
 from caretrace import CareTraceError
 from caretrace.client.errors import Exit
 from caretrace.client.http import Json
+from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
 from tests.simulation.years.stories.laws import MISFILED, Answer, Gap, Look, Served
-from tests.simulation.years.stories.model import KINDS, MARKER, Asker, Key, Person, World
-from tests.simulation.years.stories.town import Town, hospital_of
+from tests.simulation.years.stories.model import KINDS, MARKER, WARDS, Asker, Key, Person, World
+from tests.simulation.years.stories.town import ALL_NAMES, Town, hospital_of
+from tests.support.fhir_gateways import code_of
 from tests.support.source_tree import ROOT
 
 SILENT_REFUSALS = ("consent.denied", "http.not_yours", "record.erased", "registration.objected")
 """"Not permitted" and "erased". An error with any other code tells the asker that something is missing."""
 ASKERS = {"eli": Asker.RESCUER, "nora": Asker.WARD, "paul": Asker.RELATIVE, "impostor": Asker.IMPOSTOR}
-"""By the beginning of the name of their key. East's node keeps the key of its physician."""
+"""By the beginning of the name of their key. Nodes keep the keys of the physicians who log in."""
 TRIES = 4
 
 
@@ -113,13 +116,33 @@ async def export_claimed_file(town: Town, _world: World, answer: Answer) -> None
 
 @way_out("a FHIR search", Asker.PHYSICIAN)
 async def search_by_fhir(town: Town, _world: World, answer: Answer) -> None:
+    for identifier in _identifiers_at_east(answer):
+        for kind in KINDS:
+            _note_bundle(answer, [kind], *await town.fhir(f"{kind}?patient.identifier={identifier}&_count=100"))
+
+
+@way_out("$summary", Asker.PHYSICIAN, share=0.1)
+async def read_summary(town: Town, _world: World, answer: Answer) -> None:
+    for identifier in _identifiers_at_east(answer):
+        _note_bundle(answer, KINDS, *await town.fhir(f"Patient/$summary?identifier={identifier}"))
+
+
+@way_out("$everything", Asker.CLINIC)
+async def read_everything_by_mrn(town: Town, _world: World, answer: Answer) -> None:
+    """South's MRN leads to north's chart too, unless the person has kept the hospitals from comparing."""
+    person = answer.about
+    is_matched = not (person.objections or person.undecided & {*person.numbers}) and person.known_at >= {
+        *person.numbers
+    }
+    answer.hospitals = {*person.numbers} if is_matched else {"south"}
+    target = f"Patient/$everything?identifier={NUMBER_SYSTEMS['south']}|{person.numbers['south']}&_count=200"
+    _note_bundle(answer, KINDS, *await town.fhir(target, "south"))
+
+
+def _identifiers_at_east(answer: Answer) -> list[str]:
     person = answer.about
     answer.hospitals = {*person.numbers} if "east" in person.treated_at else {person.home}
-    for did in sorted(person.files_at_east):
-        for kind in KINDS:
-            status, bundle = await town.fhir(f"{kind}?patient.identifier=urn:ietf:rfc:3986|{did}&_count=100")
-            answer.gaps += [Gap(kinds=[kind])] * (status != 200 and _code_of(bundle) not in SILENT_REFUSALS)
-            _note_bundle(answer, kind, bundle)
+    return [f"urn:ietf:rfc:3986|{did}" for did in sorted(person.files_at_east)]
 
 
 @way_out("a FHIR read", Asker.PHYSICIAN)
@@ -139,7 +162,8 @@ async def read_in_emergency(town: Town, _world: World, answer: Answer) -> None:
     if not person.is_in_emergency:
         return
     files, silent = await find_everywhere(town, person)
-    answer.hospitals = {*person.numbers} - silent
+    answer.hospitals = {*person.numbers}
+    answer.gaps += [Gap(each, cause="unreachable") for each in silent]
     for did in files:
         line = f"access emergency --patient {did} --reason OVRER --words collapsed --as eli"
         _, opened = await town.run(line, "east", "eli")
@@ -198,8 +222,9 @@ async def file_at(town: Town, person: Person, hospital: str, answer: Answer | No
 
 
 def _served(text: str, record: str = "", *, is_current: bool = True) -> list[Served]:
-    is_current = is_current and "entered-in-error" not in text
-    return [Served(each, record, is_current) for each in dict.fromkeys(re.findall(MARKER, text))]
+    is_original = text.startswith(("MSH|", "<"))
+    is_current = is_current and not is_original and "entered-in-error" not in text
+    return [Served(each, record, is_current, is_original) for each in dict.fromkeys(re.findall(MARKER, text))]
 
 
 def _seconds(instant: str) -> float:
@@ -208,14 +233,16 @@ def _seconds(instant: str) -> float:
 
 def _note_gaps(answer: Answer, said: Json) -> None:
     """Note what a command says about the gaps and the age of its answer."""
-    answer.gaps += [Gap(hospital_of(each["member"]), each["types"]) for each in said.get("incomplete", ())]
+    answer.gaps += [
+        Gap(hospital_of(each["member"]), each["types"], each["cause"]) for each in said.get("incomplete", ())
+    ]
     answer.is_withheld |= bool(said.get("withheld"))
     for copy in said.get("ehr_copies", ()):
         hospital = hospital_of(copy["member"])
         answer.as_of_s |= {(hospital, kind): _seconds(instant) for kind, instant in copy["as_of"].items()}
     if error := said.get("error"):
         is_empty = error["code"] == "record.not_found" and "incomplete" not in error.get("hint", "")
-        answer.gaps += [Gap()] * (not is_empty and error["code"] not in SILENT_REFUSALS)
+        answer.gaps += [Gap(cause=error["code"])] * (not is_empty and error["code"] not in SILENT_REFUSALS)
 
 
 def _note_files(town: Town, answer: Answer, folder: Path, files: Iterable[Json]) -> None:
@@ -233,28 +260,26 @@ def _note_unread(town: Town, answer: Answer, record: str, why: str) -> None:
         answer.unread.add(town.origin_of(record))
 
 
-def _note_bundle(answer: Answer, kind: str, bundle: Json) -> None:
+def _note_bundle(answer: Answer, kinds: Collection[str], status: int, bundle: Json) -> None:
+    if status != 200 and code_of(bundle) not in SILENT_REFUSALS:
+        answer.gaps.append(Gap("", kinds, code_of(bundle)))
     for copy in _extensions_of(bundle.get("meta", {})):
-        answer.as_of_s[hospital_of(copy["member"]), kind] = _seconds(copy["asOf"])
+        answer.as_of_s |= {(hospital_of(copy["member"][0]), kind): _seconds(copy["asOf"][0]) for kind in kinds}
     for resource in (each["resource"] for each in bundle.get("entry", ())):
-        if resource["resourceType"] == kind:
+        if resource["resourceType"] in kinds:
             answer.served += _served(json.dumps(resource), resource["id"])
-        for issue in resource.get("issue", ()):
-            if issue["code"] == "incomplete":
-                members = [each["member"] for each in _extensions_of(issue)] or [""]
-                answer.gaps += [Gap(hospital_of(each), [kind]) for each in members]
+        for gap in (each for issue in resource.get("issue", ()) for each in _extensions_of(issue)):
+            if concerned := [each for each in gap["type"] or kinds if each in kinds]:
+                answer.gaps.append(Gap(hospital_of(gap["member"][0]), concerned, gap["cause"][0]))
 
 
-def _code_of(outcome: Json) -> str:
-    return outcome["issue"][0]["details"]["coding"][0]["code"]
-
-
-def _extensions_of(element: Json) -> list[dict[str, str]]:
-    """Return the values of the parts of each complex extension."""
-    return [
-        {part["url"]: value for part in each["extension"] for name, value in part.items() if name.startswith("value")}
-        for each in element.get("extension", ())
-    ]
+def _extensions_of(element: Json) -> Iterator[dict[str, list[str]]]:
+    """Yield the values of the parts of each complex extension."""
+    for each in element.get("extension", ()):
+        parts = defaultdict(list)
+        for part in each["extension"]:
+            parts[part["url"]] += [value for name, value in part.items() if name.startswith("value")]
+        yield parts
 
 
 async def _export_records(town: Town, answer: Answer, key: Key, ground: str) -> None:
@@ -296,7 +321,7 @@ def _note_looks(town: Town, answer: Answer, listed: Json) -> None:
 
 def _reader_of_other_file(entry: Json) -> Asker:
     if entry["purpose"] == "TREAT":
-        return Asker.PHYSICIAN if "east" in entry["actor_name"] else Asker.WARD
+        return next(WARDS[hospital_of(each)] for each in ALL_NAMES if each in entry["actor_name"])
     return Asker.RESCUER if entry["purpose"] == "ETREAT" else Asker.IMPOSTOR
 
 
@@ -304,9 +329,13 @@ def _look_in(town: Town, entry: Json) -> Look:
     if entry.get("study"):
         return Look(Asker.STUDY, "")
     name = next((name for name, did in town.dids.items() if did == entry["actor"]), "")
-    asker = ASKERS.get(name.rstrip("0123456789"), Asker.PATIENT) if name else Asker.PHYSICIAN
+    asker = (
+        ASKERS.get(name.rstrip("0123456789"), Asker.PATIENT)
+        if name
+        else WARDS.get(town.employer_of(entry["actor"]), Asker.PATIENT)
+    )
     # FHIR names a resource by its first version, and the list by the version that was read.
-    return Look(asker, town.first_version(entry["record"]) if asker is Asker.PHYSICIAN else entry["record"])
+    return Look(asker, entry["record"] if name else town.first_version(entry["record"]))
 
 
 @cache

@@ -1,0 +1,112 @@
+"""What happens in a hospital every day. These are the most frequent events, and none of them needs the desk."""
+
+from collections.abc import Callable
+
+from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
+from tests.simulation.years.stories.model import WARDS, Fact, Person, with_corrected_day
+from tests.simulation.years.stories.patient_events import name_options
+from tests.simulation.years.stories.scene import Scene, event
+from tests.simulation.years.stories.town import RefusedError
+from tests.simulation.years.stories.ways_out import file_at
+
+
+async def _report(s: Scene, trigger: str, *segments: str, at: str = "") -> None:
+    if not await s.town.ehrs[at or s.at].send(trigger, *segments):
+        raise RefusedError(f"{trigger} is not accepted")
+
+
+async def _open_visit(s: Scene, registered_as: Person) -> None:
+    s.person.stays[s.at] = f"PV1|1|I{'|' * 17}{s.world.new_number()}"
+    await _report(s, "A01", s.ehr.pid(registered_as), s.person.stays[s.at])
+
+
+def _is_in_bed(s: Scene) -> bool:
+    """Tell whether the person stays at this hospital, and has left it no doubt that it may keep their chart."""
+    person = s.person
+    return s.at in person.treated_at - person.objections and not person.undecided & {s.at, WARDS[s.at]}
+
+
+@event(when=lambda s: s.at not in s.person.treated_at, weight=20)
+async def admit(s: Scene) -> None:
+    """{s.person} is admitted at {s.at}"""
+    await _open_visit(s, s.person)
+    s.person.begin_stay(s.at)
+
+
+@event(when=lambda s: s.at in s.person.treated_at, weight=8)
+async def discharge(s: Scene) -> None:
+    """{s.person} is discharged at {s.at}"""
+    await _report(s, "A03", s.ehr.pid(s.person), s.person.stays[s.at])
+    s.person.treated_at.remove(s.at)
+
+
+@event(when=lambda s: s.at not in s.person.treated_at, weight=8)
+async def identify_trauma_patient(s: Scene) -> None:
+    """An unidentified patient gets one {s.kind} at {s.at}, and turns out to be {s.person}"""
+    number = s.world.new_number()
+    unknown = Person("Unknown", "Unknown", "", {s.at: number}, f"unknown{number}")
+    fact = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s)
+    fact.is_in_duplicate = True
+    s.remarks.append(fact.now.marker)
+    s.ehr.write_person(unknown)
+    s.ehr.write_fact(fact, unknown.nickname)
+    await _open_visit(s, unknown)
+    await s.town.let_pass(minutes=1, working_s=1)
+    s.ehr.merge(s.ehr.patient_of(unknown), s.person)
+    if s.maybe("the EHR moves the entry"):
+        s.ehr.write_fact(fact)
+    await _report(s, "A40", s.ehr.pid(s.person), f"MRG|{number}")
+    s.person.begin_stay(s.at)
+
+
+async def _update_everywhere(s: Scene) -> None:
+    for at in s.person.numbers:
+        s.town.ehrs[at].write_person(s.person)
+        await _report(s, "A08", s.town.ehrs[at].pid(s.person), at=at)
+
+
+@event(weight=6)
+async def change_name(s: Scene) -> None:
+    """{s.person} takes another family name"""
+    s.person.family = s.chance.choice([each for each in ("Okafor", "Brandt", "Silva") if each != s.person.family])
+    await _update_everywhere(s)
+
+
+@event(when=lambda s: s.person.born != with_corrected_day(s.person.born), weight=5)
+async def correct_birth_date(s: Scene) -> None:
+    """The day of {s.person}'s birth is corrected"""
+    s.person.born = with_corrected_day(s.person.born)
+    await _update_everywhere(s)
+
+
+@event(when=lambda s: s.key and s.at not in s.person.keys and _is_in_bed(s), weight=8)
+async def show_code(s: Scene) -> None:
+    """At the desk of {s.at}, {s.person} shows the code of her chart at {s.person.home}"""
+    await s.desk(f"patient name {name_options(s.person, s.at)} --patient {s.key.did}")
+
+
+@event(when=_is_in_bed, weight=12)
+async def post_result(s: Scene) -> None:
+    """The laboratory of {s.at} posts a result of {s.person} to the gateway"""
+    with s.importing("Observation") as fact:
+        subject = {"identifier": {"system": NUMBER_SYSTEMS[s.at], "value": s.number}}
+        await s.town.post(s.at, resource_of(fact, "") | {"subject": subject})
+
+
+async def _import_original(s: Scene, kind: str, write: Callable[[Fact], str]) -> None:
+    did = await file_at(s.town, s.person, s.at)
+    with s.importing(kind) as fact:
+        fact.is_converted = True
+        await s.desk(f"record import {s.town.file_with(write(fact))} --patient {did}")
+
+
+@event(when=_is_in_bed, weight=10)
+async def import_hl7_result(s: Scene) -> None:
+    """A result of {s.person} reaches {s.at} as an HL7 v2 message"""
+    await _import_original(s, "Observation", s.ehr.result_message)
+
+
+@event(when=_is_in_bed, weight=10)
+async def import_ccda(s: Scene) -> None:
+    """An allergy of {s.person} reaches {s.at} in a C-CDA document"""
+    await _import_original(s, "AllergyIntolerance", s.ehr.allergy_document)

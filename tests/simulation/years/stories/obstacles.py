@@ -1,0 +1,70 @@
+"""Law 6: the causes for which a permitted reader may lack a fact, or be warned. They come from the model alone."""
+
+from collections.abc import Iterator
+
+from tests.simulation.years.stories.model import Asker, Fact, Person, World
+
+OTHER_CHART_CAUSES = ("linked", "not_permitted")
+"""The gaps that say: this person has another chart, which this request does not cover."""
+
+
+def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -> Iterator[str]:
+    """Yield what keeps a hospital from giving all of a person's facts of one kind."""
+    if world.broken_nodes & {hospital, *person.numbers}:
+        yield "a node that has the person's records or choices is down or damaged"
+    if person.frozen_at:
+        yield "a chart is frozen"
+    if (hospital, kind) in world.ehr_faults:
+        yield "the EHR fails, or the node has not asked it again since"
+    if hospital in person.reviews:
+        yield "the desk has to check who this is"
+    if kind and person.has_left(hospital):
+        yield "a former hospital may add no more records"
+
+
+def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
+    """Yield what keeps a hospital from giving a fact to somebody who has a right to it."""
+    person = fact.now.owner
+    yield from obstacles_to_chart(world, person, fact.hospital, "" if fact.is_imported else fact.kind)
+    if fact.is_in_duplicate and asker is not Asker.CLINIC:
+        yield "it is in a second chart, and the request or the permission names only the first"
+    if asker is Asker.RELATIVE and not (fact.record or fact.is_imported):
+        yield "nobody has read it yet, and a request at another hospital's node starts no copying"
+    if fact.is_lost:
+        yield "it is newer than the backup that was restored"
+    if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
+        yield "an excluded record was lost, and this may be its new copy"
+    if asker is Asker.STUDY and person.has_left(person.home):
+        yield "only the person's present hospital can open their research rule"
+
+
+def obstacles_behind_gap(
+    world: World, person: Person, asker: Asker, hospital: str, kind: str, cause: str
+) -> Iterator[str]:
+    """Yield what justifies a warning about a hospital's facts of one kind."""
+    yield from obstacles_to_chart(world, person, hospital, kind)
+    if cause in OTHER_CHART_CAUSES and len(person.numbers) > 1:
+        yield "the person has charts at two hospitals"
+    if person.undecided & {asker, hospital} or hospital in person.objections:
+        yield "the person has stopped the copying"
+    if person.exclusions and hospital != person.home and cause in ("identity", "record.in_doubt"):
+        yield "the hospital cannot tell which topic the person has excluded elsewhere"
+    for fact in world.facts:
+        if fact.hospital == hospital and any(each.owner is person for each in fact.versions):
+            yield from obstacles_to_fact(world, fact, asker) if fact.now.owner is person and fact.kind == kind else ()
+            if fact.is_in_duplicate and cause in OTHER_CHART_CAUSES:
+                yield "the person has a second chart at this hospital"
+            if fact.was_restored and cause in ("lost", "record.not_held"):
+                yield "the ledger lists a record that is newer than the backup"
+
+
+def is_refusal_expected(event: str, person: Person, hospital: str, code: str) -> bool:
+    """Tell whether the model knows why the product refuses an event with this code."""
+    if event == "copy_record" and (person.exclusions or hospital in person.objections):
+        return code in ("record.not_permitted", "consent.denied", "record.in_doubt", "registration.objected")
+    causes = {
+        "registration.objected": hospital in person.objections | person.undecided,
+        "patient.unknown": hospital not in {*person.keys, *person.treated_at} - person.objections,
+        "record.not_permitted": person.has_left(hospital),
+    }
+    return causes.get(code, False)
