@@ -95,7 +95,7 @@ class BackupScheduler:
             await self._report_failure(f"its process cannot start: {error}")
             return
         if done.returncode:
-            said = (done.stderr or done.stdout)[-2000:].decode(errors="replace")
+            said = (done.stderr or done.stdout)[-2000:].decode(errors="replace").strip()
             await self._report_failure(said or f"its process has ended with status {done.returncode}")
         with suppress(msgspec.DecodeError):  # A process that was killed prints nothing.
             output = msgspec.json.decode(done.stdout, type=_CommandOutput)

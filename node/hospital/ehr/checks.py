@@ -6,10 +6,17 @@ from typing import Any, NamedTuple
 
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
+from node.hospital.ehr.client import (
+    EhrClient,
+    EhrDownError,
+    EhrError,
+    EhrRefusedError,
+    EhrSearchResult,
+    referenced_names,
+    type_of,
+)
 from node.hospital.ehr.demographic_search import search_by_birth_date
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.references import referenced_names, type_of
 from node.hospital.ehr.searches import merge_search_results, search_resource_type
 
 

@@ -7,7 +7,7 @@ because it names a patient.
 import re
 import ssl
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
 from functools import cached_property, partial
@@ -21,6 +21,7 @@ from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.operations.source import RESOURCE_NAME
 from node import http_client
 from node.config import EhrSettings, is_https_or_loopback, without_default_port
+from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
 from node.formats.fhir.patient_matching import sanitise_text
@@ -155,6 +156,19 @@ def relative_reference_of(content: bytes) -> str:
     except (ValueError, RecursionError):
         return ""
     return f"{head.resource_type}/{head.id}".removesuffix("/")
+
+
+def type_of(name: str) -> str:
+    """Return the type in ``Type/id``."""
+    return name.partition("/")[0]
+
+
+def referenced_names(base: str, content: bytes, kinds: Container[str]) -> Iterator[str]:
+    """Yield the resources of some types that a resource refers to. Those of other servers are left out."""
+    for address in references_and_urls_in(content):
+        name = (address.removeprefix(base) if base else to_relative_reference(address)).removeprefix("/")
+        if NAME.fullmatch(name) and type_of(name) in kinds:
+            yield name
 
 
 def escape_search_value(value: str) -> str:

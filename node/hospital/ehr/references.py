@@ -4,27 +4,26 @@ A failed read affects only the resources that depend on it. They are deferred if
 may soon work. Others are ingested without that part.
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import product
 
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.identity_keys import (
     encounter_identifier_queries,
-    references_and_urls_in,
-    to_relative_reference,
 )
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.hospital.ehr.client import (
     GONE,
-    NAME,
     EhrClient,
     EhrDownError,
     EhrError,
     EhrRefusedError,
     EhrTransientError,
     identifier_query,
+    referenced_names,
+    type_of,
 )
 from node.hospital.ehr.progress import FAILED, STAY_UNREAD, SyncProblem, make_sync_problem
 from node.hospital.ehr.searches import search_resource_type
@@ -35,19 +34,6 @@ STAYS_READ_MAX = 20
 PARTS_MAX = 256
 FAILING_MS_MAX = 60_000
 """Once failed reads have taken this long, the others are deferred: more types and charts are waiting."""
-
-
-def type_of(name: str) -> str:
-    """Return the type in ``Type/id``."""
-    return name.partition("/")[0]
-
-
-def referenced_names(base: str, content: bytes, kinds: Container[str]) -> Iterator[str]:
-    """Yield the resources of some types that a resource refers to. Those of other servers are left out."""
-    for address in references_and_urls_in(content):
-        name = (address.removeprefix(base) if base else to_relative_reference(address)).removeprefix("/")
-        if NAME.fullmatch(name) and type_of(name) in kinds:
-            yield name
 
 
 class ReferenceReader:

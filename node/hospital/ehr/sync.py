@@ -21,12 +21,12 @@ from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import contained_in, subject_references_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
-from node.hospital.ehr.client import GONE, EhrClient, EhrDownError, EhrError, EhrRefusedError
+from node.hospital.ehr.client import GONE, EhrClient, EhrDownError, EhrError, EhrRefusedError, referenced_names, type_of
 from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, EhrIngester, SyncResult, SyncTarget, resource_digest
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, find_patient_candidates
 from node.hospital.ehr.progress import FAILED, RETRY_MS_MIN, WHOLE_CHART, SyncProblem, SyncStateStore, SyncWatermark
-from node.hospital.ehr.references import STAYS, ReferenceReader, referenced_names, type_of
+from node.hospital.ehr.references import STAYS, ReferenceReader
 from node.hospital.ehr.searches import search_resource_type
 from node.hospital.ehr.sync_triggers import RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
