@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
 from node.formats.fhir.file_formats import (
+    CDA_ID,
     as_utf8,
     documents_in_xml,
     entries_in_xml,
@@ -75,6 +77,8 @@ _WHOLE = ("document", "message")
 """Bundles that belong together: within another Bundle each of them is one record."""
 _WRAPPER_DEPTH_MAX = 8
 _HL7_MESSAGE = "HL7v2"
+# An import looks at one CDA document several times in a row.
+_parse_last_xml = lru_cache(1)(xml_to_resource)
 _decode_level = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw]).decode
 
 
@@ -112,7 +116,7 @@ class RawResource:
         if self.kind == _HL7_MESSAGE:
             return {"resourceType": "Binary", "data": self.content}
         if is_markup(self.content):
-            return xml_to_resource(self.content) or {}
+            return _parse_last_xml(self.content) or {}
         resource: dict[str, Any] = json.loads(self.content, parse_float=str, parse_constant=str)
         return resource
 
@@ -222,14 +226,14 @@ def _markup(path: Path, content: bytes) -> tuple[list[RawResource | None], Any]:
 
     The identifiers in a CDA document say who the patient is; it gives them no id.
     """
-    document = xml_to_resource(content)
+    document = _parse_last_xml(content)
     if document is None:
         try:
             documents_in_xml(content)
         except ValueError as error:
             raise BundleError(f"{path} is neither FHIR nor a CDA document that can be read: {error}") from None
         raise BundleError(f"{path} is neither FHIR nor a CDA document")
-    resources = entries_in_xml(content)
+    resources = None if CDA_ID in document else entries_in_xml(content)
     if resources is None:
         person = {name: value for name, value in document["contained"][0].items() if name != "id"}
         return [RawResource("Patient", json.dumps(person).encode()), RawResource("Composition", content)], None

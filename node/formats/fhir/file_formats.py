@@ -306,6 +306,9 @@ def _composition(document: Element) -> dict[str, Any]:
     people = [_identifier(each) for each in document.iterfind("recordTarget/patientRole/id") if _is_mrn(each)]
     days = sorted(_days(elements))
     levels = [each.get("code", "") for each in elements if each.tag == "confidentialityCode"]
+    files = [each for each in elements if each.get("representation") == "B64"]
+    encoded = {text for each in files for text in _own_texts(each)}
+    coded = {(*each.items(),): each for each in elements if each.tag in _CODED and "code" in each.attrib}
     replaced = document.iterfind("relatedDocument[@typeCode='RPLC']/parentDocument/id")
     is_only_link = document.find("component/nonXMLBody/text/reference") is not None
     return ({PARTIAL: True} if is_only_link else {}) | {
@@ -319,15 +322,15 @@ def _composition(document: Element) -> dict[str, Any]:
         "date": [hl7_time_to_date(each.get("value", "")) for each in document.iterfind("effectiveTime")],
         "confidentiality": [level for level in levels if level],
         # Vendors also write lists as adjacent inline elements, so both readings count.
-        "text": {"div": " ".join(text for each in elements if not _is_file(each) for text in _own_texts(each))},
-        RENDERED_TEXT: render_text(document),
+        "text": {"div": " ".join(text for text in document.itertext() if not text.isspace() and text not in encoded)},
+        RENDERED_TEXT: ";".join(map(render_text, _narratives_in(document))),
         "subject": {"reference": "#patient"},
         "section": [_section(each) for each in elements if each.tag == "section"],
-        "event": [{"code": [_concept(each) for each in elements if each.tag in _CODED and "code" in each.attrib]}],
+        "event": [{"code": [*map(_concept, coded.values())]}],
         "contained": [
             {"resourceType": "Patient", "id": "patient", "identifier": people} | _person(document),
             *({"resourceType": "Basic", "created": day} for day in dict.fromkeys((*days[:1], *days[-1:]))),
-            *({"resourceType": "Binary", "data": _text(each)} for each in elements if _is_file(each)),
+            *({"resourceType": "Binary", "data": _text(each)} for each in files),
         ],
     }
 
@@ -341,8 +344,13 @@ def _section(section: Element) -> dict[str, Any]:
     }
 
 
-def _is_file(element: Element) -> bool:
-    return element.get("representation") == "B64"
+def _narratives_in(document: Element) -> Iterator[Element]:
+    """Yield the outermost ``text`` elements that have markup."""
+    inner = set[Element]()
+    for each in document.iter("text"):
+        if len(each) and each not in inner:
+            inner.update(each.iter("text"))
+            yield each
 
 
 def _person(document: Element) -> dict[str, Any]:
@@ -385,7 +393,7 @@ def _concept(element: Element) -> dict[str, Any]:
 def _days(elements: list[Element]) -> Iterator[str]:
     """Yield the days on which something happened that the document tells of."""
     for element in elements:
-        if local_name(element) == "effectiveTime":
+        if element.tag == "effectiveTime":
             for time in (element, *element):
                 if date := hl7_time_to_date(time.get("value", "")):
                     yield date

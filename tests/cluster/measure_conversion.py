@@ -1,0 +1,69 @@
+"""Compares the processor time of importing C-CDA files with that of importing their facts as FHIR, on four real nodes.
+
+python -m tests.cluster.measure_conversion FILE...
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import psutil
+
+from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource
+
+PATIENT = b'<recordTarget><patientRole><id root="2.999.1" extension="4711"/></patientRole></recordTarget>'
+
+
+def as_bundle(document, scope):
+    ids, resources = dict(assign_fact_ids(convert_original(document)[0], scope)), {}
+    for fact, own_id in ids.items():
+        subject = "patient" if fact.type in ("AllergyIntolerance", "Immunization") else "subject"
+        results = (
+            {"result": [{"reference": f"Observation/{ids[each]}"} for each in fact.results]} if fact.results else {}
+        )
+        resources[own_id] = fact.resource | results | {"id": own_id, subject: {"reference": "Patient/p2"}}
+    return encode_resource({"resourceType": "Bundle", "entry": [{"resource": each} for each in resources.values()]})
+
+
+def measure(run, folder, files):
+    nodes = [psutil.Process(each["pid"]) for each in run("testnet", "status")["nodes"]]
+    totals = {"ccda": Counter(), "fhir": Counter()}
+
+    def used_s():
+        return Counter(nodes=sum(sum(each.cpu_times()[:2]) for each in nodes), command=sum(os.times()[2:4]))
+
+    for name in totals:
+        run("key", "new", name, "--no-passphrase")
+        run("patient", "register", "--as", name, "--node", "north")
+    for file in files:
+        document = re.sub(rb"(?s)<recordTarget.*</recordTarget>", PATIENT, file.read_bytes())
+        for name, content in (("fhir", as_bundle(document, file.name)), ("ccda", document)):
+            (folder / name).write_bytes(content)
+            before = used_s()
+            done = run("record", "import", str(folder / name), "--patient", name, "--node", "north")
+            totals[name].update(used_s() - before, records=len(done.get("derived", done["records"])))
+    return totals
+
+
+def main(files):
+    with TemporaryDirectory() as folder:
+        environment = os.environ | {"CARETRACE_TESTNET": f"{folder}/net", "CARETRACE_WALLET": f"{folder}/wallet"}
+
+        def run(*words):
+            command = [Path(sys.executable).with_name("caretrace"), *words, "--json"]
+            return json.loads(subprocess.check_output(command, env=environment, stdin=subprocess.DEVNULL))
+
+        run("testnet", "up", "--no-people")
+        try:
+            sys.stdout.write(f"{measure(run, Path(folder), files)}\n")
+        finally:
+            run("testnet", "down")
+
+
+if __name__ == "__main__":
+    main([*map(Path, sys.argv[1:])])
