@@ -153,6 +153,7 @@ async def _enter_numbers_again(s: Scene, files: dict[Person, str]) -> None:
     for message in (messages := s.ehr.messages[s.ehr.backed_up :]):
         await s.ehr.deliver(message)
     for person, found in (await _files_here(s)).items():
+        person.lost_mrns |= {s.at} if files[person] and not found else set()
         has_new_number = any("ADT^A47" in each and f"||{person.numbers[s.at]}^" in each for each in messages)
         if s.at not in person.keys and files[person] not in ("", found) and has_new_number:
             s.remarks.append(f"nobody knows {person}'s file any more")

@@ -120,6 +120,8 @@ class Person:
     """The PV1 segment of the last admission."""
     reviews: set[str] = field(default_factory=set)
     """The hospitals whose desk has a reason to check who this is."""
+    lost_mrns: set[str] = field(default_factory=set)
+    """The hospitals that no longer know which chart without a key has the MRN, until the person comes again."""
     impostor: Key | None = None
 
     known_at: set[str] = field(default_factory=set)
@@ -142,6 +144,7 @@ class Person:
 
     def take_key(self, hospital: str, key: Key) -> None:
         self.keys[hospital] = key
+        self.lost_mrns.discard(hospital)
         self.asked_by.add(Asker.PATIENT)
 
     def has_left(self, hospital: str) -> bool:
@@ -151,6 +154,7 @@ class Person:
     def begin_stay(self, hospital: str) -> None:
         """Note an admission, at which the hospital asks its partner for the person."""
         self.treated_at.add(hospital)
+        self.lost_mrns.discard(hospital)
         self.asked_by.add(WARDS[hospital])
         self.undecided.discard(WARDS[hospital])
         self.note_search({*self.numbers})

@@ -16,6 +16,8 @@ def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -
         yield "a chart is frozen"
     if (hospital, kind) in world.ehr_faults:
         yield "the EHR fails, or the node has not asked it again since"
+    if hospital in person.lost_mrns:
+        yield "the chart is newer than the backup that was restored"
     if hospital in person.reviews:
         yield "the desk has to check who this is"
     if kind and person.has_left(hospital):
