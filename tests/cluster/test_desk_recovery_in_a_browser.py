@@ -24,7 +24,7 @@ def make_key_file(phone: Browser) -> None:
 
 def find_olga(desk: Browser) -> None:
     desk.resize(*DESKTOP)
-    desk.press("nav a", "Desk")
+    desk.press("nav a", "Registration")
     search(desk, "Olga Lind", "3.2.1950")
     desk.press("#find-person button", "Olga Lind")
     desk.see("#lost-key")
