@@ -208,6 +208,8 @@ class MasterPatientIndex:
             await in_thread(self._numbers.record_renumbering, known, mrn)
         elif role == "duplicate":
             await in_thread(self._numbers.record_merge, mrn, known)
+        elif role == "survivor":
+            await in_thread(self._numbers.record_merge, known, mrn)
 
     async def _link_merged(self, effect: mpi.LinkCharts) -> None:
         """Link the charts of a merge. A merge that contradicts the desk opens a review."""

@@ -280,7 +280,7 @@ class MrnIndex:
             self._keep(_ABOUT + _number(new), msgspec.structs.replace(self._about(new), replaces=old))
 
     def record_merge(self, duplicate: str, survivor: str) -> None:
-        """Store that a chart has an MRN only because the EHR has merged it into another."""
+        """Store that the EHR has merged one of a chart's MRNs into another."""
         with self._changing:
             self._keep(_ABOUT + _number(duplicate), replace(self._about(duplicate), merged_into=survivor))
 

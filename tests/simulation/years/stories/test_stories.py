@@ -73,6 +73,7 @@ MEETINGS = {
     "an entry does not replace a lost one": "admit back_up label_entry restore add_entry correct_number get_key",
     "a successor withdraws a moved entry": "correct_wrong_claim merge_hospital delete_entry",
     "a merge finds a restored survivor": "declare_treatment identify_trauma_patient restore get_key",
+    "a merged MRN moves with its survivor": "identify_trauma_patient correct_wrong_claim",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
