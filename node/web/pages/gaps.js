@@ -1,10 +1,10 @@
 // Says what a list of records lacks and how old the hospitals' copies are, and asks again until the rest has arrived.
-import { get } from '../js/node.js';
 import { hasWords, listed, time, words } from '../words/words.js';
+import { personOverview } from './matched_charts.js';
 import { h, present } from './view.js';
 
 /** How long to wait before asking again, for each cause that ends by itself. */
-const AGAIN_MS = new Map([['copying', 1000], ['outdated', 1000], ['unreachable', 5000]]);
+const AGAIN_MS = new Map([['copying', 1000], ['outdated', 1000], ['matching', 2000], ['unreachable', 5000]]);
 /** The types that a hospital asks its own system for again when somebody reads them. */
 const FRESH_TYPES = ['AllergyIntolerance', 'MedicationRequest', 'MedicationStatement'];
 /** The kind of records by which a reader knows a FHIR type. */
@@ -31,7 +31,7 @@ const KINDS = new Map(Object.entries({
  * Ask how many records a file has, and what it lacks. A patient's own question makes her hospital copy her file.
  * @type {(here: Here, patient: string, more?: object) => Promise<Overview>}
  */
-export const overviewOf = ({ me }, patient, more = {}) => get(me, '/v1/records', { patient, overview: 'counts', ...more });
+export const overviewOf = ({ me }, patient, more = {}) => personOverview(me, { patient, overview: 'counts', ...more });
 
 /**
  * Tell whether a gap may hide resources of a FHIR type.

@@ -1,7 +1,7 @@
 // A clinician's patients, and the records of one: those that the patient lets them read, or all in an emergency.
 import { Trouble } from '../js/errors.js';
 import { get, nowS } from '../js/node.js';
-import { splitByConsent } from '../js/records.js';
+import { splitByChart } from './matched_charts.js';
 import { canAsk, requestsOf } from '../js/requests.js';
 import { isTestNetwork, testPerson } from '../js/testpeople.js';
 import { day, time, words } from '../words/words.js';
@@ -91,7 +91,7 @@ async function recordsOf(here, patient) {
       : h('a', { class: 'button', id: 'break-glass', href: glass }, words('patient.breakGlass')));
   let file;
   try {
-    file = await RecordFile.of(here, patient, (batch) => splitByConsent(me, batch, emergency?.case ?? null));
+    file = await RecordFile.of(here, patient, (batch) => splitByChart(me, patient, batch, cases));
   } catch (error) {
     if (error.code !== 'http.not_yours') throw error;
     // Not let in, or a code with a mistake in it.
@@ -102,7 +102,9 @@ async function recordsOf(here, patient) {
       h('h2', {}, words('patient.notLetIn')), question), offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
-  const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`).catch(() => ({ linked: [], unanswered: [me.member] }));
+  const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`)
+    .then(({ linked, unanswered }) => ({ linked: linked.filter((each) => !file.overview.charts?.includes(each.patient)), unanswered }))
+    .catch(() => ({ linked: [], unanswered: [me.member] }));
   const records = recordsPlace(file, warnings, justOpened.delete(patient), others);
   return [
     heading(),

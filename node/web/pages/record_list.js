@@ -8,6 +8,7 @@ import { get, nowS } from '../js/node.js';
 import { blocksOfFile, textOf } from '../js/note_text.js';
 import { readRecords } from '../js/records.js';
 import { number, stated, words } from '../words/words.js';
+import { personOverview } from './matched_charts.js';
 import { counted } from './names.js';
 import { drawBlocks } from './narrative.js';
 import { rowsOf } from './record_rows.js';
@@ -37,7 +38,7 @@ export class RecordFile {
   #lists = new Map();
 
   static async of(here, patient, purposeOf) {
-    return new RecordFile(here, patient, purposeOf, await get(here.me, '/v1/records', { patient, overview: 'counts' }));
+    return new RecordFile(here, patient, purposeOf, await personOverview(here.me, { patient, overview: 'counts' }));
   }
 
   constructor(here, patient, purposeOf, overview) {
@@ -71,7 +72,7 @@ export class RecordFile {
   /** The records of a category, or of the `summary`, that the reader can open now. */
   async list(which) {
     if (!this.#lists.has(which)) {
-      const { records, ...overview } = await get(this.here.me, '/v1/records', { patient: this.patient, overview: which });
+      const { records, ...overview } = await personOverview(this.here.me, { patient: this.patient, overview: which });
       this.overview = overview;
       if (which === 'summary') this.paperwork = new Map(overview.kinds.map(({ category, paperwork = 0 }) => [category, paperwork]));
       this.#lists.set(which, records.filter((each) => !(each.waits_until && this.mayWait)));

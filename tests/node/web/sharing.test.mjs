@@ -59,7 +59,7 @@ test('the desk gives nobody a second file, or the file of somebody else', () => 
   const of = (...about) => tasks.map((task) => outcome(...about, task)).join(' ');
   assert.equal(of(null, false, 'a'), 'register move recover link other_person');
   assert.equal(of('a', false, 'b'), 'has_account other_person other_person other_person other_person');
-  assert.equal(of('a', true, 'b'), 'has_file other_person other_person other_person other_person');
+  assert.equal(of('a', true, 'b'), 'has_file other_person other_person link other_person');
   assert.equal(of('a', false, 'a'), 'nothing_to_do move recover nothing_to_do claim');
   assert.equal(outcome('a', true, 'a', 'claim'), 'claim');
 });

@@ -9,6 +9,7 @@ import { checkCard, readScan } from './desk_codes.js';
 import { familySteps } from './desk_family.js';
 import { factsOf, FILES, finder, findPeople, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
 import { letter, objectionForm } from './unclaimed.js';
+import { worklist } from './worklist.js';
 
 /** @typedef {import('./desk_people.js').Visitor} Visitor */
 
@@ -24,7 +25,7 @@ export async function show(here) {
         <details><summary>${words('unclaimed.object')}</summary>${objectionForm(here)}</details>
       </div>
       ${desk.place}
-    </div>${desk.memory}`;
+    </div>${desk.worklist.place}${desk.memory}`;
 }
 
 /** @param {boolean} hasAgreed Whether the patient lets this desk replace their key. */
@@ -42,6 +43,7 @@ class Desk {
   /** @param {any} here */
   constructor(here) {
     this.here = here;
+    this.worklist = worklist(here);
     // A new login loads the page again. It brings back these fields and sends this form.
     this.memory = h('form', { id: 'desk-memory', hidden: true, 'data-resume': true, onsubmit: doing((/** @type {HTMLFormElement} */ form) => this.#resume(form)) },
       h('input', { name: 'chosen' }), h('input', { name: 'scanned' }));
@@ -71,6 +73,7 @@ class Desk {
   open(visitor) {
     const { person, file } = visitor;
     const next = () => {
+      this.worklist.refresh();
       this.close();
       say('');
       document.getElementById('find-person')?.querySelector('input')?.focus();
@@ -90,6 +93,7 @@ class Desk {
    * @param {Visitor['person']} person
    */
   async #refresh(before, person) {
+    this.worklist.refresh();
     const after = await withFile(this.here, person);
     if (before === this.#visitor) this.open(after);
     return after;

@@ -95,14 +95,14 @@ export function checkCard(here, { person, file }, code, done) {
       await signLast(me, network, code.body, code.signatures ?? []);
       isSigned = true;
     }
-    if (!person.patient) {
+    if (!person.patient || code.task === 'link') {
       await same.confirming((isSame) => post(me, '/v1/patient-names', { number: person.number, patient: code.did, same_person: isSame }))
         .catch((error) => {
           unlinked.hidden = !code.body;
           throw error;
         });
     }
-    await done({ ...person, patient: code.did });
+    await done({ ...person, patient: person.patient ?? code.did });
   });
   if (isClaim && file?.second_member_needed) return needsSecond();
   const who = h('strong', {}, nameAndBirth({ ...person, name: nameOf(person) }));

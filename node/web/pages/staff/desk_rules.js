@@ -23,6 +23,8 @@ export function taskFor({ patient }, file, { did, task }) {
     throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.nothing_to_do', 'the person has this file');
   }
   if (patient && task === 'register') throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.has_account', 'the person has a file');
+  // The node matches an admitted patient's chart with their account at another hospital.
+  if (task === 'link' && file?.unclaimed) return task;
   // A file without a key has a name, so its claim belongs to the person who has that file.
   if (patient !== did && (patient || task === 'claim')) throw new Trouble('visitor.other_person', 'the code is for another file');
   if (task === 'startRecovery' && !file?.desk_recovery) throw new Trouble('visitor.not_agreed', 'the patient has not agreed');

@@ -1,0 +1,79 @@
+// Lists a person's records from all charts that the hospitals have matched. Each chart needs its own permission.
+import { get } from '../js/node.js';
+import { splitByConsent } from '../js/records.js';
+
+/** @typedef {import('../js/bundle.js').Gap} Gap */
+/** @typedef {{ category: string, count: number, paperwork?: number }} Kind */
+/** @typedef {{ kinds: Kind[], newest?: string, in_summary?: number, charts?: string[], records?: object[], incomplete?: Gap[], ehr_copies?: any[] }} Overview */
+/** @typedef {{ linked: { patient: string, member: string }[], unanswered: string[] }} Matches */
+
+/** @type {(overview: Overview) => boolean} */
+const hasMatches = ({ incomplete = [] }) => incomplete.some(({ cause }) => cause === 'linked');
+
+/**
+ * Answer like `GET /v1/records` with an overview. For a clinician, it also has the records of the matched charts.
+ * @param {any} me
+ * @param {{ patient: string, overview: string }} query
+ * @returns {Promise<any>}
+ */
+export async function personOverview(me, query) {
+  /** @type {(patient: string) => Promise<Overview | Error>} */
+  const list = (patient) => get(me, '/v1/records', { ...query, patient }).catch((/** @type {any} */ error) => {
+    if (error.code !== 'http.not_yours' || me.kind !== 'practitioner') throw error;
+    return error;
+  });
+  /** @type {(patient: string) => Promise<Matches>} */
+  const matchesOf = (patient) => get(me, '/v1/patient-files/matches', { patient });
+  const named = await list(query.patient);
+  if (!(named instanceof Error) && (me.kind !== 'practitioner' || !hasMatches(named))) return named;
+  const matches = await matchesOf(query.patient);
+  if (!matches.linked.length) return named instanceof Error ? Promise.reject(named) : named;
+  const charts = [{ patient: query.patient, member: me.member }, ...matches.linked];
+  return joinOverviews(await Promise.all(charts.map(async ({ patient, member }, place) => {
+    const overview = place ? await list(patient) : named;
+    if (overview instanceof Error) return { kinds: [], incomplete: [{ member, cause: 'not_permitted', types: [] }] };
+    // A match of a match is not read, so it stays a gap.
+    const { linked, unanswered } = place ? await matchesOf(patient) : matches;
+    const isFollowed = !unanswered.length && linked.every((each) => charts.some((chart) => chart.patient === each.patient));
+    const records = overview.records?.map((each) => ({ ...each, chart: patient }));
+    return { ...overview, records, charts: [patient], incomplete: overview.incomplete?.filter(({ cause }) => cause !== 'linked' || !isFollowed) };
+  })));
+}
+
+/**
+ * @param {Overview[]} overviews
+ * @returns {Overview}
+ */
+function joinOverviews(overviews) {
+  /** @type {Map<string, Kind>} */
+  const kinds = new Map();
+  for (const kind of overviews.flatMap((each) => each.kinds)) {
+    const { count = 0, paperwork = 0 } = kinds.get(kind.category) ?? {};
+    kinds.set(kind.category, { ...kind, count: count + kind.count, paperwork: paperwork + (kind.paperwork ?? 0) });
+  }
+  const [gaps, copies] = [overviews.flatMap((each) => each.incomplete ?? []), overviews.flatMap((each) => each.ehr_copies ?? [])];
+  return {
+    ...Object.assign({}, ...overviews),
+    kinds: [...kinds.values()],
+    charts: overviews.flatMap(({ charts = [] }) => charts),
+    newest: overviews.map(({ newest }) => newest).join(),
+    in_summary: overviews.reduce((sum, { in_summary: count = 0 }) => sum + count, 0),
+    // Each list has its newest first, and the page opens only the first of a long one.
+    records: overviews.flatMap(({ records = [] }) => [...records.entries()]).sort(([a], [b]) => a - b).map(([, each]) => each),
+    incomplete: gaps.length ? gaps : undefined,
+    ehr_copies: copies.length ? copies : undefined,
+  };
+}
+
+/**
+ * Split records by their chart, and then by what permits reading them. A permit covers one chart.
+ * @param {any} me
+ * @param {string} patient
+ * @param {{ chart?: string }[]} records
+ * @param {{ patient: string, case: string, permits: boolean }[]} cases the reader's emergencies
+ */
+export async function splitByChart(me, patient, records, cases) {
+  const charts = [...new Set(records.map(({ chart = patient }) => chart))];
+  return (await Promise.all(charts.map((did) => splitByConsent(me, records.filter(({ chart = patient }) => chart === did),
+    cases.find((each) => each.patient === did && each.permits)?.case ?? null)))).flat();
+}
