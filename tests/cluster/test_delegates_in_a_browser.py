@@ -248,7 +248,7 @@ def act_for_her(his: Browser) -> None:
 def name_a_new_key(his: Browser, patient: str, new_key: str) -> None:
     his.press("nav a", "Konto")
     his.press("#to-openers")
-    his.press("a", "Kontowiederherstellung")
+    his.press("a", "Konto wiederherstellen")
     # The command line shows the new key alone.
     his.write("[name=code]", new_key)
     his.press("summary", "aus einem anderen Programm")

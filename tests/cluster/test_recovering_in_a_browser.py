@@ -46,7 +46,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
             sign_in(his, pages["west"], network, "tim")
             his.press("nav a", "Konto")
             his.press("#to-openers")
-            his.press("a", "Kontowiederherstellung")
+            his.press("a", "Konto wiederherstellen")
             confirm(his, code, "noch eine Person")
         phone.see("#first-step", "One person has confirmed it")
         with browsing() as ward:

@@ -133,7 +133,7 @@ class Desk {
     const lost = doing(async () => this.#go(visitor, 'desk.lost',
       [lostSteps(Boolean(file?.desk_recovery)), await codeImage(String(person.patient), words('desk.theirCode')),
         file?.desk_recovery ? html`<form class="stack" id="desk" @submit=${read}>${codeField('code', words('desk.code'))}
-          <div class="row"><button class="main">${words('app.next')}</button></div></form>` : omitted]));
+          <div class="row"><button class="main">${words('app.next')}</button></div></form>` : null]));
     this.memory.elements.scanned.value = '';
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>
         <p>${words(hasAccount ? 'desk.how.account' : file ? 'desk.how.unclaimed' : 'desk.how.none')}</p>
