@@ -108,9 +108,17 @@ class MergeReconciler:
             raise PatientIdentityError("patient.unconfirmed", detail)
 
     async def _without_matches(self, patient: bytes, person: EhrPerson) -> EhrPerson:
-        """Leave out the EHR's patients who are copied into a matched chart."""
+        """Leave out the EHR's patients who are copied into a matched chart.
+
+        A duplicate that has no chart is copied into its survivor's.
+        """
         matched = await in_thread(self._index.matched_mrns, patient)
-        return person.without({each for each in person.ids if person.mrn_of(each, self._system) in matched})
+        mrns = {each: person.mrn_of(each, self._system) for each in person.ids}
+        survivors = {mrns[str(each["id"])] for each in person.resources if not is_replaced(each)}
+        if survivors and survivors.issubset(matched):
+            own = await self._targets.mrns_of(patient)
+            return person.without({each for each, mrn in mrns.items() if mrn not in own})
+        return person.without({each for each, mrn in mrns.items() if mrn in matched})
 
     async def require_own(self, target: SyncTarget) -> list[SyncProblem]:
         """Check the patient of an export, and return the chart's open problems.
