@@ -77,7 +77,7 @@ test('each condition of a consent or an exclusion is in its sentences', async ()
     [{ ...DENY, provisions: [permit, permit] }, 'consent', /rules that this page cannot describe/],
     [{ ...DENY, provisions: [permit] }, 'exclusion', /may not read your records.*Except: Everybody who works at West Hospital/],
     [{ actions: ['share'] }, 'exclusion', /This does not stop reading.Until you end itRemove/],
-    [{ purposes: ['HRESCH'], categories: ['note'] }, 'exclusion', /not read for certain purposes.Purpose: ResearchOnly notes/],
+    [{ purposes: ['HRESCH'], categories: ['note'] }, 'exclusion', /not read for certain purposes.Purpose: ResearchOnly visits and notes/],
     [{ categories: ['laboratory'], tags: ['ab'], labels: ['HIV'] }, 'exclusion', /a part of your records.*Only laboratory results.*labels: HIV/],
   ]) assert.match(await said({ effect: kind === 'consent' ? 'permit' : 'deny', ...provision }, kind, more), expected);
 });
@@ -107,7 +107,7 @@ test('a person who is left out or excluded is not said to be let in, unless anot
   assert.match(await shown('allowed', [other], BEN), /Or stop only this person/);
   assert.match(await shown('allowed', [other, exclusion]), /Your exclusions are stronger/);
   for (const consents of [[without], [other, exclusion]]) {
-    assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei may no longer read/);
+    assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei no longer has access/);
     assert.doesNotMatch(await shown('seen', consents), /Stop sharing/);
   }
 });
@@ -270,7 +270,7 @@ test('Sharing names who can read because of an emergency, as long as it lasts', 
 
 test('a patient sees from which time on a new key can replace theirs, not only the day', async () => {
   const recovery = { parties: [BEN], under_way: [{ started_by: BEN, finishes: '2026-05-03T10:00:00Z' }] };
-  const drawing = await page('recovery', { [`/v1/people/${PIA}`]: { recovery }, [`/v1/people/${BEN}`]: { member: 'north' } });
+  const drawing = await page('recovery', { '/v1/status': { protocol: { version: 5 } }, [`/v1/people/${PIA}`]: { recovery }, [`/v1/people/${BEN}`]: { member: 'north' } });
   assert.match(drawing.all('.alarm')[0].textContent, /From 3 May 2026, \d\d:\d\d on/);
 });
 
