@@ -30,6 +30,7 @@ from node.formats.analysis.identity_keys import replace_references_with_records
 from testnet.cluster import Cluster, interrupting_on_termination, kill_node
 from testnet.commands import close_network, open_network, open_tour
 from testnet.demo_runner import DemoRunner, expect
+from testnet.demo_transfer import show_transfer
 from testnet.people import TEST_PATIENT_BUNDLE, prepare_test_people
 from testnet.population import BenchSigner, forged_grant, make_signed_envelope
 
@@ -54,7 +55,7 @@ _PATIENTS_MAX = 8
 @click.option("--base-port", type=click.IntRange(1024, 65000), help="First of two ports for each node.")
 @interrupting_on_termination()
 def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) -> CommandResult:
-    """Show CareTrace in action: enrolment, records, consent, a read, refusals, a crash, and their proofs.
+    """Show CareTrace in action: enrolment, records, consent, a read, refusals, a transfer, a crash, and their proofs.
 
     People and records come from the Bundles. The physician of the second hospital is invented, and so is a label if the
     Bundles have none. --verbose also shows each command.
@@ -221,6 +222,8 @@ class DemoStory:
         self.refuse_other_categories()
         self.refuse_forgeries()
         self.revoke()
+        self.runner.chapter("A transfer between hospitals")
+        show_transfer(self.runner, self.cluster)
         self.runner.chapter("A crash and a damaged disk")
         copy = self.kill_the_primary()
         self.find_a_flipped_byte(copy)

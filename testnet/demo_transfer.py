@@ -1,0 +1,104 @@
+"""The demo's transfer: two hospitals admit one invented patient by HL7 v2, and match her charts without a key."""
+
+import json
+import socket
+import time
+from typing import Any
+
+import tomlkit
+
+from node.home import Home
+from testnet.cluster import Cluster, ClusterNode, choose_ports, stop_node
+from testnet.demo_runner import DemoRunner, expect
+
+_NATIONAL = "2.999.9"
+_PHYSICIAN = "ward-physician"
+_WAIT_S = 30.0
+
+
+def show_transfer(runner: DemoRunner, cluster: Cluster) -> None:
+    """Transfer a patient between the last two hospitals, and read her allergy at the second."""
+    first, second = cluster.places[-2:]
+    permit_treatments(runner, cluster)
+    ports = [connect_adt_feed(runner, first, second), connect_adt_feed(runner, second, first)]
+    runner.run("key", "new", _PHYSICIAN, "--kind", "practitioner", "--no-passphrase")
+    runner.run("practitioner", "enrol", _PHYSICIAN, "--role", "physician", "--node", second.name)
+
+    _admit(ports[0], first, "4711", "Lind")
+    (known,) = runner.run("patient", "find", "4711", "--node", first.name)["patients"]
+    path, subject = runner.folder / "allergy.json", {"identifier": {"system": f"urn:{first.name}", "value": "4711"}}
+    allergy = {"resourceType": "AllergyIntolerance", "patient": subject, "code": {"text": "Penicillin"}}
+    path.write_text(json.dumps(allergy))
+    adding = ("--patient", known["patient"], "--category", "allergy", "--node", first.name)
+    record = runner.run("record", "add", str(path), *adding)["record"]
+    runner.tick(f"{first.name.title()} admits Vera Lind, who has no key, by HL7 v2. It charts an allergy.")
+
+    _admit(ports[1], second, "90210", "Lind-Berg")
+    runner.tick(f"She is transferred to {second.name}, which knows her as Vera Lind-Berg under another MRN.")
+    matches = [(each["patient"], each["grade"]) for each in _await_matches(runner, second, "90210")]
+    expect(matches == [(known["patient"], "match")], "the two charts are not matched")
+    expect(not runner.run("patient", "worklist", "--node", second.name)["total"], "the desk has a task")
+    runner.tick("The nodes match both charts by her national identifier. The desk has nothing to do.")
+
+    out = runner.folder / "transferred.json"
+    reading = ("--purpose", "TREAT", "--as", _PHYSICIAN, "--out", str(out), "--node", second.name)
+    height = runner.run("record", "get", record, *reading)["height"]
+    substance = json.loads(out.read_bytes())["code"]["text"]
+    runner.tick(f"The ward at {second.name} reads the allergy: {substance}. Block {height} records that.")
+
+
+def permit_treatments(runner: DemoRunner, cluster: Cluster) -> None:
+    """Have the members vote that a declared treatment permits reads."""
+
+    def signed_by(place: ClusterNode) -> tuple[str, ...]:
+        return "--key", str(cluster.folder / "cold" / f"{place.name}-organisation.key"), "--node", place.name
+
+    proposer, *voters = cluster.places[: 2 * len(cluster.places) // 3 + 1]
+    proposal = runner.run("members", "propose", "treatment-ground", *signed_by(proposer))["proposal"]
+    for place in voters:
+        runner.run("members", "vote", proposal, *signed_by(place))
+    runner.tick("The hospitals vote that an admission lets a hospital's clinicians read.")
+
+
+def connect_adt_feed(runner: DemoRunner, place: ClusterNode, partner: ClusterNode, **source: str) -> int:
+    """Restart a node with an MLLP listener on loopback, and return its port."""
+    port, path = choose_ports(1, None)[0], Home(place.home).config_file
+    settings = tomlkit.parse(path.read_text())
+    settings.update(
+        patient_number_system=f"urn:{place.name}",
+        register_without_key=True,
+        national_identifier_system=f"urn:oid:{_NATIONAL}",
+        discovery_partners=[partner.name],
+        source={"mllp": f"127.0.0.1:{port}", "mllp_authority": place.name} | source,
+    )
+    path.write_text(tomlkit.dumps(settings))
+    stop_node(place)
+    runner.run("testnet", "start", place.name)
+    return port
+
+
+def _admit(port: int, place: ClusterNode, mrn: str, family: str) -> None:
+    segments = (
+        f"MSH|^~\\&|EHR|{place.name}|CARETRACE|{place.name}|||ADT^A01|{mrn}|P|2.5",
+        f"PID|1||{mrn}^^^{place.name}^MR~V800405^^^&{_NATIONAL}&ISO^NI||{family}^Vera||19800405|F",
+        "PV1|1|I",
+    )
+    ack = send_by_mllp(port, "\r".join(segments).encode())
+    expect(b"MSA|AA" in ack, f"{place.name} has not taken the admission: {ack!r}")
+
+
+def send_by_mllp(port: int, message: bytes) -> bytes:
+    """Send an HL7 message to a listener on loopback, and return the acknowledgement."""
+    with socket.create_connection(("127.0.0.1", port), _WAIT_S) as connection:
+        connection.sendall(b"\x0b" + message + b"\r\x1c\r")
+        ack = b""
+        while b"\x1c" not in ack and (piece := connection.recv(4096)):
+            ack += piece
+    return ack
+
+
+def _await_matches(runner: DemoRunner, place: ClusterNode, mrn: str) -> list[dict[str, Any]]:
+    deadline = time.monotonic() + _WAIT_S
+    while (found := runner.run("patient", "other-files", mrn, "--node", place.name))["unanswered"]:
+        expect(time.monotonic() < deadline, "the other hospital does not answer")
+    return list(found["files"])

@@ -1,0 +1,87 @@
+"""ADT feeds by MLLP at real nodes: a transfer on the web pages, and the messages of a simulated hospital."""
+
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from testnet.demo_runner import DemoRunner
+from testnet.demo_transfer import connect_adt_feed, permit_treatments, send_by_mllp
+from tests.cluster.test_pages_in_a_browser import check
+from tests.cluster.test_pages_when_things_go_wrong import sign_in
+from tests.cluster.test_staff_pages import staff_pages
+from tests.support.browser import browsing
+from tests.support.running_network import running_network, until
+from tests.support.source_tree import ROOT
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+SIMULATED = ROOT.parent / "shared" / "data" / "hl7v2" / "simhospital" / "messages.hl7"
+
+
+@pytest.fixture(scope="module")
+def town(tmp_path_factory):
+    with running_network(tmp_path_factory.mktemp("t") / "net", "--protocol", "5") as network:
+        network.enrol()
+        yield network
+
+
+@pytest.fixture(scope="module")
+def ports(town):
+    runner, north, south = DemoRunner(town.cluster.folder), town.place("north"), town.place("south")
+    permit_treatments(runner, town.cluster)
+    connect = partial(connect_adt_feed, runner, mllp_authority="SIMULATOR MRN", mllp_national_authority="NHSNBR")
+    return {"north": connect(north, south), "south": connect(south, north)}
+
+
+def other_charts(town, mrn, at):
+    until(lambda: not town.ask("patient", "other-files", mrn, "--node", at)["unanswered"])
+    return town.ask("patient", "other-files", mrn, "--node", at)
+
+
+def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_allergies(town, ports, tmp_path):
+    for at, mrn, substance in (("north", "101", "Penicillin"), ("south", "901", "Latex")):
+        message = f"MSH|^~\\&|||||||ADT^A01|1|P|2.5\rPID|1||{mrn}||Berg^Ada||19600102|F|||1 Elm Row^^Leith\rPV1|1|I"
+        assert b"MSA|AA" in send_by_mllp(ports[at], message.encode())
+        chart, path = other_charts(town, mrn, at)["patient"], tmp_path / "allergy.json"
+        path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": substance}}))
+        town.ask("record", "add", str(path), "--patient", chart, "--category", "allergy", "--node", at)
+    assert town.run("patient", "worklist", "--node", "south").stdout.count("Ada Berg") == 2
+
+    with staff_pages(town, "south") as desk:
+        desk.press("nav a[href='#desk']")
+        assert desk.see("#worklist table").count("Ada Berg") == 2
+        check(desk)
+        desk.press("#worklist button", "Same person")
+        until(lambda: desk.run("return document.querySelector('#worklist').hidden"))
+    town.settle()
+    with browsing() as physician:
+        sign_in(physician, town.place("south").web, town, "ben")
+        physician.run("location.hash = arguments[0]", f"#patient/{chart}")
+        physician.press("#open-summary")
+        physician.see("main", "Penicillin")
+        physician.see("main", "Latex")
+        assert physician.run("return document.querySelector('#gaps').hidden")
+
+
+@pytest.mark.skipif(not SIMULATED.exists(), reason="the messages of Simulated Hospital are absent")
+def test_400_admissions_and_40_transfers_need_no_manual_work(town, ports):
+    # They are marked as training messages (MSH-11), which a node refuses.
+    messages = re.split(rb"(?=MSH\|)", SIMULATED.read_bytes().replace(b"|T|2.3|", b"|P|2.3|"))
+    feed = [each.strip() for each in messages if b"|ADT^" in each]
+
+    for at, sent in (("north", feed), ("south", feed[-40:])):
+        with ThreadPoolExecutor(4) as pool:
+            acks = [*pool.map(partial(send_by_mllp, ports[at]), sent)]
+        assert [each for each in acks if b"MSA|CA" not in each] == []
+
+    mrns = [re.search(rb"PID\|1\|(\d+)", each)[1].decode() for each in feed[-40:]]
+    assert {tuple(each["grade"] for each in other_charts(town, mrn, "south")["files"]) for mrn in mrns} == {("match",)}
+    # The only merge joins two patients with different NHS numbers.
+    (task,) = town.ask("patient", "worklist", "--node", "north")["tasks"]
+    assert "national identifier" in task["differs"]
+    town.ask("patient", "worklist", "--same", task["task"], "--node", "north")
+    for at in ports:
+        assert town.ask("patient", "worklist", "--node", at)["tasks"] == []
+        assert town.ask("source", "problems", "--node", at)["problems"] == []
