@@ -84,4 +84,6 @@ def test_400_admissions_and_40_transfers_need_no_manual_work(town, ports):
     town.ask("patient", "worklist", "--same", task["task"], "--node", "north")
     for at in ports:
         assert town.ask("patient", "worklist", "--node", at)["tasks"] == []
-        assert town.ask("source", "problems", "--node", at)["problems"] == []
+        # These nodes have no source.mllp_store, and rightly say that they discard the messages' allergies.
+        codes = [each["code"] for each in town.ask("source", "problems", "--node", at)["problems"]]
+        assert codes == ["source.message_discarded"]
