@@ -248,9 +248,8 @@ class PermitService:
         purpose = _purpose_of(who, request.purpose)
         permits, refused, new = list[Permit](), list[FailedRead](), dict[_PermitKey, RecordEntry]()
         for text in dict.fromkeys(request.records):
-            wanted = _PermitKey(
-                who.did, who.login.token_id, parse_id_field(IdKind.RECORD, text, "records"), purpose, request.case
-            )
+            record_id = parse_id_field(IdKind.RECORD, text, "records")
+            wanted = _PermitKey(who.did, who.login.token_id, record_id, purpose, request.case)
             await self._settle(self._asked.get(wanted))
             record = RECORDS.get(self._ledger.state, wanted.record)
             if record is None:
