@@ -95,7 +95,7 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
     details = [
         f"block {found.height:,}, {format_age(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
         f"{found.primary} leads" if found.primary else "",
-        "" if found.membership == "validator" else found.membership,
+        "" if found.membership in ("validator", *(found.why_not or ())) else found.membership,
         f"{format_count(found.mempool, 'transaction')} pending" if found.mempool else "",
         f"release {found.release}" if found.release else "",
         f"protocol {found.protocol.version}" if found.protocol else "",
