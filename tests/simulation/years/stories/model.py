@@ -188,8 +188,8 @@ class Person:
         is_excluded = any(each.covers(asker, fact, fact.now) for each in self.exclusions)
         is_above_exclusions = asker is Asker.RESCUER or (asker is Asker.PATIENT and not self.is_child)
         is_unclear = self.undecided & {asker, fact.hospital} or (is_excluded and not is_above_exclusions)
-        if asker is Asker.STUDY and fact.is_converted:
-            return False  # Studies get no derived records.
+        if asker is Asker.STUDY and (fact.is_converted or fact.is_in_duplicate):
+            return False  # Studies get no derived records, and a research rule covers only one chart.
         return not (is_unclear or fact.is_in_lost_file) and not self.why_closed(asker, fact, fact.now)
 
     # The exceptions to the laws. docs/security.md lists them.
