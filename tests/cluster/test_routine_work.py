@@ -201,7 +201,7 @@ def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwo
     assert "another machine" in by_members["message"]
     assert network.ask("members", "show", "south", "--node", "east")["service_key"] == keys
     network.ask("stop", "--force", *at(network, "south"))
-    network.ask(*restoring, "--home", "spare", "--force")
+    network.ask(*restoring, "--home", "spare")
     until(lambda: "south got new keys" in network.log("east"))
     network.ask("start", "--background", *at(network, "south"))
     until(lambda: "refused a connection of south: it uses a node key that was replaced" in network.log("east"))
