@@ -90,6 +90,8 @@ def start_measured(cluster: Cluster) -> dict[str, float]:
         assert place.pid is not None
         used = used_s(place.pid)
         time.sleep(REST_S)
+        while "state_unchecked_percent" in node.get("/v1/status", Json):
+            time.sleep(REST_S)
         return {"ready_after_s": round(ready_s, 1), "processor_s": round(used, 1), **memory_of(place.pid)}
     finally:
         close_network(cluster)
