@@ -344,109 +344,6 @@ static PyObject *set_hashes(PyObject *Py_UNUSED(module), PyObject *arguments) {
     Py_RETURN_NONE;
 }
 
-/* ---- The subtrees that are cached in memory (state.py). A record: hash (32), no checksum (4), length (2), content ---- */
-
-enum { UNIT_BYTES = 64, START_BYTES = 4, LENGTH_AT = 36, HEAD_BYTES = 38 };
-
-typedef struct {
-    Py_buffer memory, starts, sizes;
-} Cache;
-
-static void close_cache(Cache *cache) {
-    PyBuffer_Release(&cache->memory), PyBuffer_Release(&cache->starts), PyBuffer_Release(&cache->sizes);
-}
-
-static int open_cache(PyObject *parts, Cache *cache) {
-    *cache = (Cache){0};
-    Py_buffer *views[] = {&cache->memory, &cache->starts, &cache->sizes};
-    int is_open = PyTuple_Check(parts) && PyTuple_GET_SIZE(parts) == 3;
-    for (int at = 0; is_open && at < 3; at++) is_open = !PyObject_GetBuffer(PyTuple_GET_ITEM(parts, at), views[at], PyBUF_WRITABLE);
-    if (is_open && cache->sizes.len && cache->starts.len == cache->sizes.len * START_BYTES) return 1;
-    close_cache(cache);
-    refuse("a cache is memory, starts and sizes");
-    return 0;
-}
-
-/* Returns the slot of a path, or -1 for a long path, which is left to Python. */
-static Py_ssize_t slot_of(const Cache *cache, PyObject *path) {
-    Py_ssize_t number = PyLong_AsSsize_t(path);
-    if (number == -1) PyErr_Clear();
-    return number < 0 ? -1 : number % cache->sizes.len;
-}
-
-/* Returns the space of a slot if it is in memory, and sets how much content fits there. */
-static unsigned char *space_of(const Cache *cache, Py_ssize_t slot, size_t *room) {
-    uint32_t start;
-    if (slot < 0) return NULL;
-    memcpy(&start, (char *)cache->starts.buf + slot * START_BYTES, START_BYTES);
-    uint64_t at = (uint64_t)start * UNIT_BYTES, size = ((unsigned char *)cache->sizes.buf)[slot] * UNIT_BYTES;
-    if (!size || at + size > (uint64_t)cache->memory.len) return NULL;
-    *room = size - HEAD_BYTES;
-    return (unsigned char *)cache->memory.buf + at;
-}
-
-/* A finder is a tuple: the cache, the hash of an empty subtree, and the function for subtrees that are not in memory. */
-static PyObject *find_subtree(PyObject *finder, PyObject *const *arguments, Py_ssize_t count) {
-    Cache cache;
-    size_t room, length;
-    if (count != 2 || !is_hash(arguments[1])) return refuse("it takes a path and a hash");
-    const char *expected = PyBytes_AS_STRING(arguments[1]);
-    if (!memcmp(expected, PyBytes_AS_STRING(PyTuple_GET_ITEM(finder, 1)), HASH_BYTES)) return PyBytes_FromStringAndSize("", 0);
-    if (!open_cache(PyTuple_GET_ITEM(finder, 0), &cache)) return NULL;
-    const unsigned char *record = space_of(&cache, slot_of(&cache, arguments[0]), &room);
-    int found = record && (length = record[LENGTH_AT] | record[LENGTH_AT + 1] << 8) <= room && !memcmp(record, expected, HASH_BYTES);
-    PyObject *content = found ? PyBytes_FromStringAndSize((char *)record + HEAD_BYTES, length) : NULL;
-    close_cache(&cache);
-    return found ? content : PyObject_Vectorcall(PyTuple_GET_ITEM(finder, 2), arguments, 2, NULL);
-}
-
-static PyObject *new_finder(PyObject *Py_UNUSED(module), PyObject *arguments) {
-    static PyMethodDef function = {"find", (PyCFunction)(void (*)(void))find_subtree, METH_FASTCALL, NULL};
-    PyObject *cache, *otherwise;
-    char empty[HASH_BYTES];
-    if (!PyArg_ParseTuple(arguments, "OO", &cache, &otherwise)) return NULL;
-    list_root(NULL, 0, empty);
-    return bound(&function, Py_BuildValue("Oy#O", cache, empty, (Py_ssize_t)HASH_BYTES, otherwise));
-}
-
-/* Gives a slot that is too small new space at the `end` of the used units, if that is in memory. */
-static void grow(const Cache *cache, Py_ssize_t slot, size_t length, unsigned long long *end) {
-    unsigned char *size = (unsigned char *)cache->sizes.buf + slot, needed = 1 + (length / UNIT_BYTES + 3) / 4 * 4;
-    uint32_t start = *end;
-    if (HEAD_BYTES + length <= *size * (size_t)UNIT_BYTES || start != *end) return;
-    if (*end + needed > (size_t)cache->memory.len / UNIT_BYTES) return;
-    memcpy((char *)cache->starts.buf + slot * START_BYTES, &start, START_BYTES);
-    *size = needed, *end += needed;
-}
-
-/* Writes a subtree into its slot. Returns 0 if it gets no space in memory. */
-static int store_record(const Cache *cache, PyObject *path, PyObject *subtree, unsigned long long *end) {
-    Py_ssize_t slot = slot_of(cache, path);
-    if (slot < 0 || !PyTuple_Check(subtree) || PyTuple_GET_SIZE(subtree) != 2) return 0;
-    PyObject *hash = PyTuple_GET_ITEM(subtree, 0), *content = PyTuple_GET_ITEM(subtree, 1);
-    if (!is_hash(hash) || !PyBytes_Check(content) || PyBytes_GET_SIZE(content) > BUCKET_BYTES_MAX) return 0;
-    size_t room, length = PyBytes_GET_SIZE(content);
-    grow(cache, slot, length, end);
-    unsigned char *record = space_of(cache, slot, &room);
-    if (!record || length > room) return 0;
-    memcpy(record, PyBytes_AS_STRING(hash), HASH_BYTES);
-    record[LENGTH_AT] = length & 255, record[LENGTH_AT + 1] = length >> 8;
-    memcpy(record + HEAD_BYTES, PyBytes_AS_STRING(content), length);
-    return 1;
-}
-
-static PyObject *store_records(PyObject *Py_UNUSED(module), PyObject *arguments) {
-    Cache cache;
-    PyObject *parts, *subtrees, *path, *subtree;
-    unsigned long long end;
-    if (!PyArg_ParseTuple(arguments, "OO!K", &parts, &PyDict_Type, &subtrees, &end) || !open_cache(parts, &cache)) return NULL;
-    PyObject *rest = PyDict_New();
-    for (Py_ssize_t at = 0; rest && PyDict_Next(subtrees, &at, &path, &subtree);)
-        if (!store_record(&cache, path, subtree, &end) && PyDict_SetItem(rest, path, subtree) < 0) Py_CLEAR(rest);
-    close_cache(&cache);
-    return rest ? Py_BuildValue("NK", rest, end) : NULL;
-}
-
 /* ---- Filling a batch (database.py). LevelDB inserts keys faster if each is close to the previous one ---- */
 
 enum { RANGES = 1 << 12 };
@@ -567,8 +464,6 @@ static PyMethodDef functions[] = {
     {"changed_subtrees", changed_subtrees, METH_VARARGS, NULL},
     {"changed_parents", changed_parents, METH_VARARGS, NULL},
     {"set_hashes", set_hashes, METH_VARARGS, NULL},
-    {"finder", new_finder, METH_VARARGS, NULL},
-    {"store_records", store_records, METH_VARARGS, NULL},
     {"stage_all", stage_all, METH_VARARGS, NULL},
     {"use_huge_pages", use_huge_pages, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},

@@ -1,11 +1,8 @@
 from collections.abc import Callable, Mapping
-from mmap import mmap
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
-_T = TypeVar("_T")
 _Subtrees: TypeAlias = dict[int, tuple[bytes, bytes]]
 _Load: TypeAlias = Callable[[int, bytes], bytes]
-_Cache: TypeAlias = tuple[mmap, memoryview, memoryview]
 
 SOURCE: str
 
@@ -27,8 +24,6 @@ def changed_subtrees(
 ) -> dict[int, bytes]: ...
 def changed_parents(level: bytearray, hashes: dict[int, bytes], /) -> dict[int, bytes]: ...
 def set_hashes(level: bytearray, hashes: dict[int, bytes], /) -> None: ...
-def finder(cache: _Cache, otherwise: Callable[[int, bytes], _T], /) -> Callable[[int, bytes], bytes | _T]: ...
-def store_records(cache: _Cache, subtrees: _Subtrees, end: int, /) -> tuple[_Subtrees, int]: ...
 def stage_all(
     put: Callable[[bytes, bytes], None],
     delete: Callable[[bytes], None],
