@@ -16,7 +16,7 @@ import psutil
 
 from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource
 
-PATIENT = b'<recordTarget><patientRole><id root="2.999.1" extension="4711"/></patientRole></recordTarget>'
+PATIENT = b'<recordTarget><patientRole><id root="2.999.1" extension="%d"/></patientRole></recordTarget>'
 
 
 def as_bundle(document, scope):
@@ -26,7 +26,7 @@ def as_bundle(document, scope):
         results = (
             {"result": [{"reference": f"Observation/{ids[each]}"} for each in fact.results]} if fact.results else {}
         )
-        resources[own_id] = fact.resource | results | {"id": own_id, subject: {"reference": "Patient/p2"}}
+        resources[own_id] = fact.resource | results | {"id": own_id, subject: {"reference": f"Patient/{scope}"}}
     return encode_resource({"resourceType": "Bundle", "entry": [{"resource": each} for each in resources.values()]})
 
 
@@ -37,16 +37,17 @@ def measure(run, folder, files):
     def used_s():
         return Counter(nodes=sum(sum(each.cpu_times()[:2]) for each in nodes), command=sum(os.times()[2:4]))
 
-    for name in totals:
-        run("key", "new", name, "--no-passphrase")
-        run("patient", "register", "--as", name, "--node", "north")
-    for file in files:
-        document = re.sub(rb"(?s)<recordTarget.*</recordTarget>", PATIENT, file.read_bytes())
-        for name, content in (("fhir", as_bundle(document, file.name)), ("ccda", document)):
+    for number, file in enumerate(files, 5000):
+        document = re.sub(rb"(?s)<recordTarget.*</recordTarget>", PATIENT % number, file.read_bytes())
+        for name, content in (("fhir", as_bundle(document, f"p{number}")), ("ccda", document)):
             (folder / name).write_bytes(content)
+            run("key", "new", patient := f"{name}{number}", "--no-passphrase")
+            run("patient", "register", "--as", patient, "--node", "north")
             before = used_s()
-            done = run("record", "import", str(folder / name), "--patient", name, "--node", "north")
-            totals[name].update(used_s() - before, records=len(done.get("derived", done["records"])))
+            done = run("record", "import", str(folder / name), "--patient", patient, "--node", "north")
+            totals[name].update(
+                used_s() - before, records=len(done.get("derived", done["records"])), questions=done["questions"]
+            )
     return totals
 
 
@@ -56,7 +57,10 @@ def main(files):
 
         def run(*words):
             command = [Path(sys.executable).with_name("caretrace"), *words, "--json"]
-            return json.loads(subprocess.check_output(command, env=environment, stdin=subprocess.DEVNULL))
+            done = subprocess.run(command, env=environment, input=b"", capture_output=True, check=False)
+            answer = json.loads(done.stdout)
+            assert not done.returncode or answer.get("questions"), answer
+            return answer
 
         run("testnet", "up", "--no-people")
         try:
