@@ -129,4 +129,5 @@ class LostMrnScanner(SingleJobWorker):
         for height, place in ledger.trail(patient, limit=1):
             if any(isinstance(each, PatientRegistered) for each in ledger.outcome(height, place).events):
                 return ledger.header(height).time_ms < time_ms
-        return ledger.header(min(ledger.history_from, ledger.head.height)).time_ms < time_ms
+        # Right after a snapshot, no block is stored.
+        return ledger.history_from <= ledger.head.height and ledger.header(ledger.history_from).time_ms < time_ms

@@ -56,6 +56,8 @@ def obstacles_behind_gap(
             yield from obstacles_to_fact(world, fact, asker) if fact.now.owner is person and fact.kind == kind else ()
             if fact.is_in_duplicate and cause in OTHER_CHART_CAUSES:
                 yield "the person has a second chart at this hospital"
+            if fact.is_erased and fact.was_restored and (fact.kind, cause) == (kind, "refused"):
+                yield "the restored node cannot tell whether an entry of the EHR is the erased one"
             if fact.was_restored and cause in ("lost", "record.not_held"):
                 yield "the ledger lists a record that is newer than the backup"
 
