@@ -23,11 +23,17 @@ class MatchingPatient(Struct, kw_only=True):
 
 
 class PatientIdentifiers(Struct, kw_only=True):
-    """A patient's DID, their ``id`` in this member's FHIR server, and their MRNs."""
+    """A patient's DID, their ``id`` in this member's FHIR server, and their MRNs.
+
+    ``shown_did`` is the DID that the patient of an unclaimed chart has shown here: that of another hospital's chart.
+    Programs also learn whether the chart ``is_matched`` with any other.
+    """
 
     patient: Did
     id: str
     numbers: list[str]
+    shown_did: Omittable[Did] = UNSET
+    is_matched: Omittable[bool] = UNSET
 
 
 class NumberMove(Struct, kw_only=True):

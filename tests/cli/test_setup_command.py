@@ -158,6 +158,16 @@ def test_a_hospital_without_fhir_stores_all_message_types_unless_it_names_some(f
     )
 
 
+def test_partners_and_the_national_identifier_are_saved_also_without_keyless_registration(folder: Path) -> None:
+    options = "--partners 'South, east' --national-system urn:oid:2.999.9 --national-authority NHS"
+    done = setup(folder, f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM} {options}")
+
+    assert done.returncode == 0, done.stderr
+    found = saved(folder)
+    assert (found["discovery_partners"], found["national_identifier_system"]) == (["south", "east"], "urn:oid:2.999.9")
+    assert found["source"]["mllp_national_authority"] == "NHS"
+
+
 def test_the_ehr_is_saved_only_if_it_has_the_test_patient(folder: Path) -> None:
     with mock_ehr() as ehr:
         ehr.put(patient("p1", "4711", "Weiß", "Otto"), entry("AllergyIntolerance", "a1", "Penicillin", "p1"))

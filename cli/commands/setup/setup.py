@@ -79,6 +79,7 @@ _OPTIONS = {
         ("--mllp", "HOST:PORT", "Where the node receives HL7 v2, or none."),
         ("--mllp-senders", "ADDRESSES", "The IP addresses that may send, with commas; none for this machine."),
         ("--mllp-authority", "NAME", "The assigning authority of your MRNs in PID-3, or none."),
+        ("--national-authority", "NAME", "That of the national patient identifier, or none."),
         ("--mllp-store", "TYPES", "The message types that become records, with commas, or none."),
         _MRN_SYSTEM,
         *_REGISTRATION,

@@ -74,6 +74,10 @@ class SetupWizard:
         self._earlier[option] = answer
         return "" if answer.lower() == NONE else answer
 
+    def is_given(self, option: str) -> bool:
+        """Tell whether the command line has an option that no question has used yet."""
+        return self._options.get(option) is not None
+
     def ask_authority(self, whose: str, option: str, current: str) -> str:
         """Return the file of a private CA; empty for a public one."""
         current = current and str(self.home.resolve(current))
@@ -338,9 +342,9 @@ def configure_ehr(setup: SetupWizard) -> str:
     print_status(f"Register a client with the public keys in {_KEYS_FILE} at the EHR.")
     changes |= _in("source", ca=ca, client_id=setup.ask("Its client id", "--ehr-client-id", old.client_id or NONE))
     changes |= _ask_about_registration(setup)
-    tested = check_ehr_searches(
-        setup.home, setup.preview_config(changes), setup.ask("MRN of a test patient", "--test-patient")
-    )
+    test_patient = setup.ask("MRN of a test patient", "--test-patient")
+    changes |= _ask_about_discovery(setup, changes)
+    tested = check_ehr_searches(setup.home, setup.preview_config(changes), test_patient)
     print_status("\n".join(filter(None, (click.unstyle(tested.text), tested.note))))
     if tested.exit_code and not (
         sys.stdin.isatty() and ask_yes_or_no("Save this anyway? Readers are told of the gaps", "")
@@ -376,6 +380,11 @@ def configure_hl7(setup: SetupWizard) -> str:
     )
     changes["patient_number_system",] = system
     changes |= _ask_about_registration(setup)
+    changes |= _ask_about_discovery(setup, changes)
+    if setup.preview_config(changes).national_identifier_system or setup.is_given("--national-authority"):
+        question = "Assigning authority of the national identifier in PID-3, such as NHS"
+        national = setup.ask(question, "--national-authority", old.mllp_national_authority or NONE)
+        changes |= _in("source", mllp_national_authority=national)
     setup.save(changes)
     return f"The node receives HL7 v2 at {address}, and stores {', '.join(stored) or 'no'} messages."
 
@@ -394,11 +403,16 @@ def _ask_about_registration(setup: SetupWizard) -> Changes:
     without_key = setup.ask(question, "--without-key", "yes" if config.register_without_key else "no").lower()
     if without_key not in ("y", "yes", "n", "no"):
         raise usage_error(f"{without_key!r} is neither yes nor no")
-    changes: Changes = {("register_without_key",): without_key.startswith("y")}
-    if without_key.startswith("y"):
+    return {("register_without_key",): without_key.startswith("y")}
+
+
+def _ask_about_discovery(setup: SetupWizard, earlier: Changes) -> Changes:
+    config = setup.config
+    changes: Changes = {}
+    if earlier["register_without_key",] or setup.is_given("--partners") or setup.is_given("--national-system"):
         question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
         partners = setup.ask(question, "--partners", ",".join(config.discovery_partners) or NONE)
-        changes["discovery_partners",] = partners.lower().replace(",", " ").split()
+        changes["discovery_partners",] = (*partners.lower().replace(",", " ").split(),)
         question, system = "System of the national patient identifier", config.national_identifier_system
         changes["national_identifier_system",] = setup.ask(question, "--national-system", system or NONE)
     return changes

@@ -93,6 +93,7 @@ class DiscoveryWorker(PatientWorker):
         super().__init__(context, data_keys)
         self._config, self._index, self._treatments, self._notices = config, store, treatments, notices
         self._relations, self._tombstones = ChartRelationStore(data_keys), tombstones
+        self._outdated = set[str]()
         self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
 
     async def request(self, chart: bytes, *, is_visit: bool, is_first: bool = False) -> None:
@@ -147,7 +148,11 @@ class DiscoveryWorker(PatientWorker):
         unknown = [
             each for each in self._config.discovery_partners if current_member_name(each, state) not in hospitals
         ]
-        return f"discovery_partners names no member that treats patients: {', '.join(unknown)}" if unknown else ""
+        if unknown:
+            return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
+        partners = {current_member_name(each, state) for each in self._config.discovery_partners}
+        outdated = ", ".join(sorted(partners & self._outdated))
+        return outdated and f"admissions find no charts at these partners until they upgrade: {outdated}"
 
     def on_connected(self, _member: str) -> None:
         """Ask a hospital at once when it is back."""
@@ -207,8 +212,9 @@ class DiscoveryWorker(PatientWorker):
         except (PeerUnreachableError, DecodeError) as error:
             log.debug("%s has not compared an admitted patient: %s", member, error)
             # Releases up to 0.7.0 cannot compare, and must not keep sensitive records withheld.
-            silent.update(() if str(error) == NO_SUCH_SERVICE else (member,))
+            (self._outdated if str(error) == NO_SUCH_SERVICE else silent).add(member)
             return member not in silent
+        self._outdated.discard(member)
         if response is None or not await context.catch_up(response.height):
             return False
         if (await in_thread(self._relations.relations, chart)).revision != relations.revision:

@@ -85,6 +85,14 @@ class MasterPatientIndex:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""
         return [mrn for other in self.relations.relations(chart).matched for mrn in self.store.mrns_of(other)]
 
+    def find_shown_did(self, chart: bytes) -> bytes | None:
+        """Return the one chart with a key that this hospital has confirmed for an unclaimed chart. This blocks."""
+        state = self._context.state
+        links = self.relations.relations(chart).graded if is_unclaimed(state, chart) else ()
+        confirmed = (each.chart for each in links if each.grade == "match" and each.by not in ("", BY_MERGE))
+        shown = [each for each in confirmed if not is_unclaimed(state, each) and not self.store.mrns_of(each)]
+        return shown[0] if len(shown) == 1 else None
+
     async def confirm_person(self, number: str, person: Demographics) -> None:
         """Take demographics that staff have confirmed as the baseline of an MRN."""
         if mrn := self.store.own_mrn(number):

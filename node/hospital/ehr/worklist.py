@@ -96,14 +96,19 @@ class DeskWorklist:
         if decision not in task.actions:
             raise WorklistError("request.invalid", f"the decision for this task can be: {' or '.join(task.actions)}")
         await task.actions[decision]()
-        await self._lost.do()
+        await self._scan_lost_mrns()
         log.warning("%s decides the desk's task %s (%s): %s", by, name, task.kind, decision)
+
+    async def _scan_lost_mrns(self) -> None:
+        """A lost MRN leads to a second chart only where patients are registered without a key."""
+        if self._store.registrar.is_on:
+            await self._lost.do()
 
     async def _find_tasks(self, by: str) -> dict[str, _Task]:
         """Return the tasks by their ids. An id changes with the names, so nobody decides about others than they saw."""
         charts = (await self._progress.load()).items()
         unmerged = [(did, each.entry) for did, sync in charts for each in sync.problems if each.code == UNMERGED]
-        await self._lost.do()
+        await self._scan_lost_mrns()
 
         def find() -> dict[str, _Task]:
             tasks = [*self._mrn_tasks(by), *self._link_tasks(by), *(self._unmerge_task(*each) for each in unmerged)]

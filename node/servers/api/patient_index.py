@@ -177,7 +177,12 @@ class MrnRoutes:
         view=OWN_DATA,
     )
     async def patient(
-        self, number: Number = "", patient_id: PatientId = "", patient: PatientDid = "", beside: Numbers = ()
+        self,
+        request: Request,
+        number: Number = "",
+        patient_id: PatientId = "",
+        patient: PatientDid = "",
+        beside: Numbers = (),
     ) -> PatientIdentifiers:
         """Find a patient by an MRN, an id of this member's FHIR server, or a DID; with all known MRNs.
 
@@ -198,7 +203,12 @@ class MrnRoutes:
         if not patient and await in_thread(index.store.is_held, known.did):
             detail, hint = "the EHR has reported another person under this MRN", "ask the registration desk"
             raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
-        return PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
+        found = PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
+        if not await in_thread(self._services.source.matches.known_matches, known.did, reads_only=True):
+            return found
+        shown = await in_thread(index.find_shown_did, known.did, reads_only=True)
+        is_program = not getattr(request.scope.get("login"), "subject", "")
+        return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_program or UNSET)
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
 from node.ledger.views.rendering import format_time_ms, format_time_s
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
+from node.servers.gateway.people import LocalPatient, resolve_consenting_chart, resolve_patient, resolve_search_patient
 from node.servers.gateway.record import IF_NONE_EXIST
 from node.servers.gateway.requests import (
     FhirRequest,
@@ -130,7 +130,7 @@ class ConsentHandlers:
         if resource.get("status") != _PROPOSED:
             detail = "a new Consent must have the status proposed: it is active once its patient has signed it"
             raise ProblemError(422, "fhir.not_enforced", detail, field="Consent.status")
-        patient = await resolve_patient(asked, resource.get("patient"))
+        patient = await resolve_consenting_chart(asked, await resolve_patient(asked, resource.get("patient")))
         person = person_reference(patient.patient)
         draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
         draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
@@ -166,6 +166,7 @@ class ConsentHandlers:
         patient = await resolve_search_patient(asked, "patient")
         if patient is None:
             raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
+        patient = await resolve_consenting_chart(asked, patient)
         statuses = {each.rpartition("|")[2] for each in search.get("status", "proposed,active,inactive").split(",")}
         if unknown := sorted(statuses - {_PROPOSED, "active", "inactive"}):
             detail = f"{', '.join(unknown)}: the status must be proposed, active or inactive"

@@ -55,6 +55,7 @@ class LocalPatient(msgspec.Struct, frozen=True):
 
     ``named_by`` are the MRNs by which a new record names the patient. If such a link is wrong, the record moves.
     If the patient ``is_remembered`` from an earlier request, the node must check id and MRNs again.
+    ``shown_did`` and ``is_matched`` are as in ``PatientIdentifiers``.
     """
 
     patient: str
@@ -62,6 +63,8 @@ class LocalPatient(msgspec.Struct, frozen=True):
     numbers: tuple[str, ...] = ()
     named_by: tuple[str, ...] = ()
     is_remembered: bool = False
+    shown_did: str | None = None
+    is_matched: bool = False
 
     def named(self, numbers: Sequence[str]) -> "LocalPatient":
         """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
@@ -162,7 +165,9 @@ async def _patient_of(asked: FhirRequest, reference: Resource) -> LocalPatient:
     found = await _find_referenced(asked, text)
     if found is None:  # An EHR may refer to a Patient of its own server. The identifier is valid here too.
         return await _by_number(asked, numbers[0])
-    if await _identified(asked, numbers[0]) not in (None, found.patient):
+    if (other := await _identified(asked, numbers[0])) and other not in (found.patient, found.shown_did):
+        if (own := await _by_did(asked, other)).shown_did == found.patient:
+            return own
         detail = f"{text} and {numbers[0]} are two patients of this hospital"
         raise ProblemError(409, "patient.another", detail, field="identifier")
     return found
@@ -178,10 +183,15 @@ async def _patient_with(asked: FhirRequest, numbers: Sequence[str]) -> LocalPati
     known = [await _by_did(asked, did)] if did else []
     own = [each for each in _without_did(numbers) if not each.startswith("|") and not each.endswith("|")]
     known += filter(None, [await find_patient(asked, number=each, beside=own[:_NUMBERS_MAX]) for each in own])
-    if len({each.patient for each in known}) > 1:
+    if len({each.patient for each in known} - {each.shown_did for each in known}) > 1:
         detail = f"{', '.join(numbers)[:200]}: this hospital knows two patients by these identifiers"
         raise ProblemError(409, "patient.another", detail, field="identifier")
     return _known(known[-1] if known else None, ", ".join(numbers))
+
+
+async def resolve_consenting_chart(asked: FhirRequest, patient: LocalPatient) -> LocalPatient:
+    """Return the chart for which a patient can sign. For a transferred patient, that is not the one with the MRN."""
+    return await _by_did(asked, patient.shown_did) if patient.shown_did else patient
 
 
 async def resolve_search_patient(asked: FhirRequest, *names: str) -> LocalPatient | None:
@@ -257,14 +267,14 @@ async def update_patient(asked: FhirRequest) -> Response:
     numbers = identifiers_of(resource)
     did, number = find_did_identifier(numbers), "" if asked.id else _condition(asked, numbers)
     known = await (find_patient(asked, id=asked.id) if asked.id else _find_identified(asked, number))
-    if asked.id and (known is None or did not in (None, known.patient)):
+    if asked.id and (known is None or did not in (None, known.patient, known.shown_did)):
         detail, hint = "there is no such Patient with this DID here", "use PUT Patient?identifier=SYSTEM|NUMBER"
         raise ProblemError(409 if known else 404, "patient.another" if known else "patient.unknown", detail, hint=hint)
     if known is None:
         _require_number_and_did(resource)
-    elif asked.id:
+    elif asked.id and not did:
         resource = resource | {"identifier": [*objects_in(resource, "identifier"), *known.resource["identifier"][-1:]]}
-    is_move = bool(known and did and did != known.patient)
+    is_move = bool(known and did and did != known.patient and not asked.id)
     moved = _NumberMove()
     # Also if the DID is right already: an earlier request may have moved the MRN, but not all of its records.
     if known and did and _without_did([number]) and not asked.id and (is_move or not asked.who.is_person):

@@ -7,7 +7,8 @@ from node.formats.fhir.search import PAGE
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.capabilities import PAGE_LENGTH_MAX
 from node.servers.gateway.consent import next_page_token
-from node.servers.gateway.people import resolve_search_patient
+from node.servers.gateway.patient_identity import find_matched_charts
+from node.servers.gateway.people import LocalPatient, resolve_search_patient
 from node.servers.gateway.requests import (
     FhirRequest,
     FhirSearch,
@@ -40,28 +41,42 @@ _TOKENS = {
 
 
 async def search_events(asked: FhirRequest) -> Response:
-    """Find events. The node filters by people and times, and the gateway by all other parameters."""
+    """Find events. Each chart has its own trail, so a program is warned if the patient has another one."""
+    patient = await resolve_search_patient(asked, "patient")
+    bundle = await _find_events(asked, patient)
+    if patient and patient.is_matched:
+        advice = f"search also by {patient.shown_did}" if patient.shown_did else "see caretrace patient other-files"
+        words = f"this patient has another chart, with a trail of its own: {advice}"
+        issue = {"severity": "warning", "code": "incomplete", "diagnostics": words}
+        outcome = {"resourceType": "OperationOutcome", "issue": [issue]}
+        entry = {"fullUrl": f"urn:uuid:{asked.derive_uuid('gaps')}", "resource": outcome, "search": {"mode": "outcome"}}
+        bundle["entry"] = [*bundle.get("entry", ()), entry]
+    return fhir_response(bundle)
+
+
+async def _find_events(asked: FhirRequest, patient: LocalPatient | None) -> Resource:
+    """The node filters by people and times, and the gateway by all other parameters."""
     search = asked.search
-    query, filters = await _people(asked)
+    query, filters = await _people(asked, patient)
     if query is None:
-        return fhir_response(build_searchset(asked.base, search, [], total=0 if search.wants_total else None))
+        return build_searchset(asked.base, search, [], total=0 if search.wants_total else None)
     query |= {"date": search.all("date", "_lastUpdated"), "_id": search.get("_id")}
     query["_sort"] = search.get("_sort").replace("_lastUpdated", "date")
     filters += _filters(search)
     total, bundle = await _count(asked, query, filters) if search.wants_total else (None, None)
     if search.only_counts:
-        return fhir_response(build_searchset(asked.base, search, [], total=total, source=bundle))
+        return build_searchset(asked.base, search, [], total=total, source=bundle)
     is_wanted, deadline, following = all_of(filters), trio.current_time() + _LOOK_S, search.page
     while True:
         bundle = await _page(asked, query, following, search.length)
         kept, following = list(filter(is_wanted, _events(bundle))), next_page_token(bundle)
         if kept or not following or trio.current_time() > deadline:
-            return fhir_response(build_searchset(asked.base, search, kept, following, total, bundle))
+            return build_searchset(asked.base, search, kept, following, total, bundle)
 
 
 async def read_event(asked: FhirRequest) -> Response:
     """Return one event."""
-    query, filters = await _people(asked)
+    query, filters = await _people(asked, await resolve_search_patient(asked, "patient"))
     if query is not None:
         found = _events(await _page(asked, query | {"_id": asked.id}, "", 1))
         for event in filter(all_of(filters), found):
@@ -69,9 +84,8 @@ async def read_event(asked: FhirRequest) -> Response:
     raise ProblemError(404, "audit.not_found", "there is no such event that you may see")
 
 
-async def _people(asked: FhirRequest) -> tuple[Json | None, list[Filter]]:
+async def _people(asked: FhirRequest, patient: LocalPatient | None) -> tuple[Json | None, list[Filter]]:
     """Return the node's parameters for people, and the remaining filters; None if no event can match."""
-    patient = await resolve_search_patient(asked, "patient")
     named = asked.search.person("agent")
     agent = find_did_identifier([named[1]]) if named else None
     if named and agent is None:
@@ -81,11 +95,13 @@ async def _people(asked: FhirRequest) -> tuple[Json | None, list[Filter]]:
     # Clinicians see only their own actions. The whole trail is for the patient.
     if asked.who.did is None or agent not in (None, asked.who.did):
         return None, []
-    return {"agent:identifier": asked.who.did}, [_about(patient.patient)] if patient else []
+    return {"agent:identifier": asked.who.did}, [await _about(asked, patient)] if patient else []
 
 
-def _about(patient: str) -> Filter:
-    return token_filter(patient, "entity.what.identifier")
+async def _about(asked: FhirRequest, patient: LocalPatient) -> Filter:
+    matches = (each.patient for each in (await find_matched_charts(asked, patient.patient)).linked)
+    charts = filter(None, (patient.patient, patient.shown_did, *matches))
+    return token_filter(",".join(charts), "entity.what.identifier")
 
 
 def _filters(search: FhirSearch) -> list[Filter]:

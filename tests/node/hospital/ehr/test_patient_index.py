@@ -175,3 +175,12 @@ async def test_the_ward_reads_late_reports_after_a_death_and_during_the_follow_u
     assert await north.see("101", DIAGNOSIS) == ["Carcinoma"]
     treatment = north.node.source.index.treatments.current(north.chart("101"))
     assert round((treatment.end_s - north.region.chain.time_s) / 86_400) == days_left
+
+
+@in_region
+async def test_a_restore_reports_no_lost_mrn_at_a_hospital_that_makes_no_unclaimed_charts(north):
+    north.start(register_without_key=False)
+    north.node.source.lost_mrns.backup_ms = 1
+    north.region.chain.register(Actor("a patient who never had an MRN"))
+
+    assert await north.tasks() == []

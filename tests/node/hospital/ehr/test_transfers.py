@@ -1,14 +1,19 @@
 """A patient of north is admitted at south. Clinicians see both hospitals' charts, under the patient's exclusions."""
 
+import time
 from itertools import permutations
 
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.people import Delegate
 from node.hospital.ehr.discovery_messages import MATCHES_SERVICE, ChartRequest
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.unclaimed import Objection
+from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
+from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import DIAGNOSIS, ELI, HIV, in_region
 
 pytestmark = pytest.mark.slow
@@ -174,3 +179,42 @@ async def test_two_unmerged_patients_with_one_identifier_are_left_to_the_desk(no
     await transfer(north, south)
 
     assert (await south.see("901"), len(await south.tasks())) == (["Contrast", "source.possible_match"], 2)
+
+
+@in_region
+async def test_only_the_desk_matches_an_adolescent_whose_parent_would_see_the_treatment(north, south):
+    south.start(discovery_partners=("north",))
+    chain, kim, parent = north.region.chain, Actor("kim"), Actor("parent")
+    born = f"{time.gmtime(chain.time_s).tm_year - 17}-01-01"
+    for each in (kim, parent):
+        chain.register(each)
+    assert chain.do("identity.delegate", Delegate(parent.key, ("read",), chain.time_s + 9000), [kim]).code == "ok"
+    north.put_patient("101", "Kim Berg", born, "X123")
+    north.put_fact("101", "Penicillin")
+    await north.scan_code("101", kim)
+
+    await south.admit("901", "Kim Berg", born, "X123", allergy="Contrast")
+    assert await south.see("901") == ["Contrast", "source.possible_match"]
+    assert south.node.source.index.treatments.current(kim.key) is None
+
+    await south.decide("match", "same")
+    assert await south.see("901") == BOTH
+
+
+@in_region
+async def test_a_partner_with_an_older_release_is_a_warning_until_it_compares_patients(north, south):
+    await transfer(north, south)
+    request, discovery = south.node.peers.request, south.node.source.discovery
+
+    async def as_older_release(member, service, *more):
+        if service.startswith("identity."):
+            raise PeerUnreachableError(NO_SUCH_SERVICE)
+        return await request(member, service, *more)
+
+    south.node.peers.request = as_older_release
+    assert await south.see("901") == ["Contrast"]
+    assert "north" in discovery.warning()
+
+    south.node.peers.request = request
+    await south.report("A01", "901", "again")
+    assert (await south.see("901"), discovery.warning()) == (BOTH, "")
