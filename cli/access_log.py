@@ -52,7 +52,7 @@ from node.hospital.access_log.entries import (
     VerifiedLog,
     group_by_person_and_day,
     is_access,
-    log_pass_preimage,
+    log_fetch_grant_signing_bytes,
     to_access_item,
     verify_log_pages,
 )
@@ -344,7 +344,9 @@ def fetch_access_report(session: Session, path: str, query: Query) -> PatientAcc
 def _sign_pass(session: Session, key: Key, patient: str) -> str:
     """Sign a pass, which shows for an hour that the patient or a delegate asks at this node."""
     until_s = int(time.time()) + _PASS_S
-    message = log_pass_preimage(bytes.fromhex(session.status.chain_id), session.status.member, patient, until_s)
+    message = log_fetch_grant_signing_bytes(
+        bytes.fromhex(session.status.chain_id), session.status.member, patient, until_s
+    )
     return f"{patient}.{encode_did(key.did)}.{until_s}.{sign(session.open(key)['signing'], message).hex()}"
 
 

@@ -14,7 +14,7 @@ import msgspec
 from caretrace.answers.study import StudyTicket
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.http import Json, from_hex, response_field
-from caretrace.client.lookup import call_operation, fetch_state_receipt, find_id, stale_proof_warning
+from caretrace.client.lookup import call_operation, fetch_state_receipt, resolve_id_prefix, stale_proof_warning
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
@@ -107,7 +107,7 @@ def fetch_choices_and_study(
     file, typed = _fetch_choices(session, patient), text.strip().lower()
     found = [each for each in file.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
     if len(found) != 1:
-        typed = find_id(session, IdKind.STUDY, text)
+        typed = resolve_id_prefix(session, IdKind.STUDY, text)
         file = _fetch_choices(session, patient, typed)
         found = [each for each in file.studies if each.study == IdKind.STUDY.parse(typed)]
     if not found:
@@ -258,7 +258,7 @@ def decrypt_participation_ticket(
         return decrypt_ticket(session.open(key)["sealing"], sealed, IdKind.STUDY.parse(study), parse_did(patient))
 
 
-def fetch_ticket_for_read(session: Session, key: Key, record: str, study: str) -> Ticket | None:
+def fetch_study_ticket_for_read(session: Session, key: Key, record: str, study: str) -> Ticket | None:
     """Return the ticket that a read needs. Return None if it needs none, or would be refused even with one.
 
     A ticket in a refused request would reveal a participant who was never read.

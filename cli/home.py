@@ -49,7 +49,7 @@ def running_pid(home: Home) -> int | None:
     return pid_holding_lock(home.pid_file)
 
 
-def home_option(home: Path) -> str:
+def format_home_option(home: Path) -> str:
     """Return the option that names a home, to paste into a shell: a folder's name may have spaces."""
     return f"--home {shlex.quote(str(home))}"
 
@@ -107,7 +107,7 @@ _ROOT = 0
 
 
 @contextmanager
-def as_owner(home: Path) -> Iterator[None]:
+def run_as_home_owner(home: Path) -> Iterator[None]:
     """Write to a home as its owner, if the command runs as root.
 
     Attack: a link in the home leads root to other files. With the owner's rights, the kernel prevents this.
@@ -126,21 +126,21 @@ def as_owner(home: Path) -> Iterator[None]:
 
 
 @contextmanager
-def as_owner_of_backups(home: Path, folder: Path) -> Iterator[None]:
+def drop_root_to_write_backups(home: Path, folder: Path) -> Iterator[None]:
     """Write backups as the home's owner if that user makes them, whose next backup must read root's."""
     owner = home.stat().st_uid
     if folder.is_dir() and all(path.lstat().st_uid == owner for path in (folder, *folder.glob("sets/*"))):
-        with as_owner(home):
+        with run_as_home_owner(home):
             yield
     else:
         yield
 
 
 @contextmanager
-def keeping_owner(folder: Path) -> Iterator[None]:
+def chown_new_files_to_owner(folder: Path) -> Iterator[None]:
     """Give the files that root creates in a folder to its owner.
 
-    Unlike ``as_owner``, this also works for a copy in a place that the owner cannot reach.
+    Unlike ``run_as_home_owner``, this also works for a copy in a place that the owner cannot reach.
     """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     owner = os.fstat(descriptor)
@@ -166,7 +166,7 @@ def _chown_file_of_root(folder: int, name: str, owner: os.stat_result) -> None:
             os.close(file)
 
 
-def require_owner(home: Path) -> None:
+def refuse_root_in_others_home(home: Path) -> None:
     """Refuse to let root run another user's node, which could not use the files that root leaves.
 
     Raises:
@@ -175,7 +175,7 @@ def require_owner(home: Path) -> None:
     if os.geteuid() != _ROOT or (uid := home.stat().st_uid) == _ROOT:
         return
     detail = f"{home} belongs to {user_name_of_uid(uid)}, whose service could not read what root's node writes"
-    hint = f"start its service, or: runuser -u {user_name_of_uid(uid)} -- caretrace start {home_option(home)}"
+    hint = f"start its service, or: runuser -u {user_name_of_uid(uid)} -- caretrace start {format_home_option(home)}"
     raise CareTraceError("home.other_user", detail, exit_code=Exit.USAGE, hint=hint)
 
 
@@ -423,7 +423,7 @@ def install_appointed_keys(home: Home, fresh: KeyFile) -> None:
     The new keys are recorded first, because a node only starts with the recorded keys.
     """
     keys = record_appointed_keys(home, fresh.public)
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         if home.card_file.exists():
             card = msgspec.structs.replace(load_card(home.card_file), **{f"{name}_key": keys[name] for name in keys})
             write_private(home.card_file, _card_text(card), replace=True)
@@ -435,7 +435,7 @@ def record_appointed_keys(home: Home, public: Mapping[str, bytes]) -> dict[str, 
     """Record the keys with which the node may start from now on; returns them in hexadecimal digits."""
     keys = {name: key.hex() for name, key in public.items()}
     noted = _Appointment("caretrace.appointed/1", **keys)
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         write_private(home.appointed_file, msgspec.json.encode(noted) + b"\n", replace=True)
     return keys
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
 from cli.gateway_command import GatewayCommand
-from cli.home import home_option, running_pid
+from cli.home import format_home_option, running_pid
 from cli.preflight import fetch_local_status
 from cli.running import last_node_failure
 from cli.service import BackgroundProcess, SystemdService, home_and_service
@@ -20,7 +20,7 @@ _POLL_INTERVAL_S = 0.25
 
 def format_restart_command(home: Home) -> str:
     """Return the command that restarts a home's running node, in the way in which it was started."""
-    place = home_option(home.path)
+    place = format_home_option(home.path)
     if BackgroundProcess.of_node(home).running_arguments() or home_and_service(home.path)[1]:
         return f"caretrace restart {place}"
     return f"caretrace stop {place}; caretrace start {place}"

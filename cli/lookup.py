@@ -13,7 +13,7 @@ from caretrace.answers.members import Evidence
 from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import call_operation, fetch_person, find_id, find_transaction
+from caretrace.client.lookup import call_operation, fetch_person, find_transaction, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did, is_did
@@ -32,13 +32,15 @@ from cli.layout import format_table, is_brief, shorten_ids_and_times
 _ANY_HEX = re.compile(r"[0-9A-Fa-f]+")
 
 
-def find_evidence(session: Session, which: str) -> tuple[Evidence, Json]:
+def find_equivocation_evidence(session: Session, which: str) -> tuple[Evidence, Json]:
     """Return the evidence with this id, or from this transaction; a unique prefix is enough.
 
     Raises:
         CareTraceError: there is none.
     """
-    name = _proved_by(session, which) if _ANY_HEX.fullmatch(which) else find_id(session, IdKind.EVIDENCE, which)
+    name = (
+        _proved_by(session, which) if _ANY_HEX.fullmatch(which) else resolve_id_prefix(session, IdKind.EVIDENCE, which)
+    )
     return call_operation(session, PIECE_OF_EVIDENCE, OneEvidence(name))
 
 

@@ -122,7 +122,7 @@ allow_fewer = click.option(
 )
 
 
-def user_name() -> str:
+def current_os_user_name() -> str:
     """Return the name of the account that runs this command, or its number if it has no name."""
     # Imported late, because few commands need it.
     from getpass import getuser
@@ -134,7 +134,7 @@ def user_name() -> str:
 
 
 def _name_or_user(_context: click.Context, _option: click.Parameter, name: str | None) -> str:
-    return name or user_name()
+    return name or current_os_user_name()
 
 
 decided_by_option = click.option(
@@ -235,9 +235,9 @@ def _flush_outbox(session: Session) -> None:
         return  # There is no usable wallet. A command that needs one says so itself.
     if has_calls:
         # Imported late: the outbox is usually empty.
-        from caretrace.client.resending import send_before_command
+        from caretrace.client.resending import resend_leftover_transactions
 
-        send_before_command(session)
+        resend_leftover_transactions(session)
 
 
 def with_options(function: Function, *options: Callable[[Function], Function]) -> Function:

@@ -1,6 +1,6 @@
 """The pre-flight check: asks the running node and its network what a command would break, before it acts.
 
-Each ``find_`` function yields the risks of one action. ``accept_risks`` decides alike for all commands.
+Each ``find_`` function yields the risks of one action. ``warn_or_refuse_on_risks`` decides alike for all commands.
 """
 
 import os
@@ -51,7 +51,7 @@ class Risk:
     remedy: str = ""
 
 
-def accept_risks(risks: Iterable[Risk], *, force: bool) -> None:
+def warn_or_refuse_on_risks(risks: Iterable[Risk], *, force: bool) -> None:
     """Print each risk as a warning, and refuse the command for one that is severe enough.
 
     Raises:
@@ -136,31 +136,31 @@ def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> I
         is_connected = any(each.name == member and each.connected for each in status.peers)
         phrases = [f"{StatusPhrase.DUPLICATE_PEER} {member}:"]
     if message := find_status_message(status, phrases):
-        yield second_node_risk(member, message)
+        yield rekey_while_running_risk(member, message)
     elif is_connected and not is_home_running:
-        yield second_node_risk(member, "it runs in another home")
+        yield rekey_while_running_risk(member, "it runs in another home")
     yield from find_quorum_risks(status, member)
 
 
-def second_node_risk(member: str, evidence: str) -> Risk:
+def rekey_while_running_risk(member: str, evidence: str) -> Risk:
     """Return the risk of replacing a member's keys while its node runs somewhere else."""
     what = f"new keys would shut out the running node of {member}, with its newer records ({evidence})"
     return Risk("node.runs_elsewhere", Severity.WRONG_RESULT, what, _SECOND_NODE_REMEDY)
 
 
-def find_original_node(config: Config, node_key: bytes) -> str | None:
+def find_running_node_with_same_key(config: Config, node_key: bytes) -> str | None:
     """Return the announced address at which a node with a restored home's key still answers; None if none does."""
     for address in config.addresses:
         if is_port_open(*parse_multiaddr(address)):
             # Imported late: it loads libp2p. An open port alone may be a firewall's.
-            from node.runtime.key_probe import answers_with_key
+            from node.runtime.key_probe import peer_proves_node_key
 
-            if answers_with_key(address, node_key):
+            if peer_proves_node_key(address, node_key):
                 return address
     return None
 
 
-def find_move_risks(home: Home, before: Config, after: Config) -> Iterator[Risk]:
+def find_address_change_risks(home: Home, before: Config, after: Config) -> Iterator[Risk]:
     """Yield what a node's new address would break."""
     for address in after.advertise:
         if other := find_peer_at(home, after.name, address):

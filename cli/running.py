@@ -21,7 +21,7 @@ from cli.home import (
     load_appointed_keys,
     load_card,
     load_genesis,
-    require_owner,
+    refuse_root_in_others_home,
     start_with_pid_file,
 )
 from cli.passphrases import CliPassphraseSource
@@ -48,7 +48,7 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
         CareTraceError: the node cannot run, or failed.
     """
     config = load_config(home, os.environ)
-    require_owner(home.path)
+    refuse_root_in_others_home(home.path)
     keys = load_key_file(home.key_file)
     check_membership(home, config, keys)
     retired = [load_key_file(path) for path in home.retired_key_files]

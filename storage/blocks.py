@@ -190,7 +190,7 @@ def _deflate_disclosure(outcome: bytes, envelope: bytes) -> bytes:
     return _DEFLATED + deflater.compress(outcome) + deflater.flush()
 
 
-def unstage_block(batch: Any, height: int) -> None:
+def stage_block_deletion(batch: Any, height: int) -> None:
     """Remove a block with this batch."""
     for area in (HEADER, RESULT, BODY, OUTCOMES, CERTIFICATE):
         batch.delete(area + height_key(height))

@@ -55,9 +55,9 @@ from storage.blocks import (
     LedgerIndexes,
     height_key,
     stage_block,
+    stage_block_deletion,
     stage_epoch_link,
     trail_entries_without_heads,
-    unstage_block,
 )
 from storage.database import (
     CERTIFICATE,
@@ -498,8 +498,8 @@ def prune_lowest_block(ledger: Ledger, transactions: Sequence[Transaction], trai
     batch = ledger.database.batch(sync=False)
     # The block of the snapshot is stored without its transactions, below the lowest complete block.
     if height > 1:
-        unstage_block(batch, height - 1)
-    unstage_block(batch, height)
+        stage_block_deletion(batch, height - 1)
+    stage_block_deletion(batch, height)
     expiries = [(transaction.id, transaction.body.not_after_s // 60) for transaction in transactions]
     LedgerIndexes(ledger.database).unstage(batch, height, expiries, trail)
     ledger.begin_at(height + 1, batch)

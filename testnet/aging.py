@@ -42,7 +42,7 @@ _EXPIRED_PERMIT = AccessEntry(
 )
 
 
-def age_network(cluster: Cluster, entry_count: int) -> None:
+def fill_state_with_expired_permits(cluster: Cluster, entry_count: int) -> None:
     """Add expired permits to the state of every node, and certify the new root with the validators' keys.
 
     A million take about 10 seconds and 250 MB. The nodes share these files.

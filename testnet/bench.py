@@ -36,7 +36,7 @@ from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.summary import StatusMark
 from testnet.cluster import Cluster, ClusterNode, interrupting_on_termination
-from testnet.commands import close_network, open_network
+from testnet.commands import close_network, create_or_start_network
 from testnet.gateway_bench import CASES, DISTANT, GatewayBenchmark, report_lines
 from testnet.machine import (
     MachineProfile,
@@ -402,17 +402,17 @@ def _running(
     has_gateways: bool,
     is_relayed: bool = False,
 ) -> Iterator[Cluster]:
-    cluster = open_network(
+    cluster = create_or_start_network(
         folder, count, engine, base_port, _tell, protocol=protocol, has_gateways=has_gateways, is_relayed=is_relayed
     )
     try:
         if age:
-            from testnet.aging import age_network  # Imported late: it loads the ledger's code.
+            from testnet.aging import fill_state_with_expired_permits  # Imported late: it loads the ledger's code.
 
             _tell(f"adding {age:,} entries to the state")
             close_network(cluster)
-            age_network(cluster, age)
-            open_network(folder, count, engine, base_port, _tell, is_relayed=is_relayed)
+            fill_state_with_expired_permits(cluster, age)
+            create_or_start_network(folder, count, engine, base_port, _tell, is_relayed=is_relayed)
         yield cluster
     finally:
         close_network(cluster)

@@ -23,7 +23,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import NodeClient
 from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding_lock
 from caretrace.protocol.genesis import Genesis, load_file
-from cli.home import home_option, running_pid, start_with_pid_file, stop_by_pid_file
+from cli.home import format_home_option, running_pid, start_with_pid_file, stop_by_pid_file
 from cli.options import FOLDER
 from cli.running import start_in_background
 from node.home import Home
@@ -313,7 +313,7 @@ def wait_for(places: tuple[ClusterNode, ...], why_not: Callable[[ClusterNode], s
 
 
 def _doctor(place: ClusterNode) -> str:
-    return f"caretrace doctor {home_option(place.home)}"
+    return f"caretrace doctor {format_home_option(place.home)}"
 
 
 def _why_ended(place: ClusterNode) -> str:

@@ -34,7 +34,7 @@ from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import FOUNDING, NEWEST, RELEASED
 from cli.command import CommandGroup, CommandResult
 from cli.founding.draft import default_parameters, draft_genesis, parameters_for_validator_count, sign_draft
-from cli.home import NewHomeSettings, create_home, home_option
+from cli.home import NewHomeSettings, create_home, format_home_option
 from cli.layout import format_table, shorten_ids_and_times
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
@@ -97,7 +97,7 @@ def testnet() -> None:
     """A test network on this machine: start it, cause failures, remove it."""
 
 
-def open_network(
+def create_or_start_network(
     folder: Path,
     count: int,
     engine: EngineName,
@@ -302,7 +302,7 @@ def up(
                 "testnet.exists", f"the network in {folder} was made without gateways", hint="choose another --dir"
             )
     tell = partial(click.echo, err=True)
-    cluster = open_network(
+    cluster = create_or_start_network(
         folder,
         count,
         engine,
@@ -386,7 +386,7 @@ def start(name: str, folder: Path) -> CommandResult:
         wait_for((place,), why_not_up if is_alone else why_not_started, READY_TIMEOUT_S)
     if not is_alone and needs_new_node_key(place):
         key = cluster.folder / "cold" / f"{name}-organisation.key"
-        rekey = f"caretrace members rekey {home_option(place.home)} --key {shlex.quote(str(key))}"
+        rekey = f"caretrace members rekey {format_home_option(place.home)} --key {shlex.quote(str(key))}"
         told = f"{name} runs (process {place.pid}) and has no vote until it has new keys: {rekey}\nThen restart it."
         return CommandResult({"name": name, "pid": place.pid, "ready": False}, told).with_sentence("", body=told)
     fields = {"name": name, "pid": place.pid, "ready": not is_alone}

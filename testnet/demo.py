@@ -28,9 +28,9 @@ from cli.commands.record.bundle_reader import BundleError, ClassifiedResource, P
 from cli.layout import VERBOSE, short_id
 from node.formats.analysis.identity_keys import replace_references_with_records
 from testnet.cluster import Cluster, interrupting_on_termination, kill_node
-from testnet.commands import close_network, open_network, open_tour
+from testnet.commands import close_network, create_or_start_network, open_tour
 from testnet.demo_runner import DemoRunner, expect
-from testnet.demo_transfer import show_transfer
+from testnet.demo_transfer import run_patient_transfer_demo
 from testnet.people import TEST_PATIENT_BUNDLE, prepare_test_people
 from testnet.population import BenchSigner, forged_grant, make_signed_envelope
 
@@ -63,14 +63,14 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     found = read_patient_bundles(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True))
     # The tour registers its own patient, who must not be at the hospital twice.
     taken = TEST_PATIENT_BUNDLE.resolve() if keep else None
-    bundles, parts = choose_record_roles([each for each in found if each.path.resolve() != taken])
+    bundles, parts = choose_demo_records([each for each in found if each.path.resolve() != taken])
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
     runner = DemoRunner(folder, is_verbose=click.get_current_context().meta[VERBOSE])
     started = time.monotonic()
     kept, tour = False, ""
     try:
         runner.chapter("A network of hospitals")
-        cluster = open_network(runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED)
+        cluster = create_or_start_network(runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED)
         try:
             runner.tick(f"{count} hospitals run one node each: {', '.join(place.name for place in cluster.places)}.")
             if len(bundles) > _PATIENTS_MAX:
@@ -120,7 +120,7 @@ INVENTED_LABELS = ("PSY", "HIV")
 
 
 @dataclass(frozen=True, slots=True)
-class RecordRoles:
+class DemoRecordSelection:
     """The main patient's records by their role in the demo.
 
     ``category`` and ``label`` are what the patient's grant covers and excludes. Positions count the main Bundle's
@@ -135,7 +135,7 @@ class RecordRoles:
     other: int | None
 
 
-def choose_record_roles(bundles: Sequence[PatientBundle]) -> tuple[list[PatientBundle], RecordRoles]:
+def choose_demo_records(bundles: Sequence[PatientBundle]) -> tuple[list[PatientBundle], DemoRecordSelection]:
     """Put the most useful Bundle first, and return the role of its resources.
 
     Raises:
@@ -153,7 +153,7 @@ def _worth(bundle: PatientBundle) -> tuple[bool, bool]:
     return len(categories) > 1, _PREFERRED in categories
 
 
-def _cast_of(resources: Sequence[ClassifiedResource]) -> RecordRoles:
+def _cast_of(resources: Sequence[ClassifiedResource]) -> DemoRecordSelection:
     categories = [resource.category for resource in resources]
     category = _PREFERRED if _PREFERRED in categories else categories[0]
     inside = [index for index, name in enumerate(categories) if name == category]
@@ -161,7 +161,7 @@ def _cast_of(resources: Sequence[ClassifiedResource]) -> RecordRoles:
     # Documents last: their category says little about their content.
     outside.sort(key=lambda index: categories[index] == "document")
     label, readable, labelled = _labels(resources, inside)
-    return RecordRoles(category, label, readable, labelled, outside[0] if outside else None)
+    return DemoRecordSelection(category, label, readable, labelled, outside[0] if outside else None)
 
 
 def _labels(resources: Sequence[ClassifiedResource], inside: Sequence[int]) -> tuple[str, int, int | None]:
@@ -195,7 +195,9 @@ def deduplicate_names(names: Sequence[str]) -> list[str]:
 class DemoStory:
     """The people of the example, and what has happened so far."""
 
-    def __init__(self, runner: DemoRunner, cluster: Cluster, bundles: list[PatientBundle], cast: RecordRoles) -> None:
+    def __init__(
+        self, runner: DemoRunner, cluster: Cluster, bundles: list[PatientBundle], cast: DemoRecordSelection
+    ) -> None:
         """Use a running network; the first patient is the main one, at the first hospital."""
         self.runner = runner
         self.cluster = cluster
@@ -223,7 +225,7 @@ class DemoStory:
         self.refuse_forgeries()
         self.revoke()
         self.runner.chapter("A transfer between hospitals")
-        show_transfer(self.runner, self.cluster)
+        run_patient_transfer_demo(self.runner, self.cluster)
         self.runner.chapter("A crash and a damaged disk")
         copy = self.kill_the_primary()
         self.find_a_flipped_byte(copy)

@@ -16,10 +16,10 @@ _PHYSICIAN = "ward-physician"
 _WAIT_S = 30.0
 
 
-def show_transfer(runner: DemoRunner, cluster: Cluster) -> None:
+def run_patient_transfer_demo(runner: DemoRunner, cluster: Cluster) -> None:
     """Transfer a patient between the last two hospitals, and read her allergy at the second."""
     first, second = cluster.places[-2:]
-    permit_treatments(runner, cluster)
+    vote_for_treatment_based_access(runner, cluster)
     ports = [connect_adt_feed(runner, first, second), connect_adt_feed(runner, second, first)]
     runner.run("key", "new", _PHYSICIAN, "--kind", "practitioner", "--no-passphrase")
     runner.run("practitioner", "enrol", _PHYSICIAN, "--role", "physician", "--node", second.name)
@@ -47,7 +47,7 @@ def show_transfer(runner: DemoRunner, cluster: Cluster) -> None:
     runner.tick(f"The ward at {second.name} reads the allergy: {substance}. Block {height} records that.")
 
 
-def permit_treatments(runner: DemoRunner, cluster: Cluster) -> None:
+def vote_for_treatment_based_access(runner: DemoRunner, cluster: Cluster) -> None:
     """Have the members vote that a declared treatment permits reads."""
 
     def signed_by(place: ClusterNode) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import call_operation, find_id, find_signer, find_signer_and_patient
+from caretrace.client.lookup import call_operation, find_signer, find_signer_and_patient, resolve_id_prefix
 from caretrace.client.provisions import ConsentOptions, build_provision
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -136,7 +136,7 @@ def _resolve(session: Session, thing: IdKind, text: str) -> str:
         raise usage_error(f"{text} is a consent, not an exclusion", f"caretrace consent revoke {text}").for_programs(
             hint="use consents.revoke"
         )
-    return find_id(session, thing, text)
+    return resolve_id_prefix(session, thing, text)
 
 
 def _owner_key(session: Session, consent_id: str, signer: str | None) -> Key:

@@ -150,7 +150,7 @@ def prepare_emergency(
 
 
 @contextmanager
-def hinting_at_second_hospital(session: Session, practitioner: bytes) -> Iterator[None]:
+def adding_cosigner_hint_to_errors(session: Session, practitioner: bytes) -> Iterator[None]:
     """If the ledger requires a second hospital, say in the error whom to call."""
     try:
         yield

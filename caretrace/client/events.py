@@ -20,7 +20,7 @@ class _Block(Protocol):
 B = TypeVar("B", bound=_Block)
 
 
-def blocks_until_stop(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B]:
+def stream_blocks_until_node_stops(node: NodeClient, after: int | None, form: type[B]) -> Iterator[B]:
     """Yield the blocks above a height, or else the new ones, until the node stops.
 
     Raises:

@@ -82,7 +82,9 @@ def fetch_ciphertext(node: NodeClient, access: str, file: IO[bytes], patience_s:
     )
 
 
-def fetch_copy(node: NodeClient, record: str, patience_s: float, *, anew: bool = False, unit: str = "MiB") -> Json:
+def ask_node_to_copy_record(
+    node: NodeClient, record: str, patience_s: float, *, anew: bool = False, unit: str = "MiB"
+) -> Json:
     """Have a node fetch a copy of a record for its member, with the same retries. Return the node's response.
 
     ``anew`` fetches the copy again, to replace a damaged one. The progress line counts in ``unit``.

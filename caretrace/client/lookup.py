@@ -76,7 +76,7 @@ def find_signer(session: Session, patient: str) -> Key:
         return session.only_key(None)
 
 
-def find_id(session: Session, thing: IdKind, text: str) -> str:
+def resolve_id_prefix(session: Session, thing: IdKind, text: str) -> str:
     """Return the whole typed id of a thing for a unique prefix.
 
     Raises:
@@ -95,7 +95,7 @@ def find_transaction(session: Session, text: str) -> str:
     """Return the whole hexadecimal id of a transaction for a unique prefix.
 
     Raises:
-        CareTraceError: as for ``find_id``.
+        CareTraceError: as for ``resolve_id_prefix``.
     """
     session.refuse_other_network()
     lower = text.strip().lower()
@@ -229,7 +229,9 @@ def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProve
             )
         )
     except DecodeError as error:
-        raise CareTraceError("receipt.invalid", f"the node gave no proof: {error}", exit_code=Exit.UNVERIFIED) from None
+        raise CareTraceError(
+            "receipt.invalid", f"the node's proof is missing or malformed: {error}", exit_code=Exit.UNVERIFIED
+        ) from None
     return data, verify_state_receipt(data, session.genesis, session.epochs)
 
 

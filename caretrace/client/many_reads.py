@@ -21,7 +21,7 @@ from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import ciphertext_file, fetch_ciphertext, retry_on_transient_errors
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import call_operation, find_id
+from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.provisions import parse_purpose
 from caretrace.client.reading import (
     ContentDigest,
@@ -230,7 +230,9 @@ def read_into_memory(
     Raises:
         CareTraceError: there is no reason or two, or an id is malformed or ambiguous.
     """
-    ids = [each.record if isinstance(each, Record) else find_id(session, IdKind.RECORD, each) for each in records]
+    ids = [
+        each.record if isinstance(each, Record) else resolve_id_prefix(session, IdKind.RECORD, each) for each in records
+    ]
     known = {each.record: each for each in records if isinstance(each, Record)}
     results = dict[str, Result]()
     for record in dict.fromkeys(each for each in ids if each not in known):
@@ -243,7 +245,9 @@ def read_into_memory(
     if (code is None) is (case is None):
         raise usage_error("give one of purpose= and case=", 'for example purpose="TREAT"')
     contents = {record: BytesIO() for record in known}
-    reason = (parse_purpose(code), None) if code is not None else ("", find_id(session, IdKind.CASE, case or ""))
+    reason = (
+        (parse_purpose(code), None) if code is not None else ("", resolve_id_prefix(session, IdKind.CASE, case or ""))
+    )
     reads = BatchRecordReader(session, key, contents.__getitem__, *reason)
     for patient in dict.fromkeys(each.patient for each in known.values()):
         own = (each for each in known.values() if each.patient == patient)

@@ -172,7 +172,7 @@ class Outbox:
             os.close(descriptor)
 
 
-def new_entry_name() -> str:
+def new_sortable_entry_name() -> str:
     """Return a name for a transaction that sorts after the earlier ones."""
     return f"{time.time_ns():020}-{os.getpid()}"
 

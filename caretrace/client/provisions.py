@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import current_members, find_id, find_signer
+from caretrace.client.lookup import current_members, find_signer, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -76,7 +76,9 @@ def build_provision(
         purposes=tuple(map(parse_purpose, options.purposes)),
         categories=categories,
         tags=_labels_meant(options.labels, effect),
-        records=tuple(IdKind.RECORD.parse(find_id(session, IdKind.RECORD, record)) for record in options.records),
+        records=tuple(
+            IdKind.RECORD.parse(resolve_id_prefix(session, IdKind.RECORD, record)) for record in options.records
+        ),
         days=options.days,
         provisions=_exceptions(session, options.excepted, "deny" if effect == "permit" else "permit"),
     )
@@ -172,7 +174,7 @@ def resolve_actor_name(session: Session, name: str) -> str:
     if is_member:
         return name
     if not is_person and thing in _NAMED:
-        return find_id(session, thing, name)
+        return resolve_id_prefix(session, thing, name)
     try:
         return encode_did(session.wallet.did(given, session.status.member))
     except CareTraceError as error:

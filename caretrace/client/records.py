@@ -72,7 +72,7 @@ def new_record_from_receipt(receipt: Receipt, deposited: FiledRecord) -> NewReco
     return NewRecord(deposited.record, tuple(deposited.guesses), receipt)
 
 
-def follow_moved_record(record: str, work: Callable[[str], T]) -> tuple[T, str]:
+def retry_with_new_record_id(record: str, work: Callable[[str], T]) -> tuple[T, str]:
     """Run ``work`` on a record. If its custodian has ingested it again, use the new id, and return a notice too."""
     try:
         return work(record), ""

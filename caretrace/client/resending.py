@@ -16,7 +16,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.lookup import fetch_current_status
 from caretrace.client.outbox import Outbox, OutboxEntry
 from caretrace.client.receipts import fetch_receipt
-from caretrace.client.sending import LIFETIME_S, errors_naming_transaction, send, sign
+from caretrace.client.sending import LIFETIME_S, adding_transaction_id_to_errors, send, sign
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key, Wallet
@@ -190,7 +190,7 @@ class OutboxSender:
 
     def _proven(self, transaction: str, wait_s: float = 0) -> Proven | None:
         """Return the verified receipt of a transaction; None if this node knows of none."""
-        with errors_naming_transaction(transaction):
+        with adding_transaction_id_to_errors(transaction):
             self._session.require_node()
             try:
                 return fetch_receipt(self._session, transaction, wait_s).proven
@@ -259,7 +259,7 @@ _WAIT_STEP_S = 20.0
 _REMEMBERED_S = 7 * 86_400
 
 
-def send_before_command(session: Session) -> None:
+def resend_leftover_transactions(session: Session) -> None:
     """Send the transactions that earlier commands have left, and tell the user what became of them."""
     outbox, now_s = Outbox(session.wallet.outbox), time.time()
     calls = outbox.entries()
@@ -280,13 +280,15 @@ def send_before_command(session: Session) -> None:
     except OSError as error:
         notes.append(f"cannot write {outbox.folder}: {error.strerror}")
     if len(due) > len(chosen):
-        notes.append(f"{len(due) - len(chosen)} more transactions are pending: {outbox_command(session, 'send')}")
+        notes.append(
+            f"{len(due) - len(chosen)} more transactions are pending: {format_outbox_command(session, 'send')}"
+        )
     for note in notes:
         session.feedback.note(note)
 
 
 def refresh_recent_entries(session: Session) -> None:
-    """Check whether the transactions that ``send_before_command`` skips, as after --no-wait, are committed."""
+    """Check whether the transactions that ``resend_leftover_transactions`` skips, as after --no-wait, are committed."""
     recent = [
         kept for kept in unfinished_outbox_entries(session.wallet) if kept.state == "waiting" and not kept.is_late
     ]
@@ -343,7 +345,7 @@ def _status_sentence(session: Session, kept: OutboxEntry) -> str:
     if kept.state == "failed":
         return f"FAILED, and not in force: {what}{reason}. If you still want it, give the command again"
     words = "send" if is_lasting(kept.call) else f"send {kept.id[:16]}"
-    return f"{NOT_YET}: {what}{reason}. To send it and wait: {outbox_command(session, words)}"
+    return f"{NOT_YET}: {what}{reason}. To send it and wait: {format_outbox_command(session, words)}"
 
 
 def format_retry_advice(kept: OutboxEntry) -> str:
@@ -357,7 +359,7 @@ def format_retry_advice(kept: OutboxEntry) -> str:
     return f"{kept_here}\nIt is valid until {until}. After that, it is signed again only if you say so."
 
 
-def outbox_command(session: Session, words: str) -> str:
+def format_outbox_command(session: Session, words: str) -> str:
     """Return a command of ``caretrace outbox``, with the user's options for node and wallet."""
     return " ".join([f"caretrace outbox {words}", *session.locator.options])
 

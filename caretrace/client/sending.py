@@ -112,7 +112,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
         CareTraceError: the node refused it; the code says why.
     """
     transaction = transaction_id(body).hex()
-    with errors_naming_transaction(transaction):
+    with adding_transaction_id_to_errors(transaction):
         session.require_node()
         envelopes = [encode_envelope(body, signatures)]
         accepted = session.node.post_msgpack(SUBMIT.path(), envelopes, Submission).transactions
@@ -121,7 +121,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
 
 
 @contextmanager
-def errors_naming_transaction(transaction: str) -> Iterator[None]:
+def adding_transaction_id_to_errors(transaction: str) -> Iterator[None]:
     """Name the transaction in every error from here on, because it may still be committed.
 
     Raises:

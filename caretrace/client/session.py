@@ -18,7 +18,7 @@ from caretrace.client.feedback import Feedback
 from caretrace.client.http import Hex, Json, NodeClient, NodeUrl, RemoteNodeClient, ViewerScope, from_hex
 from caretrace.client.locator import Locator
 from caretrace.client.outbox import OutboxEntry
-from caretrace.client.wallet import Key, PassphraseSource, Wallet, next_key_path, require_person_key
+from caretrace.client.wallet import Key, PassphraseSource, Wallet, replacement_key_path, require_person_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
@@ -128,7 +128,7 @@ class Session:
 
     def _successor(self) -> tuple[bytes, bytes] | None:
         """Return the key that may have replaced it already, during ``caretrace key rotate``."""
-        path = next_key_path(self._asking.file.path)
+        path = replacement_key_path(self._asking.file.path)
         if not path.exists():
             return None
         key = Key(f"{self._asking.name}, the next", load_key_file(path))

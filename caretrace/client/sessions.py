@@ -10,7 +10,7 @@ from typing_extensions import override
 from caretrace.client.errors import CareTraceError, Exit, converting_coded_errors
 from caretrace.client.feedback import Feedback
 from caretrace.client.locator import Locator
-from caretrace.client.resending import send_before_command
+from caretrace.client.resending import resend_leftover_transactions
 from caretrace.client.session import Session
 from caretrace.client.wallet import PassphraseSource
 from caretrace.keys.keyfile import KeyFile
@@ -87,7 +87,7 @@ class SessionFactory:
         session.asker = self.signer or ""
         try:
             with converting_coded_errors():
-                send_before_command(session)
+                resend_leftover_transactions(session)
                 yield session
         except CareTraceError as error:
             # A program that catches our errors must still end on Ctrl-C.

@@ -326,7 +326,7 @@ class Wallet:
         return pin
 
 
-def next_key_path(path: Path) -> Path:
+def replacement_key_path(path: Path) -> Path:
     """Return the file for the keys that are about to replace those in another file."""
     return path.with_suffix(".next")
 

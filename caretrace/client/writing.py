@@ -11,18 +11,18 @@ from typing import Generic, TypeVar
 from msgspec.structs import replace
 
 from caretrace.client.errors import CareTraceError, Exit, exit_for
-from caretrace.client.outbox import Outbox, OutboxEntry, new_entry_name
+from caretrace.client.outbox import Outbox, OutboxEntry, new_sortable_entry_name
 from caretrace.client.receipts import Receipt, fetch_receipt
 from caretrace.client.resending import (
     NOT_YET,
     OutboxSender,
+    format_outbox_command,
     format_retry_advice,
     is_refused,
-    outbox_command,
     outbox_entry_fields,
     send_all,
 )
-from caretrace.client.sending import errors_naming_transaction, make_body, send, sign
+from caretrace.client.sending import adding_transaction_id_to_errors, make_body, send, sign
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
@@ -137,7 +137,7 @@ def _sign(session: Session, key: Key | None, call: Value, *, sponsored: bool) ->
     envelope, signer = sign(session, key, call, sponsored=sponsored), encode_did(key.did) if key else ""
     awaited_until_s = math.ceil(time.time() + session.timeout_s)
     return OutboxEntry(
-        name=new_entry_name(),
+        name=new_sortable_entry_name(),
         envelope=envelope,
         signer=signer,
         is_sponsored=sponsored,
@@ -206,7 +206,7 @@ def _leave_in_outbox(
             outbox.add(replace(first, state="done", awaited_until_s=0, decided_s=int(time.time())))
         error.message = f"{NOT_YET}: {error.message}\n{format_retry_advice(left[0])}"
         when = "when the node is back, or with another hospital's node" if error.exit_code is Exit.UNREACHABLE else ""
-        error.hint = f"{when or 'to send it and wait'}: {outbox_command(session, 'send')}"
+        error.hint = f"{when or 'to send it and wait'}: {format_outbox_command(session, 'send')}"
         error.transaction = error.transaction or left[0].id
         error.facts |= {"outbox": [outbox_entry_fields(session.wallet, kept) for kept in left]}
 
@@ -263,7 +263,7 @@ def await_commit(session: Session, transaction: str, started: float) -> Receipt:
         CareTraceError: the ledger refused it, or it was not committed in time.
         ReceiptError: the receipt does not verify.
     """
-    with errors_naming_transaction(transaction):
+    with adding_transaction_id_to_errors(transaction):
         receipt = await_receipt(session, transaction, started)
         if session.keep_receipt:
             session.keep_receipt(transaction, receipt.data)

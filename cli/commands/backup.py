@@ -16,7 +16,7 @@ import msgspec
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.keys.keyfile import KeyFile
 from cli.command import CommandGroup, CommandResult
-from cli.home import as_owner, as_owner_of_backups, load_genesis
+from cli.home import drop_root_to_write_backups, load_genesis, run_as_home_owner
 from cli.layout import format_fields, format_table
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
 from cli.passphrases import CliPassphraseSource
@@ -161,7 +161,7 @@ def _report_backup(made: CreatedBackup, folder: Path, config: Config, repaired: 
 def _record_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
     """Record a backup's result for the node's status; returns a warning if that fails."""
     try:
-        with as_owner(home.path):
+        with run_as_home_owner(home.path):
             write_backup_status(home, made_ms, failure, slot)
     except OSError as error:
         return f"The node's status will not show this backup, because {home.path} is not writable: {error.strerror}."
@@ -185,7 +185,7 @@ def _create(
     if oldest > now:
         raise usage_error("--keep is in the future, which would remove every older backup", "--keep 28d")
     known = [parse_recipient(each) for each in recipients]
-    with Progress("checked", "records") as progress, as_owner_of_backups(place.path, folder):
+    with Progress("checked", "records") as progress, drop_root_to_write_backups(place.path, folder):
         told, backups = progress.tell, BackupFolder(folder)
         try:
             return create_set(
@@ -208,7 +208,7 @@ def _upload(
     with (
         _bucket(home, table, "backup_bucket.") as bucket,
         Progress("sent", "files") as progress,
-        as_owner_of_backups(home.path, folder),
+        drop_root_to_write_backups(home.path, folder),
     ):
         _, repaired, damaged = mirror.upload_backups(BackupFolder(folder), bucket, progress.tell)
     stems = {Path(name).stem for name in repaired}

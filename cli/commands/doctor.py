@@ -32,7 +32,7 @@ from caretrace.operations.node import STATUS
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
 from cli.addresses import DIAL_S, find_peer_at, is_port_open, load_peer_addresses
 from cli.command import CliCommand, CommandResult, user_name_of_uid
-from cli.home import RETENTION_UNSET, SET_RETENTION, home_option, running_pid
+from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
 from cli.options import reading_command
 from cli.running import check_membership, last_node_failure
@@ -46,7 +46,7 @@ from node.hospital.access_log.ingest import SOURCES
 from node.hospital.mail.messages import MailError, MailServer
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.folder import why_not_writable
-from node.hospital.vault.mounts import mount_guards, written_folders
+from node.hospital.vault.mounts import mount_guards, required_writable_folders
 from node.hospital.vault.store_files import StoreFiles, StorePaths, is_store_unused, translate_store_errors
 from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyTargetError, configured_proxy
 
@@ -250,7 +250,7 @@ def _disk(home: Home, config: Config) -> Iterator[DoctorFinding]:
     folders = {name: path if path.is_dir() else home.path for name, path in places}
     unwritable = {
         name: problem
-        for name, path in (written_folders(home, config) | folders).items()
+        for name, path in (required_writable_folders(home, config) | folders).items()
         if name not in missing and (problem := why_not_writable(path))
     }
     yield from (DoctorFinding(name, "bad", problem, _REPAIR_DISK) for name, problem in unwritable.items())
@@ -449,7 +449,7 @@ def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
 
 
 def _stopped(home: Home) -> DoctorFinding:
-    start = f"caretrace start {home_option(home.path)}"
+    start = f"caretrace start {format_home_option(home.path)}"
     ending = last_node_failure(home)
     if ending is None:
         return DoctorFinding("node", "doubtful", "it does not run", start)
@@ -499,7 +499,7 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
             advice = "restart it: its keys were replaced since it started"
         elif advice == _RESTART and home.next_key_file.exists():
             advice = "put the pending keys in place, then restart it: caretrace members rekey {home}"
-        advice = advice.format(name=status.name, home=home_option(home.path))
+        advice = advice.format(name=status.name, home=format_home_option(home.path))
         yield DoctorFinding("node", "bad", reason, advice)
     if not reasons:
         yield DoctorFinding("node", "good", f"process {pid} is ready at height {status.height}")

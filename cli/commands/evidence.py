@@ -8,7 +8,7 @@ from caretrace.operations.members import EVIDENCE
 from caretrace.operations.operation import NoQuestion
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table, short_id
-from cli.lookup import find_evidence
+from cli.lookup import find_equivocation_evidence
 from cli.options import normalise_case, reading_command
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
@@ -37,7 +37,7 @@ def show_evidence(session: Session, which: str) -> CommandResult:
 
     EVIDENCE is its id, or that of its transaction. To prove it to others, use caretrace receipt get.
     """
-    found, fields = find_evidence(session, which)
+    found, fields = find_equivocation_evidence(session, which)
     sentence = f"The node of {found.member} signed contradicting votes for block {found.height:,}."
     details = [
         short_id(found.evidence),

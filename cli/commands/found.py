@@ -36,7 +36,7 @@ from cli.founding.draft import (
     sign_draft,
 )
 from cli.founding.first_vote import start_founder
-from cli.founding.new_member import HomeOptions, home_options, prepare_member_home
+from cli.founding.new_member import NewHospitalOptions, new_hospital_options, prepare_member_home
 from cli.home import (
     card_path_beside_key,
     load_card,
@@ -75,13 +75,18 @@ _limits = click.option(
 @click.option(
     "--wait", "count", metavar="N", type=click.IntRange(2, 100), required=True, help="How many founders, with you."
 )
-@home_options
+@new_hospital_options
 @_network
 @_limits
 @engine
 @allow_fewer
 def online(
-    count: int, options: HomeOptions, network: str, changes: tuple[str, ...], engine: EngineName, allow_fewer: bool
+    count: int,
+    options: NewHospitalOptions,
+    network: str,
+    changes: tuple[str, ...],
+    engine: EngineName,
+    allow_fewer: bool,
 ) -> CommandResult:
     """Invite the other founders, found the network with them, and start this node.
 

@@ -23,12 +23,12 @@ from cli.founding.admission import await_invite
 from cli.founding.ceremony import join_founding
 from cli.founding.first_vote import start_founder
 from cli.founding.invitation import is_invitation, read_invitation
-from cli.founding.new_member import HomeOptions, home_options, prepare_member_home
+from cli.founding.new_member import NewHospitalOptions, new_hospital_options, prepare_member_home
 from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import (
-    as_owner,
-    home_option,
+    format_home_option,
     load_card,
+    run_as_home_owner,
 )
 from cli.layout import format_fields
 from cli.options import FILE
@@ -48,8 +48,8 @@ from node.home import Home, load_config
 )
 @click.argument("invite_file", metavar="[INVITATION|FILE]", type=FILE, required=False)
 @click.option("--wait", "waits", is_flag=True, help="Join a network that exists: wait for a member to connect.")
-@home_options
-def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> CommandResult:
+@new_hospital_options
+def join(invite_file: Path | None, waits: bool, options: NewHospitalOptions) -> CommandResult:
     """Join the founders of a new network, or a network that exists.
 
     With the INVITATION that found --wait has printed, the command creates the home, signs the founding, and starts the
@@ -71,7 +71,7 @@ def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> Command
     return start_founder(me, join_founding(me, invitation, yes=options.yes), starts=not options.no_start)
 
 
-def _join_later(options: HomeOptions) -> CommandResult:
+def _join_later(options: NewHospitalOptions) -> CommandResult:
     me = prepare_member_home(options, signs=False)
     data = await_invite(me, yes=options.yes)
     found = load_invite(data)
@@ -80,7 +80,7 @@ def _join_later(options: HomeOptions) -> CommandResult:
     if found.genesis.body.version > RELEASED:
         print_status("! This network follows a draft of the protocol. Use it only for tests.")
         settings = with_settings(me.home.config_file.read_text("utf-8"), {("draft_protocol",): True})
-        with as_owner(me.home.path):
+        with run_as_home_owner(me.home.path):
             write_private(me.home.config_file, settings.encode(), replace=True)
     if not options.no_start:
         me.start()
@@ -92,7 +92,7 @@ def _join_later(options: HomeOptions) -> CommandResult:
     return CommandResult(invite_fields(found) | {"home": str(me.home.path)}, summary.text())
 
 
-def _join_with_file(data: bytes, options: HomeOptions) -> CommandResult:
+def _join_with_file(data: bytes, options: NewHospitalOptions) -> CommandResult:
     used = ("home", "no_start", "passphrase_file")
     if unused := [name for name, value in asdict(options).items() if value not in (None, False) and name not in used]:
         raise usage_error(
@@ -107,7 +107,7 @@ def _join_with_file(data: bytes, options: HomeOptions) -> CommandResult:
     if not options.no_start:
         return run_node(place, CliPassphraseSource(options.passphrase_file))
     fields = invite_fields(found) | {"home": str(place.path)}
-    start = f"caretrace start {home_option(place.path)}"
+    start = f"caretrace start {format_home_option(place.path)}"
     after = f"Compare chain_id and service_key with {found.invite.inviter} by telephone; then: {start}"
     sentence = f"{config.name} has the invite of {found.invite.inviter} to the network {found.genesis.body.name}."
     members = f"members: {', '.join(each.name for each in found.invite.members)}"
@@ -131,7 +131,7 @@ def _check_invited(home: Home, name: str, found: Invitation) -> None:
 
 
 def _store_invite(home: Home, data: bytes, found: Invitation) -> None:
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         try:
             write_private(home.genesis_file, found.invite.genesis, replace=False)
         except FileExistsError:

@@ -11,7 +11,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import fetch_person
 from caretrace.client.session import Session
-from caretrace.client.wallet import Key, Wallet, load_organisation_key, next_key_path
+from caretrace.client.wallet import Key, Wallet, load_organisation_key, replacement_key_path
 from caretrace.client.writing import commit
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFile, Kind, copy_key_file, create_key_file, load_key_file, new_secrets
@@ -215,7 +215,7 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Comm
 
 def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
     """Return the new keys: those of an interrupted command, or new ones."""
-    path = next_key_path(key.file.path)
+    path = replacement_key_path(key.file.path)
     if path.exists():
         return load_key_file(path)
     return create_key_file(path, key.file.kind, new_secrets(key.file.kind), passphrase, inception=key.did)

@@ -11,7 +11,7 @@ from msgspec import UNSET
 from caretrace.answers.events import BlockEvents
 from caretrace.answers.ledger import LedgerDamage, LedgerReport, PruningReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.events import blocks_until_stop
+from caretrace.client.events import stream_blocks_until_node_stops
 from caretrace.client.http import Json, convert_response, run_node_job
 from caretrace.client.lookup import call_operation, find_transaction
 from caretrace.client.session import Session
@@ -21,7 +21,7 @@ from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_input, wants_json
-from cli.home import keeping_owner
+from cli.home import chown_new_files_to_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading_command
 from cli.progress import Progress
@@ -205,7 +205,7 @@ def verify_ledger_folder(data: Path, genesis: Path) -> LedgerReport:
         raise CareTraceError("database.lost", f"{data} contains no ledger", hint=where)
     try:
         # LevelDB rewrites files when it opens a folder, and the node must still be able to read them.
-        with keeping_owner(data / stored_ledger.LEDGER_FOLDER), Progress("verified", "blocks") as progress:
+        with chown_new_files_to_owner(data / stored_ledger.LEDGER_FOLDER), Progress("verified", "blocks") as progress:
             found = stored_ledger.verify_folder(data, content, progress.tell)
     except stored_ledger.LedgerInspectionError as error:
         hint = (
@@ -250,7 +250,7 @@ def follow(session: Session, from_height: int | None, count: int | None) -> Comm
     With --json, each line is one block. To continue later, use --from with the height after the last block.
     """
     height, after = None, None if from_height is None else from_height - 1
-    for number, block in enumerate(blocks_until_stop(session.node, after, _Block), start=1):
+    for number, block in enumerate(stream_blocks_until_node_stops(session.node, after, _Block), start=1):
         fields = msgspec.to_builtins(block)
         answer = CommandResult(fields, _block_text(convert_response(fields, BlockEvents)))
         if number == count:

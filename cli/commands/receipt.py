@@ -9,7 +9,13 @@ import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import fetch_state_receipt, find_did, find_id, find_transaction, stale_proof_warning
+from caretrace.client.lookup import (
+    fetch_state_receipt,
+    find_did,
+    find_transaction,
+    resolve_id_prefix,
+    stale_proof_warning,
+)
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -35,7 +41,7 @@ from caretrace.protocol.receipt import (
 from caretrace.protocol.study import SEALED_SINCE
 from cli.command import CommandGroup, CommandResult, read_input
 from cli.layout import format_field_name, format_fields, short_id
-from cli.lookup import find_evidence
+from cli.lookup import find_equivocation_evidence
 from cli.options import FILE, INPUT, normalise_case, reading_command
 from node.hospital.access_log.entries import (
     ENTRY_PROOF,
@@ -86,7 +92,7 @@ def get(session: Session, transaction: str, out: Path | None) -> CommandResult:
     For evidence, you can give its own id (e-...) instead of the transaction's.
     """
     if transaction.startswith(IdKind.EVIDENCE.prefix):
-        transaction = find_evidence(session, transaction)[0].transaction
+        transaction = find_equivocation_evidence(session, transaction)[0].transaction
     found = find_transaction(session, transaction)
     fetched = fetch_receipt(session, found)
     place = out or Path(f"{found[:16]}.receipt")
@@ -186,7 +192,7 @@ def _state_key(session: Session, what: str, names: Sequence[str]) -> bytes:
 
 def _key_part(session: Session, form: IdKind | str, name: str) -> bytes:
     if isinstance(form, IdKind):
-        return form.parse(find_id(session, form, name))
+        return form.parse(resolve_id_prefix(session, form, name))
     return parse_did(find_did(session, name)) if form == _PERSON else normalise_case(name).encode()
 
 

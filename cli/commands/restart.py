@@ -7,11 +7,11 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit
 from cli.command import CliCommand, CommandResult
-from cli.home import home_option, require_owner, running_pid
+from cli.home import format_home_option, refuse_root_in_others_home, running_pid
 from cli.layout import format_fields
 from cli.lifecycle import START_S, await_node, find_gateway, restart_gateway, restart_node
 from cli.options import FOLDER, SecondsParam
-from cli.preflight import accept_risks, find_environment_risks, find_stop_risks, force_option
+from cli.preflight import find_environment_risks, find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.running import require_startable
 from cli.service import BackgroundProcess, home_and_service, node_arguments
 from cli.summary import StatusMark
@@ -43,7 +43,9 @@ def restart(home: Path | None, with_gateway: bool, timeout_s: float, force: bool
     require_startable(place, service.passphrase_file if service else Path(given) if given else None)
     gateway = find_gateway(place, service) if with_gateway else None
     if running_pid(place):
-        accept_risks([*find_stop_risks(place), *(() if service else find_environment_risks(place))], force=force)
+        warn_or_refuse_on_risks(
+            [*find_stop_risks(place), *(() if service else find_environment_risks(place))], force=force
+        )
     restart_node(place, service, arguments)
     status = await_node(place, service, timeout_s, ready=True)
     if gateway:
@@ -58,8 +60,8 @@ def restart(home: Path | None, with_gateway: bool, timeout_s: float, force: bool
 
 def _find_arguments(home: Home) -> list[str]:
     """Return the arguments of a node that runs in the background."""
-    require_owner(home.path)
-    start = f"caretrace start --background {home_option(home.path)}"
+    refuse_root_in_others_home(home.path)
+    start = f"caretrace start --background {format_home_option(home.path)}"
     if (pid := running_pid(home)) is None:
         detail = f"no node is running in {home.path}"
         raise CareTraceError("node.not_running", detail, exit_code=Exit.UNREACHABLE, hint=start)

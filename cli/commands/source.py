@@ -23,7 +23,7 @@ from caretrace.answers.source import (
     SourceStatus,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import call_operation, find_id
+from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.source import (
@@ -40,7 +40,7 @@ from caretrace.operations.source import (
 )
 from caretrace.protocol.ids import IdKind
 from cli.command import CommandGroup, CommandResult
-from cli.home import as_owner
+from cli.home import run_as_home_owner
 from cli.layout import format_fields, format_table, is_brief, printable
 from cli.options import reading_command
 from cli.progress import Progress
@@ -49,7 +49,7 @@ from cli.summary import StatusMark, Summary, format_count
 from node.config import EHR_SEARCHES, Config
 from node.home import Home, load_config
 from node.hospital.ehr.bulk import JOB, MANIFEST, BulkExportRequest, ExportIndex, InvalidExportError, fetch_export
-from node.hospital.ehr.checks import check_chart_searches, check_emergency_search
+from node.hospital.ehr.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.client import EhrClient, EhrError
 from node.hospital.ehr.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
 
@@ -112,7 +112,7 @@ def ensure_ehr_client_keys(home: Home) -> tuple[dict[str, Any], str]:
     from node.hospital.ehr.smart import create_keys, load_keys, public_jwks
 
     path = home.ehr_key_file
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         created = " and ".join(map(str, create_keys(path)))
     try:
         return public_jwks(load_keys(path)), created
@@ -138,7 +138,7 @@ def check_ehr_searches(home: Home, config: Config, number: str) -> CommandResult
     with _ehr_errors():
         person = find_person_by_mrns(ehr, [f"{system}|{number.strip().removeprefix(f'{system}|')}"])
         checks = [*check_chart_searches(ehr, person)]
-        checks += [check_emergency_search(ehr, person.resources[0])] if config.register_without_key else []
+        checks += [check_name_and_birth_search(ehr, person.resources[0])] if config.register_without_key else []
     rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
     failed = sum(bool(each.problem) for each in checks)
     left_out = [each for each in EHR_SEARCHES if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
@@ -251,7 +251,7 @@ def _parse_answer(session: Session, text: str) -> tuple[str, str]:
     entry, _, record = text.rpartition("=")
     if "/" not in entry or not record:
         raise usage_error(f"--answer {text}: give an entry, and a record or new", "such as Condition/17=new")
-    return entry, "new" if record.lower() == "new" else find_id(session, IdKind.RECORD, record)
+    return entry, "new" if record.lower() == "new" else resolve_id_prefix(session, IdKind.RECORD, record)
 
 
 def _listed(found: Sequence[SourceProblem]) -> str:

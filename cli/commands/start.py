@@ -10,8 +10,8 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
 from cli.command import CliCommand, CommandResult, read_input
 from cli.home import (
-    as_owner,
-    require_owner,
+    refuse_root_in_others_home,
+    run_as_home_owner,
     running_pid,
 )
 from cli.layout import format_fields
@@ -57,7 +57,7 @@ def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: boo
     _, service = home_and_service(home.path)
     if running_pid(home) is None:
         if service is None:
-            require_owner(home.path)
+            refuse_root_in_others_home(home.path)
         require_startable(home, service.passphrase_file if service else passphrase_file)
         restart_node(home, service, node_arguments(home, passphrase_file) + ["--no-heal"] * (not heals))
     name, gateway = await_node(home, service, START_S, ready=False).name, find_gateway(home, service)
@@ -74,7 +74,7 @@ def _place_genesis(home: Home, source: Path) -> None:
     data = as_rendered(read_input(source, GENESIS_BYTES_MAX))
     load_file(data)
     try:
-        with as_owner(home.path):
+        with run_as_home_owner(home.path):
             write_private(home.genesis_file, data, replace=False)
     except FileExistsError:
         if as_rendered(home.genesis_file.read_bytes()) != data:

@@ -13,7 +13,7 @@ from cli.home import (
     running_pid,
 )
 from cli.options import FOLDER
-from cli.preflight import accept_risks, find_stop_risks, force_option
+from cli.preflight import find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.service import GATEWAY, BackgroundProcess, find_installed_service, home_and_service
 from cli.session import home_of
 from cli.summary import StatusMark
@@ -54,7 +54,7 @@ def stop(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, f
     if check:
         return _report_risks(place, pid)
     if not force:
-        accept_risks(find_stop_risks(place), force=False)
+        warn_or_refuse_on_risks(find_stop_risks(place), force=False)
     had_gateway = with_gateway and _stop_gateway(place)
     if running_pid(place) == pid:  # It may have ended during the check.
         os.kill(pid, signal.SIGTERM)

@@ -29,7 +29,7 @@ from cli.founding.meeting import (
 )
 from cli.founding.new_member import JoiningMember
 from cli.founding.spoken_words import NONCE_BYTES, authentication_words, commit_to_nonce
-from cli.home import MemberCard, as_owner
+from cli.home import MemberCard, run_as_home_owner
 from cli.prompts import ask_until_valid, print_status
 from node.config import is_multiaddr
 from node.proxy import configured_proxy
@@ -182,7 +182,7 @@ def _store(me: JoiningMember, founded: SignedGenesis) -> None:
     if load_file(founded.genesis).member(me.card.name) != me.card.member():
         detail = f"the genesis file is wrong about {me.card.name}'s keys"
         raise CareTraceError("founding.card_differs", detail, exit_code=Exit.UNVERIFIED)
-    with as_owner(me.home.path):
+    with run_as_home_owner(me.home.path):
         write_private(me.home.genesis_file, founded.genesis, replace=False)
 
 

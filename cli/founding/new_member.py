@@ -24,7 +24,7 @@ from cli.home import (
     MemberCard,
     NewHomeSettings,
     create_home,
-    home_option,
+    format_home_option,
     listen_addresses_for,
     load_card,
     require_member_name,
@@ -58,7 +58,7 @@ _OPTIONS = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HomeOptions:
+class NewHospitalOptions:
     """The options that describe a hospital. The command asks for what a new home needs and these lack."""
 
     home: Path | None
@@ -76,11 +76,11 @@ class HomeOptions:
     no_start: bool
 
 
-def home_options(function: Function) -> Function:
+def new_hospital_options(function: Function) -> Function:
     """Add the options that describe a hospital to a command, which gets them as ``options``."""
 
     def with_home_options(**values: Any) -> Any:
-        options = HomeOptions(**{each.name: values.pop(each.name) for each in fields(HomeOptions)})
+        options = NewHospitalOptions(**{each.name: values.pop(each.name) for each in fields(NewHospitalOptions)})
         return function(options=options, **values)
 
     return with_options(update_wrapper(with_home_options, function), *_OPTIONS)
@@ -120,7 +120,7 @@ class JoiningMember:
 
     def next_steps(self, *, has_started: bool) -> list[str]:
         """Return what the operator must still do or know."""
-        start = f"caretrace start {home_option(self.home.path)}"
+        start = f"caretrace start {format_home_option(self.home.path)}"
         start += f" --passphrase-file {self.passphrase_file}" if self.passphrase_file else ""
         if self.service:
             start = f"chown -R caretrace: {self.home.path} && systemctl enable --now caretrace"
@@ -132,7 +132,7 @@ class JoiningMember:
         if self.organisation_key.exists():
             lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
         is_found = home_and_service(None)[0] == self.home
-        return [*lines, "Next: caretrace setup" + ("" if is_found else f" {home_option(self.home.path)}")]
+        return [*lines, "Next: caretrace setup" + ("" if is_found else f" {format_home_option(self.home.path)}")]
 
 
 def session_for_home(home: Home) -> Session:
@@ -155,7 +155,7 @@ def await_readiness(home: Home, patience_s: float = _READY_S) -> list[str]:
         time.sleep(_POLL_S)
 
 
-def prepare_member_home(options: HomeOptions, *, signs: bool) -> JoiningMember:
+def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningMember:
     """Create the home unless it exists, and unlock its keys: with ``signs``, also the organisation's.
 
     Raises:
@@ -167,7 +167,9 @@ def prepare_member_home(options: HomeOptions, *, signs: bool) -> JoiningMember:
     if options.no_passphrase and (options.passphrase_file or options.organisation_passphrase_file):
         raise usage_error("use either --no-passphrase or files with passphrases")
     if service and options.passphrase_file not in (None, service.passphrase_file):
-        raise usage_error(f"the service reads the passphrase from {service.passphrase_file}", "omit --passphrase-file")
+        raise usage_error(
+            f"the service reads another passphrase file: {service.passphrase_file}", "omit --passphrase-file"
+        )
     passphrase_file = (options.passphrase_file or passphrase_file_of(home, service)).absolute()
     created = None if home.config_file.exists() else _create(home, options, passphrase_file)
     config, card, node_keys = load_config(home, os.environ), load_card(home.card_file), load_key_file(home.key_file)
@@ -190,7 +192,7 @@ def prepare_member_home(options: HomeOptions, *, signs: bool) -> JoiningMember:
     )
 
 
-def _create(home: Home, options: HomeOptions, passphrase_file: Path) -> NewHomeSettings:
+def _create(home: Home, options: NewHospitalOptions, passphrase_file: Path) -> NewHomeSettings:
     name = options.name or ask_until_valid("Short name of this hospital, such as north", "--name", _member_name)
     host = options.host or ask_until_valid("Name or IP address by which the others find this machine", "--host", _host)
     name, host, port, years = _member_name(name), _host(host), options.port or USUAL_PORT, options.retain_years
@@ -237,7 +239,7 @@ def _store_passphrase(file: Path, passphrase: bytes) -> None:
     write_private(file, passphrase + b"\n", replace=False)
 
 
-def _require_same(options: HomeOptions, card: MemberCard, home: Home) -> None:
+def _require_same(options: NewHospitalOptions, card: MemberCard, home: Home) -> None:
     host, port = parse_multiaddr(card.addresses[0])
     for option, stored in {"name": card.name, "host": host, "port": port, "role": card.roles[0]}.items():
         if str(getattr(options, option) or stored).lower() != str(stored).lower():
@@ -245,7 +247,7 @@ def _require_same(options: HomeOptions, card: MemberCard, home: Home) -> None:
             raise usage_error(f"{home.path} was created with --{option} {stored}", hint)
 
 
-def _open(key_file: Path, card: MemberCard, options: HomeOptions, created: NewHomeSettings | None) -> bytes:
+def _open(key_file: Path, card: MemberCard, options: NewHospitalOptions, created: NewHomeSettings | None) -> bytes:
     if not key_file.exists():
         hint = "name it with --organisation-key FILE, or sign on another machine with --offline"
         raise CareTraceError("keyfile.not_found", f"there is no {key_file}", hint=hint)

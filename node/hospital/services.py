@@ -37,10 +37,10 @@ from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.staff import StaffListService
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.classification import ClassificationReviewer
-from node.hospital.records.conversion_planner import read_or_rebuild
+from node.hospital.records.conversion_planner import read_row_unless_damaged
 from node.hospital.records.copies import RecordCopyService
 from node.hospital.records.delayed_release import DelayedReleases
-from node.hospital.records.derivation_table import RecordRole
+from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.guardian_limits import GuardianLimits
@@ -49,7 +49,7 @@ from node.hospital.records.ingest_request import IngestComponents, PatientLocks
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.labels import LabelService
 from node.hospital.records.record_search import ListingLogger, RecordSearchService
-from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.uploads import UploadService
 from node.hospital.research.study import StudyMatcher
 from node.hospital.research.wiring import ResearchComponents
@@ -247,7 +247,7 @@ class NodeServices:
     moved_to: Callable[[str], Sequence[str] | None] = lambda _name: None
 
     @property
-    def clearance(self) -> ReleasePolicy:
+    def clearance(self) -> ReleasePolicyFactory:
         """The policy that decides whether a record's content may leave this member."""
         return self.gatekeeper.clearance
 
@@ -313,8 +313,8 @@ def _add_originals(services: NodeServices, own: list[Record]) -> None:
     for each in own:
         version = IdKind.RECORD.parse(each.record)
         entry = RECORDS.get(services.ledger.state, version)
-        if entry and RecordRole.DERIVED in table.role_of(entry):
-            _, originals = read_or_rebuild(table.originals_of, version) or ("", [])
+        if entry and ConversionRoleFlags.DERIVED in table.role_of(entry):
+            _, originals = read_row_unless_damaged(table.originals_of, version) or ("", [])
             each.derived_from = [*map(IdKind.RECORD.id, originals)]
             each.servable &= not table.is_destroyed(version, entry)
 

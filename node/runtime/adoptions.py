@@ -25,20 +25,20 @@ from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Seal, verify_checkpoint
 from node.hospital.access_log.login_journal import decrypt_journal_entry, encrypt_journals
 from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_log
-from node.hospital.ehr.former_copies import adopt_sync_state
+from node.hospital.ehr.former_copies import adopt_predecessor_sync_state
 from node.hospital.mail.mailer import MailStore
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.messages.store import erase_messages_in
 from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.linked_charts import copy_predecessor_relations
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListError
-from node.hospital.people.unclaimed import copy_predecessor_desk_data
-from node.hospital.records.classification import DeniedTopics
+from node.hospital.people.unclaimed import inherit_opt_outs_and_id_checks
+from node.hospital.records.classification import RuledOutTopicStore
 from node.hospital.records.delayed_release import copy_predecessor_release
 from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.held_records import load_part_links
@@ -46,7 +46,7 @@ from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.misfiled import link_related_records
 from node.hospital.records.registrations import current_record_id, load_pending_registrations
 from node.hospital.records.search_index import request_indexing
-from node.hospital.records.uploads import copy_predecessor_withdrawal, copy_withdrawal
+from node.hospital.records.uploads import copy_entered_in_error_mark, inherit_entered_in_error_mark
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
 from node.hospital.vault.folder import PrivateFolder
@@ -196,17 +196,17 @@ class _Adoption:
         )
         await parts.forgetting.replay_in(self._member, data)
         await in_thread(self._take_logins)
-        for signed in await in_thread(KeyBoxStore(self._old.key_boxes_file, self._keys.store).lists):
+        for signed in await in_thread(WrappedKeyBackupStore(self._old.key_boxes_file, self._keys.store).lists):
             await parts.key_boxes.adopt(*signed)
         if (staff := self._old.staff_folder / self._member).exists():
             await parts.staff.adopt(staff.read_bytes())
         patients = await in_thread(self._patients, reads_only=True)
         # Access restrictions come before the data keys, because a record is served as soon as its key is here.
         renamed = partial(parts.patient_names.adopted_mrn, self._names, self._member)
-        await in_thread(copy_predecessor_desk_data, self._keys, parts.data_keys, renamed)
+        await in_thread(inherit_opt_outs_and_id_checks, self._keys, parts.data_keys, renamed)
         await in_thread(copy_predecessor_relations, self._keys, parts.data_keys)
         moved_to = await in_thread(lambda: [*filter(self._numbers.former_charts, patients)])
-        await in_thread(adopt_sync_state, self._keys, parts.data_keys, moved_to)
+        await in_thread(adopt_predecessor_sync_state, self._keys, parts.data_keys, moved_to)
         await in_thread(self._take_moves, moved_to)
         await parts.closures.adopt(self._keys)
         for patient in patients:
@@ -279,10 +279,10 @@ class _Adoption:
         is_held = any(holder.destroyed_ms is None for holder in holders)
         if keys is self._keys and (is_held or (is_owed and entry is None)):
             copy_predecessor_release(own, keys, record)
-            copy_withdrawal(keys, record, record, to=own)
-            copy_predecessor_withdrawal(own, keys, load_versions(state, record), record)
-            topics = DeniedTopics(self._ledger, own)
-            topics.keep(record, (*topics.find(record), *DeniedTopics(self._ledger, keys).find(record)))
+            copy_entered_in_error_mark(keys, record, record, to=own)
+            inherit_entered_in_error_mark(own, keys, load_versions(state, record), record)
+            topics = RuledOutTopicStore(self._ledger, own)
+            topics.keep(record, (*topics.find(record), *RuledOutTopicStore(self._ledger, keys).find(record)))
             if kept is None:
                 self._take_ciphertext(keys, adopted.blob)
                 own.keep(record, kept := adopted)

@@ -44,7 +44,7 @@ _LOSSES = {
 }
 
 
-def vote_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
+def pending_proposal_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
     """Yield an alert for each open proposal without a member's ballot, if it has a vote or would lose its place."""
     for proposal, entry, until_ms in _open_proposals(state, now_ms):
         if any(ballot.member == member for ballot in entry.ballots):
@@ -58,7 +58,7 @@ def vote_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
             yield Duty("vote", what, f"read it in caretrace members proposals, then: caretrace members vote {name}")
 
 
-def officer_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
+def officer_appointment_alerts(state: StateReader, member: str, now_ms: int) -> Iterator[Duty]:
     """Yield an alert while a member can object to officers appointed by the others, and on their first day."""
     entry = MEMBERS.get(state, member)
     if entry is None:
@@ -157,7 +157,10 @@ class AlertWatch:
 
     def all(self, state: StateReader, now_ms: int) -> list[Duty]:
         """Return the current alerts."""
-        duties = [*vote_alerts(state, self._member, now_ms), *officer_alerts(state, self._member, now_ms)]
+        duties = [
+            *pending_proposal_alerts(state, self._member, now_ms),
+            *officer_appointment_alerts(state, self._member, now_ms),
+        ]
         duties += backup_alerts(self._note, self._begun_ms or now_ms, self._keys_ms, now_ms, self._backup_minutes)
         if self.own_backups.is_on_own_disk:
             do = "mount another machine's disk there, or set backup_bucket"

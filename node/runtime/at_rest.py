@@ -17,7 +17,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store import CustodyStore
 
@@ -43,9 +43,9 @@ class EncryptionMigration(Worker[str]):
         self._home = home
         self._log = own_log
         self._store = store
-        self._small: dict[str, MailStore | KeyBoxStore] = {
+        self._small: dict[str, MailStore | WrappedKeyBackupStore] = {
             home.mail_file.name: MailStore(home.mail_file, context.custodian, store),
-            home.key_boxes_file.name: KeyBoxStore(home.key_boxes_file, store),
+            home.key_boxes_file.name: WrappedKeyBackupStore(home.key_boxes_file, store),
         }
         self._failures: dict[str, str] = {}
 
@@ -127,4 +127,4 @@ def decrypt_home(home: Home, custodian: Custodian, store: CustodyStore) -> None:
         own_log.unpack()
     decrypt_journals(home.logins_folder, custodian.encryption_secrets)
     MailStore(home.mail_file, custodian, store).unpack()
-    KeyBoxStore(home.key_boxes_file, store).unpack()
+    WrappedKeyBackupStore(home.key_boxes_file, store).unpack()

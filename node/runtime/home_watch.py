@@ -19,13 +19,13 @@ from node.home import Home
 from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.login_journal import is_intact_journal_entry
 from node.hospital.member.threads import in_thread
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.inventory import DataLoss, FileInventory, restore_advice
 from node.hospital.vault.line_files import read_lines
-from node.hospital.vault.mounts import written_folders
+from node.hospital.vault.mounts import required_writable_folders
 from node.hospital.vault.store import ROWS_AT_ONCE
 from node.runtime.file_check_schedule import FileCheckSchedule
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
@@ -49,8 +49,8 @@ class HomeIntegrityWatch:
         """Compare the files with their inventory once, so that the node never reports a lost file as good."""
         self._parts = parts
         self._inventory = FileInventory(home, parts.config)
-        self._folders = written_folders(home, parts.config) | {"store": parts.store.place.database.parent}
-        self._boxes = KeyBoxStore(home.key_boxes_file, parts.store)
+        self._folders = required_writable_folders(home, parts.config) | {"store": parts.store.place.database.parent}
+        self._boxes = WrappedKeyBackupStore(home.key_boxes_file, parts.store)
         self._goods = LostStockRecovery(parts.config.name, parts.trade.book, parts.trade.serials)
         self._searches = PatientSearchLog(home.logins_folder, parts.custodian)
         self._damaged_lines = Counter[str]()

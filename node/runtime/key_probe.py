@@ -12,7 +12,7 @@ from node.ledger.network.tcp import ConnectError
 from node.ledger.network.transport import Libp2pTransport, peer_id_of, quiet_library_logs
 
 
-def answers_with_key(address: str, node_key: bytes) -> bool:
+def peer_proves_node_key(address: str, node_key: bytes) -> bool:
     """Dial with a throwaway key, and tell whether the other side proves this node key in the handshake."""
     quiet_library_logs()
     return trio.run(_probe_address, address, peer_id_of(node_key))

@@ -231,7 +231,7 @@ def quarantine_damaged_ledger(data: Path, damage: DatabaseError, votes: str) -> 
     )
 
 
-def can_be_fetched_again(height: int, reached: Iterable[int], validator_count: int) -> bool:
+def can_refetch_ledger_from_peers(height: int, reached: Iterable[int], validator_count: int) -> bool:
     """Tell whether enough connected members say that they have reached this node's height."""
     return sum(at >= height for at in reached) > faults_tolerated(validator_count)
 
@@ -251,7 +251,7 @@ _CHUNK_BYTES = 1 << 20
 
 
 @contextmanager
-def recording_read_errors(home: Home, data: Path) -> Iterator[None]:
+def writing_fault_file_on_crash(home: Home, data: Path) -> Iterator[None]:
     """Write a fault file to the home if the kernel kills the process because of an unreadable page.
 
     Raises:

@@ -29,7 +29,7 @@ _CONNECT_S = 5.0
 _DAY_S = 86_400
 
 
-class LoginWatch:
+class SsoHealthMonitor:
     """Polls the provider, reads certificates, and waits for the reports of the gateways."""
 
     def __init__(self, home: Home, config: Config) -> None:

@@ -21,7 +21,7 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.records.registrations import PENDING_ROW_KIND
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.folder import BlobFolder
-from node.hospital.vault.marked_bucket import MarkedBucket
+from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.migration import unpack_store_to_files
 from node.hospital.vault.mounts import MountedFolder, mount_guards
 from node.hospital.vault.rows import DATABASE
@@ -123,7 +123,7 @@ def open_vault(
     if isinstance(settings, str):
         return Vault(BlobFolder(MountedFolder(mount_guards(home, config)["vault"])), store)
     bucket = open_bucket(home, settings, environment)
-    return Vault(MarkedBucket(bucket, settings.url, store, config.name, chain_id), store)
+    return Vault(OwnershipCheckedBucket(bucket, settings.url, store, config.name, chain_id), store)
 
 
 def open_bucket(home: Home, settings: BucketSettings, environment: Mapping[str, str]) -> "S3Bucket":

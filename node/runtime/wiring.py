@@ -41,13 +41,13 @@ from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.wiring import MessagingComponents
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.emergency_links import LinkedChartFinder
-from node.hospital.people.key_backups import KeyBackupService, KeyBoxStore
+from node.hospital.people.key_backups import KeyBackupService, WrappedKeyBackupStore
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.links import ChartLinkNotifier
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.protections import PatientProtections
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListService
@@ -70,7 +70,7 @@ from node.hospital.records.labels import LabelService
 from node.hospital.records.new_ids import copy_metadata_to_new_ids
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.records.record_search import ListingLogger, RecordSearchService
-from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.scrubbing import Scrubber
 from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
 from node.hospital.records.uploads import UploadService
@@ -83,7 +83,7 @@ from node.hospital.supply_chain.epcis.capture import CaptureService
 from node.hospital.supply_chain.wiring import SupplyChain
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.folder import PrivateFolder
-from node.hospital.vault.mounts import mount_guards, written_folders
+from node.hospital.vault.mounts import mount_guards, required_writable_folders
 from node.hospital.vault.tombstones import TombstoneFile
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
@@ -209,7 +209,7 @@ class NodeComponents(ReplicaComponents):
         self._make_research(home)
         self._make_trade(home)
         self.adoptions = PredecessorBackupImporter(home, self)
-        self.write_watch = WritableFolderWatch(written_folders(home, config))
+        self.write_watch = WritableFolderWatch(required_writable_folders(home, config))
         self._register_components()
 
     def _open_stores(self, home: Home, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
@@ -349,7 +349,7 @@ class NodeComponents(ReplicaComponents):
         self.closures = ChartHolds(self.context, data_keys, self.file_notices.log_misfiled_reads)
         self.link_notices = ChartLinkNotifier(self.context, data_keys, files)
         self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
-        self.clearance = ReleasePolicy(self.context, data_keys, self.closures, files, self.protections)
+        self.clearance = ReleasePolicyFactory(self.context, data_keys, self.closures, files, self.protections)
         self.network.on_connected(self.closures.enqueue)
         self.network.on_connected(self.link_notices.on_connected)
 
@@ -380,7 +380,7 @@ class NodeComponents(ReplicaComponents):
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(self.context, names, notes, has_care_relationship, self.registrar)
         files, tell = self.clearance.other_files, self.file_notices.log_possible_match
-        self.namesakes = PatientMatchWorker(self.context, files, self.patient_search, tell)
+        self.namesakes = UnclaimedChartMatchWorker(self.context, files, self.patient_search, tell)
         self.network.on_connected(self.namesakes.on_connected)
 
     def _make_source(self, home: Home) -> None:
@@ -424,7 +424,7 @@ class NodeComponents(ReplicaComponents):
         self.study_data.exports.copy_files = self.source.coverage.sync_for_study
 
     def _make_patient_services(self, home: Home) -> None:
-        self.key_boxes = KeyBackupService(self.context, KeyBoxStore(home.key_boxes_file, self.store))
+        self.key_boxes = KeyBackupService(self.context, WrappedKeyBackupStore(home.key_boxes_file, self.store))
         self.newcomers = PatientTransferWorker(self.context, self.data_keys, self.labels, self.key_boxes)
         self.network.on_connected(self.key_boxes.enqueue)
         mail = (MailStore(home.mail_file, self.custodian, self.store), MailServer(home, self.config.mail))

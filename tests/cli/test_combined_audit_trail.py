@@ -21,7 +21,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.signatures import sign
 from cli import access_log as own_log_module
-from node.hospital.access_log.entries import ENTRY_PROOF, LIST, PROGRAM, Access, Line, log_pass_preimage
+from node.hospital.access_log.entries import ENTRY_PROOF, LIST, PROGRAM, Access, Line, log_fetch_grant_signing_bytes
 from node.hospital.access_log.patient_queries import StaffNamePolicy
 from node.hospital.people.mrn_index import ChangeCause
 from node.servers.api import access_log as own_log_routes
@@ -230,7 +230,7 @@ def test_another_hospital_answers_only_to_the_patients_pass_for_the_asking_membe
 
     def answer(signer: str, member: str, until_s: int) -> bytes:
         key = holder(week, signer)
-        signature = sign(key.seed, log_pass_preimage(week.chain.genesis.chain_id, member, did, until_s))
+        signature = sign(key.seed, log_fetch_grant_signing_bytes(week.chain.genesis.chain_id, member, did, until_s))
         signed = f"{did}.{encode_did(key.key)}.{until_s}.{signature.hex()}"
         query = {"type": "lines", "from_ms": 0, "until_ms": 1 << 60, "limit": 9}
         request = msgspec.msgpack.encode({"signed_pass": signed, "height": 0, "query": query})

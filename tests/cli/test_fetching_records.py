@@ -9,7 +9,12 @@ import pytest
 
 from caretrace.client import fetching
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.fetching import ciphertext_file, fetch_ciphertext, fetch_copy, retry_on_transient_errors
+from caretrace.client.fetching import (
+    ask_node_to_copy_record,
+    ciphertext_file,
+    fetch_ciphertext,
+    retry_on_transient_errors,
+)
 from caretrace.client.http import Json, NodeClient
 from cli.command import TerminalFeedback
 from tests.support.program import PATIENCE_S
@@ -130,7 +135,7 @@ def test_a_copy_comes_on_though_whoever_has_it_breaks_off_on_the_way(tmp_path: P
         answering(status, json.dumps(content).encode())(connection)
 
     with raw_server(tmp_path / "s", behave):
-        said = fetch_copy(NodeClient("west", tmp_path / "s", PATIENCE_S), RECORD, PATIENCE_S)
+        said = ask_node_to_copy_record(NodeClient("west", tmp_path / "s", PATIENCE_S), RECORD, PATIENCE_S)
 
     assert (said["bytes"], len(told)) == (size, 3)
 

@@ -18,17 +18,17 @@ from cli import prompts
 from cli.founding import admission, ceremony, meeting
 from cli.founding.draft import GenesisDraft, draft_genesis, load_draft, sign_draft
 from cli.founding.invitation import Invitation, read_invitation
-from cli.founding.new_member import HomeOptions, JoiningMember, prepare_member_home
+from cli.founding.new_member import JoiningMember, NewHospitalOptions, prepare_member_home
 from cli.founding.spoken_words import WORDS, authentication_words, commit_to_nonce
 from cli.home import MemberCard
 from node.config import parse_multiaddr
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 
-NO_OPTIONS = HomeOptions(**dict.fromkeys(each.name for each in fields(HomeOptions)))
+NO_OPTIONS = NewHospitalOptions(**dict.fromkeys(each.name for each in fields(NewHospitalOptions)))
 
 
-def options_of(folder: Path, name: str) -> HomeOptions:
+def options_of(folder: Path, name: str) -> NewHospitalOptions:
     place = {"home": folder / name, "organisation_key": folder / f"{name}.key", "host": "127.0.0.1"}
     return replace(NO_OPTIONS, name=name, port=free_port(), retain_years=10, no_passphrase=True, **place)
 

@@ -5,7 +5,7 @@ import pytest
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.locator import Locator
-from cli.home import as_owner
+from cli.home import run_as_home_owner
 from tests.support.service_user_homes import home_of_service, only_for_root
 
 CONFIG = 'name = "{}"\nlisten = ["/ip4/127.0.0.1/tcp/4101"]\n'
@@ -118,7 +118,7 @@ def test_a_services_user_finds_its_home_from_a_folder_that_only_root_can_enter(h
     make_testnet(here / "net", "north")
     here.chmod(0o700)
 
-    with home_of_service(here / "net" / "north") as home, as_owner(home):
+    with home_of_service(here / "net" / "north") as home, run_as_home_owner(home):
         assert home_of(Locator(home_option=home)) == home
         assert Locator(home_option=home).testnet is None
 

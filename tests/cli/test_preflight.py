@@ -14,8 +14,8 @@ from caretrace.answers.status import Status
 from caretrace.client import http
 from caretrace.client.errors import Exit, RefusedError
 from caretrace.keys.keyfile import create_key_file, new_secrets
-from cli.home import keeping_owner
-from cli.preflight import Risk, Severity, accept_risks, find_quorum_risks, find_rekey_risks
+from cli.home import chown_new_files_to_owner
+from cli.preflight import Risk, Severity, find_quorum_risks, find_rekey_risks, warn_or_refuse_on_risks
 from cli.service import find_stored_passphrase
 from cli.status_phrases import StatusPhrase
 from node.home import Home
@@ -75,7 +75,7 @@ def test_a_script_is_refused_only_a_wrong_result(
             patch.setattr(sys, stream, SimpleNamespace(isatty=lambda: is_terminal))
         for severity in Severity:
             try:
-                accept_risks([Risk("some.risk", severity, severity.name)], force=force)
+                warn_or_refuse_on_risks([Risk("some.risk", severity, severity.name)], force=force)
             except RefusedError as error:
                 found.append(error.message)
 
@@ -125,7 +125,7 @@ def test_the_passphrase_beside_a_home_is_used_only_while_it_decrypts_the_keys(tm
 def test_what_root_writes_while_it_verifies_a_ledger_belongs_to_the_ledgers_owner(tmp_path: Path) -> None:
     os.chown(tmp_path, SERVICE, SERVICE)
 
-    with keeping_owner(tmp_path):
+    with chown_new_files_to_owner(tmp_path):
         (tmp_path / "MANIFEST-000007").touch()
 
     assert not_of_service(tmp_path) == []

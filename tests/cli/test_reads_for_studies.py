@@ -11,7 +11,7 @@ from node.hospital.member.custodian import WithheldError
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.read_messages import KeyRequest, KeysRequest
 from node.hospital.research import single_extracts
-from node.hospital.research.encrypted_extracts import sign_and_encrypt
+from node.hospital.research.encrypted_extracts import sign_and_encrypt_study_message
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
@@ -145,7 +145,9 @@ def test_a_custodian_gives_a_study_no_key_whatever_the_researchers_node_asks(rea
 def test_a_view_that_the_custodian_has_not_signed_is_rejected(reading, monkeypatch):
     forged = service("south").seed
     monkeypatch.setattr(
-        single_extracts, "sign_and_encrypt", lambda reader, _, *rest: sign_and_encrypt(reader, forged, *rest)
+        single_extracts,
+        "sign_and_encrypt_study_message",
+        lambda reader, _, *rest: sign_and_encrypt_study_message(reader, forged, *rest),
     )
 
     assert reading.get(exit_code=6)["code"] == "signature.invalid"

@@ -15,16 +15,16 @@ from pathlib import Path
 from statistics import median
 
 from caretrace.client.http import Json, NodeClient
-from testnet.aging import age_network
+from testnet.aging import fill_state_with_expired_permits
 from testnet.cluster import Cluster, physician_token, send_signal
-from testnet.commands import close_network, open_network
+from testnet.commands import close_network, create_or_start_network
 from testnet.gateway_bench import CHART, FhirClient, GatewayBenchmark, _laboratory, register_bench_patients
 from testnet.machine import cpu_seconds, memory_mib
 from tests.support.patience import PATIENCE_S, until
 
 
 def start(folder: Path) -> Cluster:
-    return open_network(folder, 4, "pbft", None, lambda _: None, has_gateways=True)
+    return create_or_start_network(folder, 4, "pbft", None, lambda _: None, has_gateways=True)
 
 
 def cost_ms(cluster: Cluster, work: Callable[[], object]) -> int:
@@ -67,7 +67,7 @@ def main(folder: Path, sizes: list[int]) -> None:
                 GatewayBenchmark._ingest(laboratory, chart, kind, count)
         for before, size in zip([0, *sizes], sizes, strict=False):
             close_network(cluster)
-            age_network(cluster, size - before)
+            fill_state_with_expired_permits(cluster, size - before)
             sys.stdout.write(f"{size:,} entries: {measure(cluster, chart.did)}\n")
     finally:
         close_network(cluster)

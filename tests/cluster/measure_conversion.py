@@ -14,13 +14,13 @@ from tempfile import TemporaryDirectory
 
 import psutil
 
-from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource
+from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource
 
 PATIENT = b'<recordTarget><patientRole><id root="2.999.1" extension="%d"/></patientRole></recordTarget>'
 
 
 def as_bundle(document, scope):
-    ids, resources = dict(assign_fact_ids(convert_original(document)[0], scope)), {}
+    ids, resources = dict(assign_fact_ids(convert_cda_or_hl7v2(document)[0], scope)), {}
     for fact, own_id in ids.items():
         subject = "patient" if fact.type in ("AllergyIntolerance", "Immunization") else "subject"
         results = (

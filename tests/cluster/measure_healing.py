@@ -22,7 +22,7 @@ from caretrace.client.http import Json, NodeClient
 from caretrace.protocol.genesis import load_file
 from testnet.bench import LoadState, _populate, _tell, read_node_counters, run_saturating_load
 from testnet.cluster import Cluster, ClusterNode, kill_node, start_node, stop_node
-from testnet.commands import close_network, open_network
+from testnet.commands import close_network, create_or_start_network
 from testnet.machine import describe_machine
 
 WITHIN_S = 300.0
@@ -42,7 +42,7 @@ def main() -> None:
 
 def measured(folder: Path, transactions: int, signers: int) -> dict[str, Any]:
     machine = describe_machine(folder)
-    cluster = open_network(folder / "net", 4, "pbft", None, _tell)
+    cluster = create_or_start_network(folder / "net", 4, "pbft", None, _tell)
     try:
         nodes = fill(cluster, transactions, signers)
         west = cluster.place("west")

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from testnet.bench import _tell
-from testnet.commands import close_network, open_network
+from testnet.commands import close_network, create_or_start_network
 
 SETTLE_S = 15.0
 
@@ -21,7 +21,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=60.0)
     arguments = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="caretrace-idle-"))
-    cluster = open_network(folder / "net", arguments.nodes, "pbft", None, _tell)
+    cluster = create_or_start_network(folder / "net", arguments.nodes, "pbft", None, _tell)
     try:
         time.sleep(SETTLE_S)
         pids = [pid for place in cluster.places if (pid := place.pid) is not None]

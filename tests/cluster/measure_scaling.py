@@ -36,7 +36,7 @@ from testnet.bench import (
     workload,
 )
 from testnet.cluster import Cluster, interrupting_on_termination
-from testnet.commands import close_network, open_network
+from testnet.commands import close_network, create_or_start_network
 from tests.cluster import measure_idle_peers
 from tests.simulation.whole.many_members import ManyMembers
 from tests.support.source_tree import ROOT
@@ -98,7 +98,7 @@ def loaded_run(cluster: Cluster, nodes: list[NodeClient], people: BenchPopulatio
 def real_runs(count: int, folder: Path) -> tuple[list[Run], float]:
     """Return the runs without, with little and with full load, and the average size of a transaction."""
     _tell(f"measuring {count} nodes")
-    cluster = open_network(folder / str(count), count, "pbft", None, lambda _: None)
+    cluster = create_or_start_network(folder / str(count), count, "pbft", None, lambda _: None)
     try:
         nodes = [NodeClient(place.name, place.socket, 30.0) for place in cluster.places]
         people = _populate(nodes, cluster.genesis(), PATIENTS)

@@ -27,7 +27,7 @@ from node.home import Home
 from node.runtime.ledger import LEDGER_FOLDER
 from testnet.bench import _tell
 from testnet.cluster import Cluster, load_cluster, start_node
-from testnet.commands import close_network, open_network
+from testnet.commands import close_network, create_or_start_network
 from testnet.population import BenchSigner, grant_to, make_person
 from tests.cluster.measure_idle import used_s
 from tests.support.chain import certify_by
@@ -68,7 +68,7 @@ def filled(folder: Path, count: int) -> Cluster:
     """Return a stopped network of one node with so many transactions; it is made unless the folder has one."""
     if (folder / TESTNET_FILE).exists():
         return load_cluster(folder)
-    cluster = open_network(folder, 1, "pbft", None, _tell, allow_fewer=True)
+    cluster = create_or_start_network(folder, 1, "pbft", None, _tell, allow_fewer=True)
     close_network(cluster)
     if count:
         home = cluster.places[0].home

@@ -7,7 +7,7 @@ import pytest
 
 from caretrace.keys.did import parse_did
 from node.home import Home
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from tests.cluster.test_pages_in_a_browser import PHONE, SAID, check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
@@ -264,7 +264,7 @@ def lose_the_boxes(network: RunningNetwork, did: str) -> None:
 
     def stored() -> bytes:
         with reading(path.parent) as store:
-            return KeyBoxStore(path, store).load(parse_did(did))
+            return WrappedKeyBackupStore(path, store).load(parse_did(did))
 
     until(stored)
 

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from testnet.demo_runner import DemoRunner
-from testnet.demo_transfer import connect_adt_feed, permit_treatments, send_by_mllp
+from testnet.demo_transfer import connect_adt_feed, send_by_mllp, vote_for_treatment_based_access
 from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_pages_when_things_go_wrong import sign_in
 from tests.cluster.test_staff_pages import staff_pages
@@ -30,7 +30,7 @@ def town(tmp_path_factory):
 @pytest.fixture(scope="module")
 def ports(town):
     runner, north, south = DemoRunner(town.cluster.folder), town.place("north"), town.place("south")
-    permit_treatments(runner, town.cluster)
+    vote_for_treatment_based_access(runner, town.cluster)
     connect = partial(connect_adt_feed, runner, mllp_authority="SIMULATOR MRN", mllp_national_authority="NHSNBR")
     return {"north": connect(north, south), "south": connect(south, north)}
 

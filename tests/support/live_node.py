@@ -38,13 +38,13 @@ from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.wiring import MessagingComponents
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.emergency_links import LinkedChartFinder
-from node.hospital.people.key_backups import KeyBackupService, KeyBoxStore
+from node.hospital.people.key_backups import KeyBackupService, WrappedKeyBackupStore
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.links import ChartLinkNotifier
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.patient_erasure import PatientDataStores, PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.protections import PatientProtections
 from node.hospital.people.search_log import PatientSearchLog
 from node.hospital.people.staff import StaffListService
@@ -64,7 +64,7 @@ from node.hospital.records.label_keys import LabelKeyStore
 from node.hospital.records.labels import LabelService
 from node.hospital.records.new_ids import copy_metadata_to_new_ids
 from node.hospital.records.record_search import ListingLogger, RecordSearchService
-from node.hospital.records.release_policy import ReleasePolicy
+from node.hospital.records.release_policy import ReleasePolicyFactory
 from node.hospital.records.uploads import UploadService
 from node.hospital.research.loinc_map import LoincMap
 from node.hospital.research.study import StudyMatcher
@@ -289,7 +289,7 @@ class MemberNode:
         self.study_data = ResearchComponents(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
         self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
         self.patient_logs = PatientLogService(self.context, self.own_log, StaffNamePolicy(), self.patient_numbers)
-        self.key_boxes = KeyBackupService(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
+        self.key_boxes = KeyBackupService(self.context, WrappedKeyBackupStore(folder / "key_boxes.db", self.store))
         data = PatientDataStores(
             self.data_keys, self.patient_numbers, names, notes, self._forget_mail, self.own_log.forget
         )
@@ -312,7 +312,7 @@ class MemberNode:
         self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(self.context, names, notes, has_care_relationship, self.registrar)
-        self.namesakes = PatientMatchWorker(
+        self.namesakes = UnclaimedChartMatchWorker(
             context, self.clearance.other_files, self.patient_search, self.notices.log_possible_match
         )
         self.namesakes.send_notice = lambda *about: self.messages.notify_of_possible_match(*about)  # noqa: PLW0108
@@ -327,7 +327,7 @@ class MemberNode:
         self.link_notices = ChartLinkNotifier(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
         self.protections = PatientProtections(self.data_keys, wall_ms=self.context.wall_ms)
-        self.clearance = ReleasePolicy(self.context, self.data_keys, self.closures, files, self.protections)
+        self.clearance = ReleasePolicyFactory(self.context, self.data_keys, self.closures, files, self.protections)
 
     @cached_property
     def mailer(self) -> Mailer:

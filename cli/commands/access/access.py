@@ -14,7 +14,7 @@ import msgspec
 from caretrace.answers.access import AccessLine
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import call_operation, find_did, find_id
+from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.reading import confirm_record_received, require_creating_transaction
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -55,7 +55,7 @@ def access() -> None:
 @signing_command
 def confirm_received(session: Session, access_id: str, who: str | None) -> CommandResult:
     """Confirm on the ledger that a record was received, if record get could not do it."""
-    found, key = find_id(session, IdKind.ACCESS, access_id), session.only_key(who)
+    found, key = resolve_id_prefix(session, IdKind.ACCESS, access_id), session.only_key(who)
     committed = confirm_record_received(session, key, session.open(key), IdKind.ACCESS.parse(found))
     fields = {
         "transaction": committed.proven.transaction.id.hex(),
@@ -207,7 +207,7 @@ def login(session: Session, thing: str) -> CommandResult:
     from node.hospital.access_log.login_journal import Proof, TokenClaims, find_login_proof
 
     kind = IdKind.CASE if thing.startswith(IdKind.CASE.letter) else IdKind.ACCESS
-    found = find_id(session, kind, thing)
+    found = resolve_id_prefix(session, kind, thing)
     known, _ = (
         call_operation(session, EMERGENCY, OneEmergency(found))
         if kind is IdKind.CASE

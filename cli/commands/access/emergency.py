@@ -15,16 +15,16 @@ from caretrace.answers.access import AccessPermit
 from caretrace.answers.emergency import Emergency
 from caretrace.client.emergencies import (
     EmergencyAccess,
+    adding_cosigner_hint_to_errors,
     emergency_from_receipt,
     fetch_linked_charts,
     find_open_emergency,
-    hinting_at_second_hospital,
     parse_emergency_categories,
     prepare_emergency,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import call_operation, fetch_person, find_did, find_id, iter_list_entries
+from caretrace.client.lookup import call_operation, fetch_person, find_did, iter_list_entries, resolve_id_prefix
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import make_body, read_partly_signed, require_protocol, send, write_partly_signed
 from caretrace.client.session import Session
@@ -136,7 +136,7 @@ def emergency(
     call = prepare_emergency(session, key, patient, reason, named, (words or "").strip() or _ask_what_happened())
     if second_name is not None and draft_file is not None:
         return _draft_for_second(session, key, second_name, call.arguments, draft_file)
-    with hinting_at_second_hospital(session, key.did):
+    with adding_cosigner_hint_to_errors(session, key.did):
         told = submit_prepared(session, call, _emergency_fields)
     return _with_linked_charts(session, told)
 
@@ -187,7 +187,7 @@ def review(session: Session, case_id: str, verdict: Any) -> CommandResult:
     Unjustified also means: this person needs a second hospital for each emergency until one of those is found
     justified, and their hospital needs one for its next emergency. This delays real emergencies too.
     """
-    found = find_id(session, IdKind.CASE, case_id)
+    found = resolve_id_prefix(session, IdKind.CASE, case_id)
 
     def made(committed: Receipt) -> dict[str, Any]:
         event = committed.event(EmergencyReviewed)
@@ -298,11 +298,11 @@ def show(session: Session, thing: str, who: str | None) -> CommandResult:
     if thing.startswith(IdKind.ACCESS.letter):
         if who:
             raise usage_error("a permit has no text to decrypt", "leave --as out")
-        permit, fields = call_operation(session, PERMIT, OnePermit(find_id(session, IdKind.ACCESS, thing)))
+        permit, fields = call_operation(session, PERMIT, OnePermit(resolve_id_prefix(session, IdKind.ACCESS, thing)))
         reader = format_actor(session.wallet, permit.requester, permit.actor_name, permit.actor_role)
         text = _facts(session, fields | {"requester": reader})
         return CommandResult(fields, text).with_summary(lambda: _permit_summary(session, permit, reader))
-    case, fields = call_operation(session, EMERGENCY, OneEmergency(find_id(session, IdKind.CASE, thing)))
+    case, fields = call_operation(session, EMERGENCY, OneEmergency(resolve_id_prefix(session, IdKind.CASE, thing)))
     if who:
         case.words = fields["words"] = _decrypt_justification(session, from_hex(case.transaction).hex(), who)
     note = "" if case.words or not case.words_sealed else _CANNOT_DECRYPT

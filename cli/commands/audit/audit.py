@@ -19,7 +19,7 @@ from caretrace.answers.fields import Omittable
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import fetch_member, fetch_person, find_did, find_id, iter_list_entries
+from caretrace.client.lookup import fetch_member, fetch_person, find_did, iter_list_entries, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.times import format_rfc3339, rfc3339
 from caretrace.client.trail import (
@@ -242,7 +242,7 @@ def _with_access_history(
 @scoped_to_member
 def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> CommandResult:
     """Show what happened to one record, oldest first."""
-    path = RECORD_TRAIL.path(record=find_id(session, IdKind.RECORD, record_id))
+    path = RECORD_TRAIL.path(record=resolve_id_prefix(session, IdKind.RECORD, record_id))
     return _trail_answer(session, path, period_query(**bounds), form, without, OF_PATIENT)
 
 

@@ -20,7 +20,7 @@ from caretrace.answers import consent as answers
 from caretrace.client.consents import prepare_end_of_exclusion, prepare_exclusion, prepare_grant, prepare_revocation
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Hex, Json, convert_response, response_field
-from caretrace.client.lookup import call_operation, find_did, find_id, find_signer, find_signer_and_patient
+from caretrace.client.lookup import call_operation, find_did, find_signer, find_signer_and_patient, resolve_id_prefix
 from caretrace.client.provisions import (
     ConsentOptions,
     build_provision,
@@ -213,7 +213,7 @@ def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | N
     if session.status.protocol.version < HOSPITAL_ENDS_SINCE:
         detail = f"--as-hospital requires protocol version {HOSPITAL_ENDS_SINCE}"
         raise usage_error(detail, "until the members vote for it, the patient or a guardian signs: --as WHO")
-    found = find_id(session, kind, typed)
+    found = resolve_id_prefix(session, kind, typed)
     call = Revoke(kind.parse(found)) if kind is IdKind.CONSENT else EndExclusion(kind.parse(found))
     return submit_prepared(
         session, PreparedTransaction(None, call, lambda _: {kind.field: found}, is_sponsored=True), dict
@@ -275,7 +275,7 @@ def list_consents(session: Session, who: str) -> CommandResult:
 @scoped_to_member
 def show(session: Session, consent_id: str, form: str) -> CommandResult:
     """Show a consent or an exclusion with all its provisions."""
-    found = find_id(session, consent_or_exclusion(consent_id), consent_id)
+    found = resolve_id_prefix(session, consent_or_exclusion(consent_id), consent_id)
     if form == "fhir":
         resource = session.node.get(operations.CONSENT_AS_FHIR.path(consent=found), Json)
         return CommandResult({"resource": resource}, json.dumps(resource, indent=2))
@@ -333,9 +333,9 @@ def check(
         raise usage_error("name a purpose or a study", "--purpose CODE, or --study STUDY")
     question = operations.Check(
         requester=find_did(session, requester),
-        record=find_id(session, IdKind.RECORD, record),
+        record=resolve_id_prefix(session, IdKind.RECORD, record),
         purpose=parse_purpose(code) if code else "",
-        study="" if code else find_id(session, IdKind.STUDY, study_id or ""),
+        study="" if code else resolve_id_prefix(session, IdKind.STUDY, study_id or ""),
         asker=find_did(session, who) if who else "",
     )
     fields, note = run_consent_check(session, question)
@@ -431,7 +431,7 @@ def change_team(
     keep the list: caretrace patient delegate --scope care-team.
     """
     return _change_team(
-        session, IdKind.TEAM.parse(find_id(session, IdKind.TEAM, team_id)), joining, leaving, who, signer
+        session, IdKind.TEAM.parse(resolve_id_prefix(session, IdKind.TEAM, team_id)), joining, leaving, who, signer
     )
 
 
@@ -480,7 +480,7 @@ def list_teams(session: Session, who: str) -> CommandResult:
 def show_team(session: Session, team_id: str) -> CommandResult:
     """Show the members of a care team."""
     found, fields = call_operation(
-        session, operations.CARE_TEAM, operations.OneTeam(find_id(session, IdKind.TEAM, team_id))
+        session, operations.CARE_TEAM, operations.OneTeam(resolve_id_prefix(session, IdKind.TEAM, team_id))
     )
     return CommandResult(fields, _teams_table(session, [found])).with_heading(
         f"The care team has {format_count(len(found.practitioners), 'member')}."
@@ -607,7 +607,7 @@ def answer_request(
     --grant grants what was requested, as consent grant does, and consent revoke ends it. To grant something else, use
     consent grant.
     """
-    request = find_id(session, IdKind.REQUEST, request_id)
+    request = resolve_id_prefix(session, IdKind.REQUEST, request_id)
     asked, _ = call_operation(session, operations.REQUEST, operations.OneRequest(request))
     key = session.key(who) if who else find_signer(session, asked.patient)
     grant, until = None, None

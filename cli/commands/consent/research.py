@@ -10,7 +10,7 @@ from caretrace.answers import study as answers
 from caretrace.answers.study import PatientResearch, SealedChoices, Study
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import current_members, find_did, find_id
+from caretrace.client.lookup import current_members, find_did, resolve_id_prefix
 from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -28,7 +28,7 @@ from caretrace.protocol.study import (
 from cli.command import CommandGroup, CommandResult
 from cli.commands.study.study import (
     all_studies,
-    exclude_research,
+    exclude_dependant_from_studies,
     find_represented_patient,
     patient_option,
     signer_option,
@@ -106,7 +106,7 @@ def set_rule(
         categories=tuple(map(parse_category, categories)),
         members=members,
         researchers=tuple(session.wallet.did(each, session.status.member) for each in researchers),
-        studies=tuple(IdKind.STUDY.parse(find_id(session, IdKind.STUDY, each)) for each in studies),
+        studies=tuple(IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, each)) for each in studies),
         until_s=until_s,
     )
     key = session.only_key(who or patient)
@@ -186,7 +186,7 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
     """
     key, before = session.only_key(who or patient), list[str]()
     if ward := find_represented_patient(session, key, patient, who):
-        return exclude_research(session, key, ward)
+        return exclude_dependant_from_studies(session, key, ward)
     try:
         if supports_encrypted_rules(session):
             session.require_node()

@@ -15,7 +15,13 @@ from caretrace.answers.members import Proposal, ProposedChange
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import call_operation, fetch_current_status, fetch_member, find_id, iter_list_entries
+from caretrace.client.lookup import (
+    call_operation,
+    fetch_current_status,
+    fetch_member,
+    iter_list_entries,
+    resolve_id_prefix,
+)
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did
@@ -57,9 +63,9 @@ from cli.commands.members.upgrades import fetch_upgrade_planner
 from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import load_card
 from cli.layout import format_table, is_brief, short_id, shorten_ids_and_times
-from cli.lookup import find_evidence
+from cli.lookup import find_equivocation_evidence
 from cli.options import FILE, allow_fewer, normalise_case, reading_command
-from cli.preflight import accept_risks, find_removal_risks
+from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
 from cli.prompts import print_status
 from cli.summary import format_count
 from cli.times import MOMENT
@@ -511,7 +517,7 @@ def _proposes(proposal: Proposal, change: Change) -> bool:
 
 def _resolve_evidence(session: Session, name: str, which: str) -> bytes:
     # The ledger accepts any 32 bytes as evidence, and the other members rely on it when they vote.
-    found, _ = find_evidence(session, which)
+    found, _ = find_equivocation_evidence(session, which)
     member = found.member
     if member != name:
         raise usage_error(f"{which} is evidence against {member}, not against {name}", "caretrace evidence list")
@@ -534,7 +540,7 @@ def vote(session: Session, proposal: str, reject: bool, signer: MemberSigner, fo
     The change takes effect with the vote that completes the quorum. The command refuses to approve a change after which
     too few validators would be reachable.
     """
-    raw = IdKind.PROPOSAL.parse(find_id(session, IdKind.PROPOSAL, proposal))
+    raw = IdKind.PROPOSAL.parse(resolve_id_prefix(session, IdKind.PROPOSAL, proposal))
     arguments = VoteOn(raw, not reject)
     if sys.stderr.isatty() and (
         card := _card_in(call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])
@@ -612,7 +618,7 @@ def check_before_vote(session: Session, call: Value, *, force: bool) -> None:
     if not force:
         check_quorum_after_change(status, kind, name or "", role)
     if kind == "remove" and name:
-        accept_risks(find_removal_risks(session, status, name), force=force)
+        warn_or_refuse_on_risks(find_removal_risks(session, status, name), force=force)
 
 
 def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -> str:

@@ -33,12 +33,12 @@ from cli.commands.members.transactions import (
     out_option,
     submit_member_transaction,
 )
-from cli.home import as_owner, home_option, install_appointed_keys, load_genesis, running_pid
+from cli.home import format_home_option, install_appointed_keys, load_genesis, run_as_home_owner, running_pid
 from cli.layout import format_fields
 from cli.lifecycle import format_restart_command
 from cli.options import FILE, FOLDER, INPUT, signing_command
 from cli.passphrases import CliPassphraseSource
-from cli.preflight import accept_risks, find_rekey_risks, force_option, is_node_answering
+from cli.preflight import find_rekey_risks, force_option, is_node_answering, warn_or_refuse_on_risks
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from node.home import Home, load_config
@@ -132,7 +132,7 @@ def rekey(
     try:
         if differing := _await_ready(session, name, fresh, signer, proven):
             status, runs = fetch_current_status(session), is_node_answering(home)
-            accept_risks(find_rekey_risks(status, name, is_home_running=runs), force=force)
+            warn_or_refuse_on_risks(find_rekey_risks(status, name, is_home_running=runs), force=force)
         changed = differing
         told = _have_appointed(session, name, fresh, signer, changed) if changed else CommandResult({})
     except BaseException as error:
@@ -151,7 +151,7 @@ def _describe_new_keys(home: Home, name: str, fresh: KeyFile, told: CommandResul
     keys = {f"{kind}_key": key.hex() for kind, key in fresh.public.items()}
     runs = running_pid(home) is not None
     fields = {"name": name, "home": str(home.path), **told.fields, **keys, "restart": runs}
-    place = home_option(home.path)
+    place = format_home_option(home.path)
     after = f"Restart the node: {format_restart_command(home)}" if runs else f"caretrace start {place}"
     return (
         CommandResult(fields, format_fields(fields.items()))
@@ -171,12 +171,12 @@ def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: CliPas
         if set(kinds) != set(_KINDS):
             raise
         passphrase = passphrases.choose(f"the node {name}")
-        with as_owner(home.path):
+        with run_as_home_owner(home.path):
             return create_key_file(home.next_key_file, "node", made, passphrase)
     (secrets,), passphrase = passphrases.open_together([old], f"the node {name}")
     wanted = {kind: made[kind] if kind in kinds else secret for kind, secret in secrets.items()}
     retired = home.retired_key_file(old.public["encryption"])
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         if "encryption" in kinds and not retired.exists():
             create_key_file(retired, "retired", {"encryption": secrets["encryption"]}, passphrase)
         return create_key_file(home.next_key_file, "node", wanted, passphrase)

@@ -21,10 +21,10 @@ from cli.commands.members.transactions import (
     officers_of,
     pending_officers,
 )
-from cli.home import as_owner, home_option, listen_addresses_for, running_pid, update_card_addresses
+from cli.home import format_home_option, listen_addresses_for, run_as_home_owner, running_pid, update_card_addresses
 from cli.layout import format_fields, format_table
 from cli.options import normalise_case, reading_command
-from cli.preflight import accept_risks, find_move_risks, force_option
+from cli.preflight import find_address_change_risks, force_option, warn_or_refuse_on_risks
 from cli.session import home_of_node
 from cli.settings_file import with_settings
 from cli.summary import Summary, format_count
@@ -167,8 +167,8 @@ def move(session: Session, host: str | None, port: int | None, force: bool) -> C
     planned = parse_config(settings.encode(), os.environ)
     if (planned.advertise, planned.listen) != (advertise, listen):
         raise usage_error("an environment variable overrides the settings: change CARETRACE_ADVERTISE or _LISTEN there")
-    accept_risks(find_move_risks(home, config, planned), force=force)
-    with as_owner(home.path):
+    warn_or_refuse_on_risks(find_address_change_risks(home, config, planned), force=force)
+    with run_as_home_owner(home.path):
         write_private(home.config_file, settings.encode(), replace=True)
         update_card_addresses(home, advertise)
     pid = running_pid(home)
@@ -186,8 +186,8 @@ def move(session: Session, host: str | None, port: int | None, force: bool) -> C
 def _next_step(home: Path, pid: int | None, *, needs_restart: bool) -> str:
     if pid and not needs_restart:
         return "The node has announced it."
-    stop = f"caretrace stop {home_option(home)}; " if pid else ""
-    return f"The node announces it when it starts: {stop}caretrace start {home_option(home)}"
+    stop = f"caretrace stop {format_home_option(home)}; " if pid else ""
+    return f"The node announces it when it starts: {stop}caretrace start {format_home_option(home)}"
 
 
 def _listen_after(config: Config, old: tuple[str, int], new: tuple[str, int]) -> tuple[str, ...]:

@@ -40,7 +40,7 @@ from cli.commands.members.transactions import (
 from cli.layout import format_for_stderr
 from cli.options import FILE, passphrase_option, writing_command
 from cli.passphrases import CliPassphraseSource
-from cli.preflight import accept_risks, find_rekey_risks
+from cli.preflight import find_rekey_risks, warn_or_refuse_on_risks
 from cli.writing import await_commit_result, with_summary_sentence
 
 _FINISH_REKEY = "Now run caretrace members rekey again on the node's machine. It puts the new keys in place."
@@ -155,7 +155,7 @@ def send(session: Session, paths: tuple[Path, ...], force: bool) -> CommandResul
             await_quorum_and_sync(session)
             # Which home has the new keys was checked when the file was written.
             risks = find_rekey_risks(fetch_current_status(session), file.call.body.payer, is_home_running=True)
-            accept_risks(risks, force=force)
+            warn_or_refuse_on_risks(risks, force=force)
         done = submit_signed_transaction(session, *next(iter(complete.items())), made)
     if made is proposal_result_fields:
         return with_vote_tally(session, done, call)

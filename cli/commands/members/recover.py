@@ -44,12 +44,12 @@ from cli.commands.members.transactions import officers_of
 from cli.founding.draft import describe_fault_tolerance
 from cli.home import (
     MemberCard,
-    as_owner,
-    home_option,
+    format_home_option,
     load_appointed_keys,
     load_card,
     load_genesis,
     record_appointed_keys,
+    run_as_home_owner,
     running_pid,
 )
 from cli.layout import format_for_stderr, format_table, is_brief
@@ -74,7 +74,7 @@ def _lacks_vote(node: Status, named: Reopening) -> bool:
     return stays and any(StatusPhrase.NON_VOTING in why for why in node.why_not or ())
 
 
-class ReopeningFile:
+class QuorumRecoveryFile:
     """A reopening with the chain of epochs that it builds on; both were verified."""
 
     def __init__(self, epochs: Epochs, link: ReopenedLink, genesis: Genesis) -> None:
@@ -108,12 +108,12 @@ class ReopeningFile:
         """How many more must sign."""
         return missing_signatures(self.link, self.epochs.newest)
 
-    def with_signature(self, position: int, signature: bytes) -> "ReopeningFile":
+    def with_signature(self, position: int, signature: bytes) -> "QuorumRecoveryFile":
         """Return the reopening with one more signature, or with a replaced one."""
         signatures = dict(zip(self.link.signers, self.link.signatures, strict=True)) | {position: signature}
         signers = tuple(sorted(signatures))
         link = replace(self.link, signers=signers, signatures=tuple(signatures[each] for each in signers))
-        return ReopeningFile(self.epochs, link, self.genesis)
+        return QuorumRecoveryFile(self.epochs, link, self.genesis)
 
     def render(self) -> bytes:
         """Write the file; with enough signatures it is also the chain of epochs for verifiers."""
@@ -175,17 +175,17 @@ class ReopeningFile:
         return "\n".join(lines)
 
 
-def _load_reopening(path: Path, genesis: Genesis) -> ReopeningFile:
+def _load_reopening(path: Path, genesis: Genesis) -> QuorumRecoveryFile:
     """Read a reopening's file and verify all of it.
 
     Raises:
         EpochError: it is invalid, or belongs to another network.
     """
     epochs, link = load_draft(read_input(path, EPOCHS_BYTES_MAX), genesis)
-    return ReopeningFile(epochs, link, genesis)
+    return QuorumRecoveryFile(epochs, link, genesis)
 
 
-def _join_copies(files: Sequence[ReopeningFile]) -> ReopeningFile:
+def _join_copies(files: Sequence[QuorumRecoveryFile]) -> QuorumRecoveryFile:
     """Combine the signatures of copies of one reopening.
 
     Raises:
@@ -210,13 +210,13 @@ def _fetch_status(home: Home) -> Status | None:
         return None
 
 
-def _bring_to_node(home: Home, file: ReopeningFile, is_heeded: Callable[[Status], bool]) -> Status | None:
+def _bring_to_node(home: Home, file: QuorumRecoveryFile, is_heeded: Callable[[Status], bool]) -> Status | None:
     """Copy a reopening into a home and wait until its running node has applied it; None if no node runs.
 
     Raises:
         CareTraceError: the node does not apply it in time.
     """
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         write_private(home.reopening_file, file.render(), replace=True)
     return _await_node(home, is_heeded)
 
@@ -265,7 +265,7 @@ def format_non_voting_warning(standing: Status, named: Reopening) -> str:
     )
 
 
-def _answer_of(file: ReopeningFile, place: Path, after: str) -> CommandResult:
+def _answer_of(file: QuorumRecoveryFile, place: Path, after: str) -> CommandResult:
     """Describe the reopening, its file, and the next step."""
     state = f"needs {format_count(file.missing, 'more signature')}" if file.missing else "has enough signatures"
     text = f"{file.describe()}\n\nThe file is {place}; {after}"
@@ -364,7 +364,7 @@ def sign(
     return answer.with_fields(in_flight=in_flight).followed_by(told)
 
 
-def _confirm(file: ReopeningFile) -> None:
+def _confirm(file: QuorumRecoveryFile) -> None:
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
     click.echo(f"{format_for_stderr(file.describe())}\n", err=True)
@@ -373,7 +373,7 @@ def _confirm(file: ReopeningFile) -> None:
         raise CareTraceError("recovery.not_confirmed", "the name is different; nothing was signed")
 
 
-def _stop_voting(home: Home, file: ReopeningFile, position: int) -> list[str]:
+def _stop_voting(home: Home, file: QuorumRecoveryFile, position: int) -> list[str]:
     """Stop the organisation's node from voting in the epoch that ends, before the organisation signs.
 
     Returns the ids of the transactions that the node had voted to commit, because a lost node may have committed them.
@@ -393,7 +393,7 @@ def _stop_voting(home: Home, file: ReopeningFile, position: int) -> list[str]:
         )
     before = _fetch_status(home)
     if before is None:
-        hint = f"caretrace start {home_option(home.path)}; it needs no connection"
+        hint = f"caretrace start {format_home_option(home.path)}; it needs no connection"
         raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node is not running", hint=hint)
     _check_node_status(before, file)
     sealed = _bring_to_node(home, file, lambda standing: _holds(standing, file))
@@ -407,11 +407,11 @@ def _stop_voting(home: Home, file: ReopeningFile, position: int) -> list[str]:
     return sealed.recovery.in_flight if sealed.recovery is not msgspec.UNSET else []
 
 
-def _holds(standing: Status, file: ReopeningFile) -> bool:
+def _holds(standing: Status, file: QuorumRecoveryFile) -> bool:
     return standing.recovery is not msgspec.UNSET and standing.recovery.statement == file.statement
 
 
-def _check_node_status(standing: Status, file: ReopeningFile) -> None:
+def _check_node_status(standing: Status, file: QuorumRecoveryFile) -> None:
     named = file.reopening
     if standing.chain_id != named.chain_id.hex():
         raise CareTraceError(
@@ -454,7 +454,7 @@ def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None)
     now = _bring_to_node(place, file, lambda each: _holds(each, file) and not _is_waiting(each))
     if now is not None and now.recovery is not msgspec.UNSET and now.recovery.is_.startswith("refused"):
         raise CareTraceError("recovery.refused", now.recovery.is_, exit_code=Exit.REFUSED)
-    after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {home_option(place.path)}"
+    after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {format_home_option(place.path)}"
     answer = _answer_of(file, place.reopening_file, after)
     return answer.with_fields(home=str(place.path), epoch=now.epoch if now else None).with_sentence(
         f"The recovery is applied in {place.path}.",
@@ -467,7 +467,7 @@ def _is_waiting(standing: Status) -> bool:
     return standing.recovery is not msgspec.UNSET and standing.recovery.is_ == "waits for signatures"
 
 
-def _make_ready(home: Home, file: ReopeningFile, genesis_file: Path | None) -> None:
+def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None) -> None:
     """Record the keys that a reopening appoints, and copy genesis into a new home."""
     keys = load_key_file(home.key_file)
     config_name = load_card(home.card_file).name if home.card_file.exists() else None
@@ -482,7 +482,7 @@ def _make_ready(home: Home, file: ReopeningFile, genesis_file: Path | None) -> N
             if load_appointed_keys(home) != stated:
                 record_appointed_keys(home, stated)
     if genesis_file is not None and not home.genesis_file.exists():
-        with as_owner(home.path):
+        with run_as_home_owner(home.path):
             write_private(home.genesis_file, genesis_file.read_bytes(), replace=False)
 
 
@@ -580,7 +580,7 @@ def draft(
         raise CareTraceError("network.too_few_validators", detail, hint=hint)
     link = ReopenedLink(header, result, CERTIFICATE.decode(from_hex(head.certificate)), named, (), ())
     epochs.check_draft(link)
-    file = ReopeningFile(epochs, link, genesis)
+    file = QuorumRecoveryFile(epochs, link, genesis)
     try:
         write_private(out, file.render(), replace=False)
     except FileExistsError:

@@ -30,12 +30,12 @@ from cli.access_log import (
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_mrn, format_table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
-from cli.options import reading_command, scoped_to_member, user_name, with_options
+from cli.options import current_os_user_name, reading_command, scoped_to_member, with_options
 from cli.summary import StatusMark, format_count
 from cli.times import SINCE, UP_TO
 from cli.trail_formats import as_csv, as_spreadsheet, select_output_format
 from node.formats.fhir.patient_matching import name_tokens, preferred_mrn
-from node.hospital.access_log.entries import attach_error_marks
+from node.hospital.access_log.entries import flag_mistaken_entries
 
 _GAPS = {
     "no-staff": "address, colleague, oneself: no table of staff was imported",
@@ -136,7 +136,7 @@ def _ask(
     click.get_current_context().meta[_ZONE] = hospital_zone(session)
     period = {"from_ms": from_s and from_s * 1000, "until_ms": until_s and until_s * 1000 + 1000}
     given = {key: value for key, value in period.items() if value is not None}
-    return call_operation(session, operation, operation.question(**given, **more, by=by or user_name()))
+    return call_operation(session, operation, operation.question(**given, **more, by=by or current_os_user_name()))
 
 
 @officer.command(example="caretrace officer find Weiss --node north\ncaretrace officer find B-2026-17 --node north")
@@ -250,12 +250,14 @@ def patient(
     whose = {
         "patient" if found.did else "number": found.id,
         "for_patient": for_patient,
-        "by": by or user_name(),
+        "by": by or current_os_user_name(),
     }
     query = period_query(**bounds)
     whole, line = fetch_access_report(session, OFFICERS_LOOKS.path(), query | whose), "".join(line.lower().split())
     whole.entries = [
-        each for each in attach_error_marks(whole.entries) if access_event_id(parse_access_event(each)).startswith(line)
+        each
+        for each in flag_mistaken_entries(whole.entries)
+        if access_event_id(parse_access_event(each)).startswith(line)
     ]
     listed = access_report_result(session, whole, form, is_unfolded=unfold or bool(line))
     if line:

@@ -27,7 +27,7 @@ from cli.command import CliCommand, CommandResult
 from cli.commands.patient.names import move_mrns
 from cli.commands.patient.unclaimed import find_chart
 from cli.layout import format_fields, format_table, printable
-from cli.options import reading_command, user_name
+from cli.options import current_os_user_name, reading_command
 from cli.summary import StatusMark, format_count
 
 _patient = click.argument("patient", metavar="MRN|DID")
@@ -50,9 +50,11 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> C
     chart. So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
     """
     undone, _ = call_operation(
-        session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", user_name())
+        session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", current_os_user_name())
     )
-    wish = partial(NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=user_name())
+    wish = partial(
+        NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=current_os_user_name()
+    )
     # If the chart has another MRN too, its undecided records may be the wrong person's own.
     moved = move_mrns(
         session, wish(all=not call_operation(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers)
@@ -90,7 +92,7 @@ def unfreeze(session: Session, patient: str, reason: str) -> CommandResult:
 
 
 def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> CommandResult:
-    wish = FreezeChange(find_chart(session, patient).patient, reason, is_frozen, user_name())
+    wish = FreezeChange(find_chart(session, patient).patient, reason, is_frozen, current_os_user_name())
     found, _ = call_operation(session, CHANGE_FREEZE, wish)
     if is_frozen:
         sentence = f"Froze the chart of {patient}."
@@ -138,7 +140,7 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
         found, _ = call_operation(session, OTHER_FILES, OfPatient(did))
     else:
         found, _ = call_operation(
-            session, SEPARATE_FILES, Separation(did, find_did(session, separate), reason, user_name())
+            session, SEPARATE_FILES, Separation(did, find_did(session, separate), reason, current_os_user_name())
         )
     rows = [
         [

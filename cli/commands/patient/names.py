@@ -20,7 +20,7 @@ from caretrace.answers.patient_names import (
 )
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import call_operation, find_did, find_id
+from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.keys.did import is_did
 from caretrace.operations.operation import OfPatient
@@ -45,7 +45,7 @@ from cli import prompts
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.layout import format_fields, format_mrn, format_table, printable
 from cli.local_time import hospital_zone, local_time
-from cli.options import reading_command, user_name
+from cli.options import current_os_user_name, reading_command
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.elements import URI_SYSTEM
@@ -95,7 +95,7 @@ def name(
         patient=find_did(session, who) if who else "",
         same_person=confirm,
         replaces=replaces,
-        by=user_name(),
+        by=current_os_user_name(),
     )
     try:
         found, stored = call_operation(session, NAME_PATIENT, typed)
@@ -131,7 +131,9 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     """
     text = " ".join(words)
     is_number = "|" in text or any(each.isdigit() for each in text)
-    search = NameSearch(text if is_number else "", text if born or not is_number else "", born, everywhere, user_name())
+    search = NameSearch(
+        text if is_number else "", text if born or not is_number else "", born, everywhere, current_os_user_name()
+    )
     found, _ = call_operation(session, FIND_PATIENTS, search)
     columns = ["NAME", "BORN", "MRN", "DID", "EXACT", *["HOSPITAL"] * everywhere]
     rows = [
@@ -333,7 +335,7 @@ def _compare_mrns(
 ) -> NumberComparison:
     """Compare a file's MRNs with a patient's. Names go in the body, because URLs may be logged."""
     flags = {"confirmed": "true" if is_confirmed else None, "keep": "true" if keep else None}
-    body = {"people": traits, "same_person": is_confirmed, "by": user_name()}
+    body = {"people": traits, "same_person": is_confirmed, "by": current_os_user_name()}
     return session.node.post(
         COMPARE_NUMBERS.path(), body, NumberComparison, patient=patient, number=list(numbers), **flags
     )
@@ -399,9 +401,9 @@ def move_number(
         numbers=numbers,
         patient=find_did(session, who),
         reason=reason,
-        by=by or user_name(),
+        by=by or current_os_user_name(),
         only=only,
-        records=tuple(find_id(session, IdKind.RECORD, each) for each in records),
+        records=tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in records),
         all=is_all,
         dry_run=dry_run,
     )

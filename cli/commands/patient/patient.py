@@ -47,7 +47,7 @@ from caretrace.protocol.people import (
 from caretrace.protocol.transaction import LIFETIME_S_MAX, Transaction
 from cli.command import CommandGroup, CommandResult
 from cli.commands.patient import unclaimed
-from cli.commands.patient.recover import format_same_hospital_warning
+from cli.commands.patient.recover import format_unrecoverable_key_warning
 from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names, with_consents_left_by_delegate
 from cli.options import (
@@ -151,7 +151,9 @@ def show_patient(session: Session, who: str) -> CommandResult:
 def show_person(session: Session, who: str, *, is_choosing: bool = False) -> CommandResult:
     """Show the ledger's data about a person, by name or DID."""
     person, fields = call_operation(session, PERSON, PersonQuestion(find_did(session, who), choosing=is_choosing))
-    shown = CommandResult(fields, format_fields(fields.items()), format_same_hospital_warning(person.recovery or None))
+    shown = CommandResult(
+        fields, format_fields(fields.items()), format_unrecoverable_key_warning(person.recovery or None)
+    )
     return shown.with_summary(lambda: _person_summary(session, person))
 
 
@@ -419,7 +421,7 @@ def appoint_guardian(
     if second is None or file is None:
         assert seen is not None, "the options are checked above"
         child = unclaimed.find_chart(session, encode_did(patient))
-        unclaimed.require_no_second_hospital(child)
+        unclaimed.refuse_if_cosigner_needed(child)
         question = "" if yes else f"May {guardian} act for this patient"
         unclaimed.record_identity_check(session, child, delegate, seen, checked_by or "", question)
         return submit_payload(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)

@@ -120,12 +120,12 @@ def show_recovery(session: Session, patient: str) -> CommandResult:
     sentence = f"{'A' if rows else 'No'} recovery of {wallet.shown(did)}'s key is pending."
     desks = [f"the desk of {found.desk}"] if found and found.desk else []
     helpers = f"who may recover it: {format_list([*map(wallet.shown, parties), *desks]) or 'nobody is named'}"
-    return CommandResult(fields, text, format_same_hospital_warning(found)).with_sentence(
+    return CommandResult(fields, text, format_unrecoverable_key_warning(found)).with_sentence(
         sentence, helpers, body=format_table(columns, rows, ""), mark=StatusMark.WARNING if rows else None
     )
 
 
-def format_same_hospital_warning(recovery: Recovery | None) -> str:
+def format_unrecoverable_key_warning(recovery: Recovery | None) -> str:
     """Warn a patient if their helpers cannot replace a lost key any more; empty if they can."""
     if not recovery or not (member := recovery.shared_hospital):
         return ""

@@ -37,7 +37,7 @@ from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import CliCommand, CommandResult
 from cli.commands.key import bind_key_to_patient
 from cli.layout import format_fields, format_mrn, format_table, printable
-from cli.options import FILE, normalise_case, reading_command, signing_command, user_name
+from cli.options import FILE, current_os_user_name, normalise_case, reading_command, signing_command
 from cli.summary import Summary, format_count
 from cli.writing import await_commit_result, awaiting_cosigner_result, confirm_cosigning, submit_payload
 
@@ -72,7 +72,7 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> CommandResu
     If it has done so already, no emergency finds the chart by name, and this hospital releases none of its records.
     A claim of the chart does not end the objection.
     """
-    done, fields = call_operation(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, user_name()))
+    done, fields = call_operation(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, current_os_user_name()))
     text = f"{'withdrawn' if withdraw else 'recorded'} for {printable(format_mrn(done.number))}"
     if withdraw:
         note = ""
@@ -117,7 +117,7 @@ def identity_check_options(*, required: bool) -> Callable[[F], F]:
 def find_chart(session: Session, typed: str) -> PatientFile:
     """Return the chart of a patient who is given by DID or MRN."""
     if not is_did(typed):
-        found = call_operation(session, FIND_PATIENTS, NameSearch(typed, by=user_name()))[0].patients
+        found = call_operation(session, FIND_PATIENTS, NameSearch(typed, by=current_os_user_name()))[0].patients
         dids = [each.patient for each in found if each.patient]
         if len(dids) != 1:
             detail = f"{len(dids) or 'no'} registered patients have the MRN {typed}"
@@ -136,7 +136,7 @@ def record_identity_check(
     call_operation(session, NOTE_CHECK, CheckedIdentity(file.patient, encode_did(key), seen, checked_by))
 
 
-def require_no_second_hospital(file: PatientFile) -> None:
+def refuse_if_cosigner_needed(file: PatientFile) -> None:
     """Refuse, before any prompt, if handing over this chart requires a second hospital."""
     if file.second_member_needed:
         code, detail = "identity.second_member_needed", "another hospital has this patient's chart, or records of them"
@@ -197,7 +197,7 @@ def claim(
         record_identity_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
 
     def finish() -> Json:
-        require_no_second_hospital(file)
+        refuse_if_cosigner_needed(file)
         check()
         return submit_payload(session, key, "identity.finish_recovery", call, lambda _: {}, sponsored=True).fields
 

@@ -11,7 +11,7 @@ from caretrace.operations.operation import NoQuestion
 from caretrace.operations.worklist import DECIDE_TASK, WORKLIST, Decision, TaskDecision
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
-from cli.options import reading_command, user_name
+from cli.options import current_os_user_name, reading_command
 from cli.summary import format_count
 
 _QUESTIONS = {
@@ -37,7 +37,9 @@ def worklist(session: Session, same: str | None, different: str | None, done: st
     Until a question is decided, clinicians see that the chart may be incomplete.
     """
     options: dict[Decision, str | None] = {"same": same, "different": different, "done": done}
-    decisions = [TaskDecision(task, decision, user_name()) for decision, task in options.items() if task is not None]
+    decisions = [
+        TaskDecision(task, decision, current_os_user_name()) for decision, task in options.items() if task is not None
+    ]
     if len(decisions) > 1:
         raise usage_error("choose --same, --different or --done")
     if decisions:

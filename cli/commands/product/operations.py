@@ -11,7 +11,7 @@ from caretrace.answers import product as answers
 from caretrace.client.errors import usage_error
 from caretrace.client.goods import submit_goods_operation
 from caretrace.client.http import Json
-from caretrace.client.lookup import call_operation, find_did, find_id
+from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations import product as operations
@@ -134,7 +134,7 @@ def receive(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]
     If only a part of it has arrived, name these packs and containers. The rest stays on its way, and --refuse sends it
     back.
     """
-    found, part = find_id(session, IdKind.HOLDING, shipment), _if_any(goods)
+    found, part = resolve_id_prefix(session, IdKind.HOLDING, shipment), _if_any(goods)
     if refuse and part:
         raise usage_error("--refuse sends back everything that is still on its way", "--refuse without packs")
     return _run_operation(session, "receive", part | {"shipment": found, "accept": not refuse}, "shipment")
@@ -152,7 +152,10 @@ def cancel(session: Session, shipment: str, goods: dict[str, Any]) -> CommandRes
     This works until the receiver has accepted the goods.
     """
     return _run_operation(
-        session, "cancel", _if_any(goods) | {"shipment": find_id(session, IdKind.HOLDING, shipment)}, "shipment"
+        session,
+        "cancel",
+        _if_any(goods) | {"shipment": resolve_id_prefix(session, IdKind.HOLDING, shipment)},
+        "shipment",
     )
 
 
@@ -165,7 +168,9 @@ def lost(session: Session, shipment: str) -> CommandResult:
     All its packs that are still on their way go into quarantine. For single packs, use product quarantine --reason
     missing.
     """
-    return _run_operation(session, "lost", {"shipment": find_id(session, IdKind.HOLDING, shipment)}, "shipment")
+    return _run_operation(
+        session, "lost", {"shipment": resolve_id_prefix(session, IdKind.HOLDING, shipment)}, "shipment"
+    )
 
 
 def _if_any(goods: dict[str, Any]) -> dict[str, Any]:
@@ -405,7 +410,9 @@ def quarantine(
 def resolve(session: Session, quarantine_id: str, finding: str) -> CommandResult:
     """Decide about packs in quarantine, as their manufacturer or a regulator."""
     return _run_operation(
-        session, "resolve", {"quarantine": find_id(session, IdKind.QUARANTINE, quarantine_id), "finding": finding}
+        session,
+        "resolve",
+        {"quarantine": resolve_id_prefix(session, IdKind.QUARANTINE, quarantine_id), "finding": finding},
     )
 
 

@@ -9,7 +9,7 @@ import msgspec
 from caretrace.answers import product as answers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
-from caretrace.client.lookup import call_operation, find_id, stale_proof_warning
+from caretrace.client.lookup import call_operation, resolve_id_prefix, stale_proof_warning
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.operations import product as operations
@@ -213,7 +213,7 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
 @reading_command
 def show_case(session: Session, quarantine_id: str) -> CommandResult:
     """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
-    question = operations.OneQuarantine(find_id(session, IdKind.QUARANTINE, quarantine_id))
+    question = operations.OneQuarantine(resolve_id_prefix(session, IdKind.QUARANTINE, quarantine_id))
     found, fields = call_operation(session, operations.QUARANTINE, question)
     sentence = f"The quarantine of {format_count(found.units, 'unit')} of lot {found.lot} is {found.status}."
     about = {

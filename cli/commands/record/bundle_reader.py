@@ -29,7 +29,7 @@ from node.formats.analysis.classification import (
 )
 from node.formats.analysis.contents import is_hl7
 from node.formats.analysis.identity_keys import (
-    IdentityKeys,
+    DeduplicationKeys,
     add_display_names,
     compare_versions,
     identity_keys_of_content,
@@ -56,11 +56,11 @@ from node.formats.fhir.patient_matching import (
     identifier_pairs_of,
     merged_identifiers,
     merged_ids,
+    non_unique_identifiers,
     sanitise_text,
-    shared_identifiers,
+    strip_patient_to_demographics,
     subject_identifier_sets,
     subject_references_of,
-    trait_elements,
 )
 
 # --- Reading files ----------------------------------------------------------------------------------------------------
@@ -380,9 +380,9 @@ class ClassifiedResource:
     lacks_medicine: bool = False
 
     @property
-    def facts(self) -> IdentityKeys:
+    def facts(self) -> DeduplicationKeys:
         """What identifies it. They are kept as MessagePack, which needs a tenth of the memory."""
-        return msgspec.msgpack.decode(self.packed_facts, type=IdentityKeys)
+        return msgspec.msgpack.decode(self.packed_facts, type=DeduplicationKeys)
 
     @property
     def category(self) -> str:
@@ -475,11 +475,12 @@ def read_patient_bundle(path: Path) -> PatientBundle:
         person=_described(person, names),
         numbers=(
             *sorted(
-                f"{system}|{value}" for system, value in names.identifiers.difference(*map(shared_identifiers, people))
+                f"{system}|{value}"
+                for system, value in names.identifiers.difference(*map(non_unique_identifiers, people))
             ),
             *sorted(f"|{each}" for each in names.ids),
         ),
-        traits=tuple(map(trait_elements, people)),
+        traits=tuple(map(strip_patient_to_demographics, people)),
         merged_ids=tuple(sorted(f"|{each}" for one in people for each in merged_ids(one))),
     )
 
@@ -617,12 +618,12 @@ def _classified(
     return [replace(each, filed=filed) for each, filed in zip(newest, inherit_classifications(newest), strict=True)]
 
 
-def _packed(facts: IdentityKeys) -> bytes:
+def _packed(facts: DeduplicationKeys) -> bytes:
     try:
         return msgspec.msgpack.encode(facts)
     except UnicodeEncodeError:
         # Some programs cut a text in the middle of an emoji. The node can then only pair it by its content.
-        return msgspec.msgpack.encode(IdentityKeys(content=facts.content))
+        return msgspec.msgpack.encode(DeduplicationKeys(content=facts.content))
 
 
 def _described(person: dict[str, Any], names: PatientReferenceMatcher) -> str:

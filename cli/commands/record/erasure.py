@@ -14,7 +14,7 @@ from caretrace.answers.record import (
 )
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, convert_response, response_field
-from caretrace.client.lookup import call_operation, fetch_state_receipt, find_id, iter_list_entries
+from caretrace.client.lookup import call_operation, fetch_state_receipt, iter_list_entries, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Wallet
@@ -77,7 +77,7 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
     The hospital keeps keyed digests of the record, so that its next import does not add the record again. With
     --forget it removes these too, also of a record that is erased already. The record may then come back.
     """
-    record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
+    record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
     known = fetch_record_metadata(session, record)
     versions = [record] if only else known.versions
     standing = {version: _erasure_status(session, version) for version in versions}
@@ -149,7 +149,7 @@ def erasure(session: Session, record_id: str, out: Path | None) -> CommandResult
     record. If a hospital was removed from the network before it answered, the erasure stays incomplete, and the command
     says so.
     """
-    record = find_id(session, IdKind.RECORD, record_id)
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     found, shown = call_operation(session, ERASURE, OneRecord(record))
     if out is None:
         return build_erasure_report(session.wallet, shown)
@@ -201,7 +201,7 @@ def retain(session: Session, record_id: str, basis: str, until_s: int) -> Comman
     This member's physicians and clerks can read a record that it keeps for legal-claims:
     caretrace record get --purpose HLEGAL. The patient's trail shows each read before the record opens.
     """
-    record = find_id(session, IdKind.RECORD, record_id)
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     arguments = RetainRecord(IdKind.RECORD.parse(record), basis, until_s)
     return submit_payload(
         session,

@@ -7,7 +7,7 @@ import click
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import find_did, find_id
+from caretrace.client.lookup import find_did, resolve_id_prefix
 from caretrace.client.many_reads import BatchRecordReader, RecordToRead
 from caretrace.client.provisions import parse_category, parse_purpose
 from caretrace.client.record_lists import gap_json_fields, has_transient_gap, list_records, wait_for_ehrs
@@ -70,7 +70,7 @@ def export_records(
     if not wanted:
         raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
-    case = find_id(session, IdKind.CASE, case_id) if case_id else None
+    case = resolve_id_prefix(session, IdKind.CASE, case_id) if case_id else None
     reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", case)
     came, rows, missing = list[Json](), list[list[object]](), dict[str, MissingRecord]()
     with Progress("fetched", "records") as progress:

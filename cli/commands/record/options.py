@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import click
 
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import find_id
+from caretrace.client.lookup import resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.protocol.codes import RETENTION_BASES
 from caretrace.protocol.ids import IdKind
@@ -27,4 +27,4 @@ def build_reingest_query(session: Session, again: Sequence[str], basis: str | No
     """
     if bool(again) != bool(basis):
         raise usage_error("--again and --basis require each other")
-    return {"again": tuple(find_id(session, IdKind.RECORD, each) for each in again), "basis": basis}
+    return {"again": tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in again), "basis": basis}

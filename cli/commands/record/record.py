@@ -18,9 +18,9 @@ from caretrace.answers.record import (
 )
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json, convert_response, from_hex
-from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, find_id
+from caretrace.client.lookup import call_operation, fetch_member, find_did, find_dids, resolve_id_prefix
 from caretrace.client.provisions import parse_category, parse_sensitivity
-from caretrace.client.records import follow_moved_record, new_record_from_receipt, upload, upload_new_record
+from caretrace.client.records import new_record_from_receipt, retry_with_new_record_id, upload, upload_new_record
 from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
@@ -253,7 +253,7 @@ def show(session: Session, record_id: str) -> CommandResult:
             lambda: _record_summary(session.wallet, found)
         )
 
-    return _at_current_id(find_id(session, IdKind.RECORD, record_id), shown)
+    return _at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), shown)
 
 
 def _record_summary(wallet: Wallet, shown: Record) -> Summary:
@@ -332,9 +332,9 @@ def get(
     key, place, views = session.only_key(who), out or _StandardOutput(), None
     if study_id or access:
         # Imported late: it loads the rules of research.
-        from cli.commands.record.study_view import StudyViewReader
+        from cli.commands.record.study_view import StudyExtractReader
 
-        views = StudyViewReader(session, key, place)
+        views = StudyExtractReader(session, key, place)
 
     def read(record: str) -> CommandResult:
         request = ReadRequest(
@@ -351,7 +351,7 @@ def get(
             lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
         )
 
-    return _at_current_id(find_id(session, IdKind.RECORD, record_id), read)
+    return _at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), read)
 
 
 def _reading_summary(reading: "Reading", out: Path | None, body: str = "") -> Summary:
@@ -366,7 +366,7 @@ def _reading_summary(reading: "Reading", out: Path | None, body: str = "") -> Su
 
 
 def _at_current_id(record: str, command: Callable[[str], CommandResult]) -> CommandResult:
-    answer, moved = follow_moved_record(record, command)
+    answer, moved = retry_with_new_record_id(record, command)
     return replace(answer, note="\n".join(filter(None, [moved, answer.note])))
 
 
@@ -445,7 +445,7 @@ def amend(
     Then the node's log shows who decided it. Consents and exclusions for the record also apply to the correction. The
     patient's trail shows it, and whether labels were removed.
     """
-    record, topics = find_id(session, IdKind.RECORD, record_id), tuple(map(_topic, denied))
+    record, topics = resolve_id_prefix(session, IdKind.RECORD, record_id), tuple(map(_topic, denied))
     session.require_same_network()
     if path is None:
         if not topics or code or sensitivities or days:
@@ -491,15 +491,15 @@ def hold(session: Session, record_id: str) -> CommandResult:
     of the record, so an erasure also reaches this copy. If the connection breaks, the node continues with any member
     that has the record. If none of them answers, repeat the command.
     """
-    from caretrace.client.fetching import fetch_copy
+    from caretrace.client.fetching import ask_node_to_copy_record
 
-    record, member = find_id(session, IdKind.RECORD, record_id), session.status.member
+    record, member = resolve_id_prefix(session, IdKind.RECORD, record_id), session.status.member
     fields: Json = {}
     known = fetch_record_metadata(session, record)
     if member not in known.holders or member in known.taken_back:
         arguments = HoldRecord(IdKind.RECORD.parse(record))
         fields |= submit_payload(session, None, "record.hold", arguments, lambda _: {}, sponsored=True).fields
-    fields |= fetch_copy(session.node, record, session.timeout_s)
+    fields |= ask_node_to_copy_record(session.node, record, session.timeout_s)
     return CommandResult(fields, format_fields(fields.items())).with_summary(
         lambda: Summary(f"{member} has a copy of {short_id(record)}.")
     )
@@ -517,7 +517,11 @@ def take_back(session: Session, record_id: str, member: str, who: str | None) ->
     offline now. If a law requires it to keep the copy, it says until when. To take back all copies at a hospital,
     revoke the consent for share instead.
     """
-    record, key, member = find_id(session, IdKind.RECORD, record_id), session.only_key(who), member.strip().lower()
+    record, key, member = (
+        resolve_id_prefix(session, IdKind.RECORD, record_id),
+        session.only_key(who),
+        member.strip().lower(),
+    )
     copies = [
         version
         for version in fetch_record_metadata(session, record).versions
@@ -549,7 +553,7 @@ def release(session: Session, record_id: str, who: str | None) -> CommandResult:
 
     Without a release the patient can read it 72 hours after it was registered. Clinicians can always read it as usual.
     """
-    record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
+    record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
     statement = release_preimage(session.genesis.chain_id, IdKind.RECORD.parse(record))
     signed = [key.signing_key, sign(session.open(key)["signing"], statement)]
     fields = session.node.post_msgpack(RELEASE_RECORD.path(record=record), signed, Json)
@@ -577,7 +581,7 @@ def request_correction(session: Session, record_id: str, reason: str, who: str |
 
     The request appears in your trail and waits at the hospital. record correction shows the answer.
     """
-    record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
+    record, key = resolve_id_prefix(session, IdKind.RECORD, record_id), session.only_key(who)
     about = fetch_record_metadata(session, record)
     people = (about.patient, encode_did(key.did))
     words = _encrypt_reason(session, reason, about, people, speaker=key.did)
@@ -598,7 +602,7 @@ def refuse_correction(session: Session, record_id: str, reason: str) -> CommandR
 
     If the patient is right, correct the record instead: record amend answers the request as well.
     """
-    record = find_id(session, IdKind.RECORD, record_id)
+    record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     asked, _ = call_operation(session, CORRECTION, OneRecord(record))
     speaker = _organisation(session, asked.custodian)
     words = _encrypt_reason(session, reason, asked, (asked.patient, asked.requested_by), speaker=speaker)
@@ -655,7 +659,7 @@ def _correction_row(session: Session, each: Correction) -> list[object]:
 @signing_command
 def correction(session: Session, record_id: str, who: str | None) -> CommandResult:
     """Show what a patient wants corrected in a record, and what the hospital answered."""
-    asked, fields = call_operation(session, CORRECTION, OneRecord(find_id(session, IdKind.RECORD, record_id)))
+    asked, fields = call_operation(session, CORRECTION, OneRecord(resolve_id_prefix(session, IdKind.RECORD, record_id)))
     if who:
         # The node may have decrypted what this key cannot, such as the reason of another delegate.
         opened = _reasons(session, asked, who)

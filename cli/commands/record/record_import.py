@@ -17,7 +17,7 @@ import msgspec
 from caretrace.answers.record import FiledRecord, FiledRecords
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, response_field
-from caretrace.client.lookup import find_did, find_id
+from caretrace.client.lookup import find_did, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations.record import FILE_RECORDS, PAIR_RECORDS
@@ -217,7 +217,7 @@ def _parse_answer(session: Session, text: str, count: int) -> tuple[int, str]:
     entry, _, record = text.partition("=")
     if not (entry.isascii() and entry.isdecimal() and 1 <= int(entry) <= count and record):
         raise usage_error(f"--answer {text}: give an entry from 1 to {count}, and a record or new", "such as 7=new")
-    return int(entry), _NEW if record.lower() == _NEW else find_id(session, IdKind.RECORD, record)
+    return int(entry), _NEW if record.lower() == _NEW else resolve_id_prefix(session, IdKind.RECORD, record)
 
 
 def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[_Row], progress: Progress) -> None:

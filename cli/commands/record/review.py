@@ -14,7 +14,7 @@ from caretrace.answers.record import (
     UnreadableRecord,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import call_operation, find_id
+from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.provisions import parse_category
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
@@ -114,7 +114,9 @@ def review(
     """
     if (join or split) and not correct:
         raise usage_error(f"{'--join' if join else '--split'} requires --correct")
-    join, split = (tuple(find_id(session, IdKind.RECORD, each) for each in records) for records in (join, split))
+    join, split = (
+        tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in records) for records in (join, split)
+    )
     unstated, patients = tuple(map(parse_category, unstated)), set[str]()
     if correct:
         session.require_same_network()

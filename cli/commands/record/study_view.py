@@ -23,9 +23,9 @@ from caretrace.operations.access import STUDY_VIEW
 from caretrace.protocol.access import AccessPermitted, AccessServed
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_SINCE, Ticket
-from cli.encrypted_research import fetch_ticket_for_read, proven_service_key, reporting_decryption_errors
+from cli.encrypted_research import fetch_study_ticket_for_read, proven_service_key, reporting_decryption_errors
 from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, parse_source_resource, values_at_paths
-from node.hospital.research.encrypted_extracts import RecordExtract, decrypt_and_verify
+from node.hospital.research.encrypted_extracts import RecordExtract, decrypt_signed_study_message
 
 _BUILT_HERE = (
     "warning: the custodian runs CareTrace 0.5.0 or older, and sent the whole record. This command has removed names, "
@@ -37,7 +37,7 @@ _WITH_NAMES = (
 
 
 @dataclass
-class StudyViewReader:
+class StudyExtractReader:
     """Reads a record for a study into ``out``. Then ``fields`` and ``warning`` say what the researcher got."""
 
     session: Session
@@ -48,7 +48,7 @@ class StudyViewReader:
 
     def ticket(self, record: str, study: str) -> Ticket | None:
         """Return the ticket that the read needs, if it needs one."""
-        return fetch_ticket_for_read(self.session, self.key, record, study)
+        return fetch_study_ticket_for_read(self.session, self.key, record, study)
 
     def read(
         self,
@@ -104,7 +104,7 @@ def _fetch_view(
     signers = (proven_service_key(session, each) for each in dict.fromkeys((event.custodian, permitted.custodian)))
     with reporting_decryption_errors():
         sealed = from_hex(handed.sealed)
-        view = decrypt_and_verify(
+        view = decrypt_signed_study_message(
             secrets["sealing"], signers, session.genesis.chain_id, permitted.access, sealed, RecordExtract
         )
     if (event.access, view.commitment) != (permitted.access, commitment):

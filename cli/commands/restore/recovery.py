@@ -29,7 +29,13 @@ from caretrace.operations.worklist import WORKLIST
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.commands.status import LOSSES
 from cli.passphrases import CliPassphraseSource
-from cli.preflight import Severity, accept_risks, find_original_node, find_rekey_risks, second_node_risk
+from cli.preflight import (
+    Severity,
+    find_rekey_risks,
+    find_running_node_with_same_key,
+    rekey_while_running_risk,
+    warn_or_refuse_on_risks,
+)
 from cli.running import last_node_failure
 from node.home import Home, load_config
 
@@ -107,8 +113,8 @@ def recover_restored_node(
     if load_key_file(home.key_file).public["node"].hex() == begun.node_key:
         config = load_config(home, os.environ)
         # Ask before the copy starts, because it would take the original's connections.
-        if address := find_original_node(config, bytes.fromhex(begun.node_key)):
-            accept_risks([second_node_risk(config.name, f"it answers at {address}")], force=force)
+        if address := find_running_node_with_same_key(config, bytes.fromhex(begun.node_key)):
+            warn_or_refuse_on_risks([rekey_while_running_risk(config.name, f"it answers at {address}")], force=force)
         _say("The node fetches the ledger from the other members.")
         with _running(home, own, must_be_alone=not force):
             _say("The organisation appoints new keys.")
@@ -209,7 +215,7 @@ def _running(home: Home, passphrase: bytes | None, *, must_be_alone: bool = Fals
                 why = "; ".join(status.why_not or ())
             if status and must_be_alone:
                 risks = find_rekey_risks(status, config.name, is_home_running=True)
-                accept_risks((each for each in risks if each.severity is Severity.WRONG_RESULT), force=False)
+                warn_or_refuse_on_risks((each for each in risks if each.severity is Severity.WRONG_RESULT), force=False)
                 if any(each.connected for each in status.peers):
                     alone_from = min(alone_from, time.monotonic() + _DUPLICATE_S)
             if status and _is_caught_up(status) and time.monotonic() > alone_from:

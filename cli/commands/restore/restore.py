@@ -14,7 +14,7 @@ from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.commands.vault.vault import SEND_AGAIN
-from cli.home import as_owner, home_option, running_pid
+from cli.home import format_home_option, run_as_home_owner, running_pid
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import force_option
@@ -94,7 +94,7 @@ def restore(
 
 
 def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, place: Home) -> CommandResult:
-    rekey = f"caretrace members rekey {home_option(place.path)} --key {restored.member}-organisation.key"
+    rekey = f"caretrace members rekey {format_home_option(place.path)} --key {restored.member}-organisation.key"
     next_steps = {"start": _start_command(place), "rekey": rekey}
     fields = {
         "backup": chosen,
@@ -110,14 +110,16 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
     )
     missing = restored.missing
     if missing:
-        mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
+        mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {format_home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
     return build_damage_report("The home is restored.", fields, missing | restored.missing_files, words)
 
 
 def _start_command(home: Home) -> str:
     return (
-        "systemctl enable --now caretrace" if find_service_owner(home) else f"caretrace start {home_option(home.path)}"
+        "systemctl enable --now caretrace"
+        if find_service_owner(home)
+        else f"caretrace start {format_home_option(home.path)}"
     )
 
 
@@ -173,8 +175,8 @@ def _restore_file(
 ) -> CommandResult:
     config = load_config(home, os.environ)
     if running_pid(home):
-        raise usage_error(f"a node runs in {home.path}", f"caretrace stop {home_option(home.path)}")
-    with as_owner(home.path):
+        raise usage_error(f"a node runs in {home.path}", f"caretrace stop {format_home_option(home.path)}")
+    with run_as_home_owner(home.path):
         chosen, aside, missing = restore_file(backups, newest, identities, home, config, name)
     fields = {"backup": chosen, "member": config.name, "home": str(home.path), "file": name}
     words = f"{name} lacks what came after that backup. Start the node, and run: caretrace health"

@@ -22,10 +22,10 @@ from cli.commands.setup.steps import (
     configure_sso,
 )
 from cli.founding.new_member import await_readiness, session_for_home
-from cli.home import home_option, running_pid
+from cli.home import format_home_option, running_pid
 from cli.lifecycle import START_S, restart_gateway, restart_node
 from cli.options import FOLDER, Function, with_options
-from cli.preflight import accept_risks, find_stop_risks, force_option
+from cli.preflight import find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.prompts import print_status
 from cli.service import BackgroundProcess, home_and_service
 from cli.session import load_config_in_force
@@ -158,15 +158,17 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     is_managed = bool(run.service or arguments)
     fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": is_managed and bool(restarts)}
     if restarts and not is_managed:
-        steps = [f"Stop node and gateway: caretrace stop --all {home_option(home.path)}"] * bool(running_pid(home))
-        steps += [f"Start node and gateway: caretrace start --background {home_option(home.path)}"]
+        steps = [f"Stop node and gateway: caretrace stop --all {format_home_option(home.path)}"] * bool(
+            running_pid(home)
+        )
+        steps += [f"Start node and gateway: caretrace start --background {format_home_option(home.path)}"]
         return CommandResult(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
     if "node" in restarts and running_pid(home):
         try:
-            accept_risks(find_stop_risks(home), force=force)
+            warn_or_refuse_on_risks(find_stop_risks(home), force=force)
         except CareTraceError:
             print_status(
-                f"The settings are saved. To apply them later: caretrace restart --all {home_option(home.path)}"
+                f"The settings are saved. To apply them later: caretrace restart --all {format_home_option(home.path)}"
             )
             raise
     print_status(f"Restarting {' and '.join(restarts)}." if restarts else "Nothing needs a restart.")
@@ -193,6 +195,8 @@ def _start_gateway(run: SetupWizard) -> list[DoctorFinding]:
     except CareTraceError as error:
         return [DoctorFinding("gateway", "bad", error.message, error.hint or "")]
     if not run.gateway.service:
-        print_status(f"Both run in the background. To stop them: caretrace stop --all {home_option(run.home.path)}")
-        print_status(f"After a reboot: caretrace start --background {home_option(run.home.path)}")
+        print_status(
+            f"Both run in the background. To stop them: caretrace stop --all {format_home_option(run.home.path)}"
+        )
+        print_status(f"After a reboot: caretrace start --background {format_home_option(run.home.path)}")
     return []

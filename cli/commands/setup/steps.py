@@ -22,7 +22,7 @@ from cli.addresses import is_port_open
 from cli.commands.login import prompt_browser_login, read_client_secret
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
 from cli.gateway_command import BEHIND_PROXY, GatewayCommand
-from cli.home import as_owner
+from cli.home import run_as_home_owner
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, print_status, prompt_user
 from cli.service import SystemdService
@@ -99,7 +99,7 @@ class SetupWizard:
     def save(self, changes: Changes) -> None:
         """Write changed settings, and the gateway's command."""
         config, text = self.preview_config(changes), self._text(changes)
-        with as_owner(self.home.path):
+        with run_as_home_owner(self.home.path):
             write_private(self.home.config_file, text, replace=True)
         self.config, self.has_saved = config, True
         if config.gateway.url:

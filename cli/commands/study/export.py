@@ -47,8 +47,8 @@ from node.hospital.research.encrypted_extracts import (
     ExportChunk,
     ParticipantRoster,
     PatientExtracts,
-    decrypt_and_verify,
     decrypt_extracts,
+    decrypt_signed_study_message,
 )
 
 T = TypeVar("T")
@@ -88,7 +88,7 @@ class _ExportClient:
     def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:
         about = (self._session.genesis.chain_id, IdKind.STUDY.parse(self._study))
         with reporting_decryption_errors():
-            message = decrypt_and_verify(self._sealing, [self._key_of(member)], *about, sealed, form)
+            message = decrypt_signed_study_message(self._sealing, [self._key_of(member)], *about, sealed, form)
         if isinstance(message, ExportChunk):
             is_asked = message.after == place and (message.next is None or message.next > message.after)
         else:

@@ -16,7 +16,7 @@ import msgspec
 from caretrace.answers.study import Participation, Study, StudyPlan, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, convert_response, from_hex, response_field
-from caretrace.client.lookup import call_operation, fetch_person, find_did, find_id, iter_list_entries
+from caretrace.client.lookup import call_operation, fetch_person, find_did, iter_list_entries, resolve_id_prefix
 from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -190,7 +190,7 @@ def register(
         end_s=until_s,
         protocol=_digest_of(protocol),
     )
-    before = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, of_study)) if of_study else None
+    before = IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, of_study)) if of_study else None
 
     def made(committed: Any) -> dict[str, Any]:
         event = committed.event(StudyRegistered)
@@ -250,7 +250,7 @@ def describe(session: Session, study_id: str, **given: str | None) -> CommandRes
     for name, text in texts.items():
         if len(text) > _TEXT_LENGTH_MAX:
             raise usage_error(f"--{name} has {len(text)} characters", f"at most {_TEXT_LENGTH_MAX}")
-    found = find_id(session, IdKind.STUDY, study_id)
+    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
     saved, fields = call_operation(session, DESCRIBE_STUDY.at(study=found), StudyDescription(**texts))
     now = {"study": saved.study, "title": saved.title, "summary": saved.summary, "contact": saved.contact}
     text = format_fields((name, now[name]) for name in ("study", *given))
@@ -269,7 +269,7 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
     The approval covers the study's plan: its criteria, dates and names. `study show` has it. The ledger then enrols all
     patients whose research rule matches.
     """
-    found = find_id(session, IdKind.STUDY, study_id)
+    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
     newest, _ = call_operation(session, STUDY, OneStudy(found))
     digest = _digest_of(protocol)
     if digest.hex() != newest.protocol:
@@ -299,7 +299,7 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
 @revoking_command
 def stop(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Stop a study permanently, as an ethics board or its researcher. This also ends its permits."""
-    found = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id))
+    found = IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, study_id))
     return submit_payload(
         session,
         session.only_key(who),
@@ -322,7 +322,9 @@ def withdraw(session: Session, study_id: str, patient: str | None, who: str | No
     """
     key, sealed = session.only_key(who or patient), None
     if ward := find_represented_patient(session, key, patient, who):
-        return exclude_research(session, key, ward, IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id)))
+        return exclude_dependant_from_studies(
+            session, key, ward, IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, study_id))
+        )
     if supports_encrypted_rules(session):
         try:
             sealed = _encrypted_withdrawal(session, key, study_id)
@@ -333,7 +335,7 @@ def withdraw(session: Session, study_id: str, patient: str | None, who: str | No
     if sealed:
         left, call = sealed
         return submit_payload(session, key, "study.withdraw/2", call, lambda _: {"study": left})
-    found = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id))
+    found = IdKind.STUDY.parse(resolve_id_prefix(session, IdKind.STUDY, study_id))
     return submit_payload(
         session,
         key,
@@ -351,7 +353,7 @@ def find_represented_patient(session: Session, key: Key, patient: str | None, wh
     return None if did == key.did else did
 
 
-def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -> CommandResult:
+def exclude_dependant_from_studies(session: Session, key: Key, ward: bytes, *studies: bytes) -> CommandResult:
     """Exclude a ward's chart from some studies, or from all. Only the patient can sign a rule or a withdrawal."""
     provision = Provision(effect="deny", studies=studies, purposes=("HRESCH",))
     done = submit_payload(
@@ -416,7 +418,7 @@ def list_studies(session: Session, limit: int) -> CommandResult:
 @reading_command
 def show(session: Session, study_id: str) -> CommandResult:
     """Show the newest version of a study."""
-    found, fields = call_operation(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
+    found, fields = call_operation(session, STUDY, OneStudy(resolve_id_prefix(session, IdKind.STUDY, study_id)))
     shown = CommandResult(fields, format_fields(fields.items()), _ESTIMATED if found.participants_estimated else "")
     return shown.with_summary(lambda: _summary(session, found))
 
@@ -488,7 +490,7 @@ def enrolled(session: Session, study_id: str, who: str | None) -> CommandResult:
         return CommandResult(fields, format_fields(fields.items())).with_sentence(
             sentence, body=format_fields(about.items()), mark=None
         )
-    found, _ = call_operation(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
+    found, _ = call_operation(session, STUDY, OneStudy(resolve_id_prefix(session, IdKind.STUDY, study_id)))
     fields = {
         "study": found.study,
         "version": found.version,
@@ -515,7 +517,9 @@ def _participation(session: Session, study_id: str, patient: str) -> Json:
                 return dict(msgspec.to_builtins(part))
             if not view.is_opened and not filed.is_named:
                 raise CareTraceError("seal.cannot_open", undecryptable_rule_message(file.member))
-    return call_operation(session, PARTICIPATION, OneParticipant(find_id(session, IdKind.STUDY, study_id), patient))[1]
+    return call_operation(
+        session, PARTICIPATION, OneParticipant(resolve_id_prefix(session, IdKind.STUDY, study_id), patient)
+    )[1]
 
 
 @study.command("boards", example="caretrace study boards --node north")
@@ -572,7 +576,7 @@ def pull(session: Session, study_id: str, who: str | None) -> CommandResult:
 
     Read single records with `record get --study`. For a data set, use `study export` instead.
     """
-    found, key = find_id(session, IdKind.STUDY, study_id), session.only_key(who)
+    found, key = resolve_id_prefix(session, IdKind.STUDY, study_id), session.only_key(who)
     cohort = _pull(session, key, session.open(key), found)
     pages, patients = cohort.pages, cohort.patients
     fields = {
@@ -611,7 +615,7 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
     """
     from cli.commands.study.export import export_study_dataset
 
-    found = find_id(session, IdKind.STUDY, study_id)
+    found = resolve_id_prefix(session, IdKind.STUDY, study_id)
     return export_study_dataset(session, session.only_key(who), found, out, only_withdrawals=only_withdrawals)
 
 
@@ -663,7 +667,7 @@ def return_results(
 
     if len(place.encode()) > RESULTS_BYTES_MAX - _SEAL_BYTES:
         raise usage_error(f"--place has at most {RESULTS_BYTES_MAX - _SEAL_BYTES} bytes")
-    found, key, digest = find_id(session, IdKind.STUDY, study_id), session.only_key(who), _digest_of(path)
+    found, key, digest = resolve_id_prefix(session, IdKind.STUDY, study_id), session.only_key(who), _digest_of(path)
     study, opened = IdKind.STUDY.parse(found), session.open(key)
     cohort = _chosen_cohort(session, key, found, to) if to else _pull(session, key, opened, found)
     calls = [
@@ -731,7 +735,7 @@ def results(session: Session, study_id: str, who: str | None) -> CommandResult:
     """Show where to find the newest results that a study returned to you, and their SHA-256."""
     from caretrace.keys.encryption import SealError, open_results
 
-    found, key = find_id(session, IdKind.STUDY, study_id), session.only_key(who)
+    found, key = resolve_id_prefix(session, IdKind.STUDY, study_id), session.only_key(who)
 
     def shown(returned: StudyResult) -> CommandResult:
         digest, pointer = from_hex(returned.sha256), from_hex(returned.pointer)

@@ -9,14 +9,14 @@ import click
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report
-from cli.home import as_owner, load_genesis
+from cli.home import load_genesis, run_as_home_owner
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import home_of
 from node.config import Config
 from node.home import Home, load_config
-from node.hospital.backup.backups import adopt_backup as adopt_set
+from node.hospital.backup.backups import adopt_predecessor_backup as adopt_set
 from node.hospital.backup.encryption import load_backup_key
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
@@ -67,7 +67,7 @@ def adopt(
         opened, _ = CliPassphraseSource(None, "--old-passphrase-file").open_together(files, "the old node")
         return [each["encryption"] for each in opened]
 
-    with as_owner(place.path), Progress("copied", "records") as progress:
+    with run_as_home_owner(place.path), Progress("copied", "records") as progress:
         adopted = adopt_set(
             backups,
             chosen,

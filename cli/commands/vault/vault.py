@@ -11,7 +11,7 @@ import msgspec
 
 from caretrace.answers.ledger import RecordDamage, StoppedJob, VaultReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.fetching import fetch_copy
+from caretrace.client.fetching import ask_node_to_copy_record
 from caretrace.client.http import convert_response, run_node_job
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
@@ -20,7 +20,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.record import DISCARD_REFUSED, REFUSED_REGISTRATIONS, RETRY_REFUSED, VERIFY_VAULT
 from cli.command import CommandGroup, CommandResult
-from cli.home import as_owner, home_option, running_pid
+from cli.home import format_home_option, run_as_home_owner, running_pid
 from cli.layout import format_fields, format_table, short_id
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option, reading_command
 from cli.passphrases import CliPassphraseSource
@@ -104,7 +104,7 @@ def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDa
     for number, each in enumerate(damaged, 1):
         record, unit = each.record, f"MiB of record {number} of {len(damaged)}"
         try:
-            fetch_copy(session.node, record, session.timeout_s, anew=True, unit=unit)
+            ask_node_to_copy_record(session.node, record, session.timeout_s, anew=True, unit=unit)
             fetched.append(record)
         except CareTraceError as error:
             # If this node or its disk has failed, the next record would fail too.
@@ -157,7 +157,7 @@ def unpack(home: Path | None, passphrases: CliPassphraseSource) -> CommandResult
     """
     place = home_of(home)
     if running_pid(place):
-        raise usage_error(f"a node runs in {place.path}", f"caretrace stop {home_option(place.path)}")
+        raise usage_error(f"a node runs in {place.path}", f"caretrace stop {format_home_option(place.path)}")
     # Imported late: a command does not load the node's components unless it needs them.
     from node.runtime import vaults
 
@@ -167,7 +167,7 @@ def unpack(home: Path | None, passphrases: CliPassphraseSource) -> CommandResult
     # Only root may read the passphrase of a service.
     opened = tuple(each["encryption"] for each in passphrases.open_together(keys, "the node")[0])
     try:
-        with as_owner(place.path):
+        with run_as_home_owner(place.path):
             files: int = vaults.downgrade_store_to_files(place, os.environ, opened)
     except vaults.RegistrationsPendingError as error:
         hint = "start the node, and wait until the network has a quorum; see also caretrace vault refused"
@@ -239,5 +239,5 @@ def _encrypt_key_file(home: Home, file: KeyFile, fresh: bytes, passphrases: CliP
             return
     # Only root may read the passphrase of a service.
     opened = passphrases.open(file, "the node")
-    with as_owner(home.path):
+    with run_as_home_owner(home.path):
         seal_anew(file, opened, fresh)

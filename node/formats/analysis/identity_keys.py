@@ -350,7 +350,7 @@ class ResourceOrigin(msgspec.Struct, frozen=True, array_like=True):
     system: str = ""
 
 
-class IdentityKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+class DeduplicationKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The values by which ingest recognises duplicates and new versions. Stored: do not rename fields.
 
     Attributes:
@@ -419,7 +419,7 @@ class IdentityKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
     medicine: str = ""
 
 
-NO_IDENTITY_KEYS = IdentityKeys(content="")
+NO_IDENTITY_KEYS = DeduplicationKeys(content="")
 
 
 def new_content_hasher(content: bytes = b"") -> blake2b:
@@ -427,10 +427,12 @@ def new_content_hasher(content: bytes = b"") -> blake2b:
     return blake2b(content, digest_size=32)
 
 
-def identity_keys_of_content(content: bytes, resource: Json | None, system: str = "", url: str = "") -> IdentityKeys:
+def identity_keys_of_content(
+    content: bytes, resource: Json | None, system: str = "", url: str = ""
+) -> DeduplicationKeys:
     """Return the identity keys of a content. ``resource`` is what it holds, and ``url`` its ``fullUrl``."""
     if resource is None or "resourceType" not in resource or isinstance(resource.get("data"), bytes):
-        return IdentityKeys(
+        return DeduplicationKeys(
             content=new_content_hasher(content).hexdigest(), address=ResourceOrigin(system=system), names=_set(url)
         )
     facts = identity_keys_of(resource, system, url)
@@ -439,7 +441,7 @@ def identity_keys_of_content(content: bytes, resource: Json | None, system: str 
     return structs.replace(facts, content=new_content_hasher(content).hexdigest()) if is_converted else facts
 
 
-def identity_keys_of(resource: Json, system: str = "", url: str = "") -> IdentityKeys:
+def identity_keys_of(resource: Json, system: str = "", url: str = "") -> DeduplicationKeys:
     """Return the identity keys of a resource, whatever its elements contain."""
     kind, meta = str(resource["resourceType"]), _object(resource.get("meta"))
     own_id = resource["id"] if isinstance(resource.get("id"), str) else ""
@@ -459,7 +461,7 @@ def identity_keys_of(resource: Json, system: str = "", url: str = "") -> Identit
     coded = [(str(each.get("system", "")), each["code"]) for each in codings if each.get("code")]
     words = (concept.get("text"), *(each.get("display") for each in codings))
     specimen, site, method = (_place(next(values_at(resource, name), None)) for name in _PLACES)
-    return IdentityKeys(
+    return DeduplicationKeys(
         content=content,
         type=kind,
         holds=frozenset(islice(_held(resource), NAMES_MAX)),
@@ -508,7 +510,9 @@ def cda_id_queries(resource: Json) -> list[str]:
     return format_identifier_queries("Composition", values_at(resource, CDA_ID)) if CDA_ID in resource else []
 
 
-def resolve_references(facts: IdentityKeys, records: Mapping[str, str], *, has_own_names: bool = False) -> IdentityKeys:
+def resolve_references(
+    facts: DeduplicationKeys, records: Mapping[str, str], *, has_own_names: bool = False
+) -> DeduplicationKeys:
     """Replace names by the records (``r-…``) that they stand for.
 
     ``has_own_names``: some references only have a meaning within their request, so they cannot be compared as sent.
@@ -535,7 +539,7 @@ def resolve_references(facts: IdentityKeys, records: Mapping[str, str], *, has_o
     )
 
 
-def blind_identity_keys(facts: IdentityKeys, digest: Callable[[str], str]) -> IdentityKeys:
+def hash_identifying_texts(facts: DeduplicationKeys, digest: Callable[[str], str]) -> DeduplicationKeys:
     """Replace every text that says something about the patient by its digest."""
 
     def one(text: str) -> str:
@@ -563,7 +567,7 @@ def to_relative_reference(reference: str) -> str:
     return "/".join(reference.split("/")[-2:]) if reference.startswith("http") else reference
 
 
-def compare_versions(before: IdentityKeys, new: IdentityKeys) -> Order:
+def compare_versions(before: DeduplicationKeys, new: DeduplicationKeys) -> Order:
     """Tell whether a version is newer or older than another, by ``lastUpdated`` and then by ``versionId``."""
     if before.updated and new.updated and before.updated != new.updated:
         return "newer" if new.updated > before.updated else "older"

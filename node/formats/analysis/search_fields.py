@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from node.formats.analysis.unsearchable import ALL_KINDS, unsearchable_types
+from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
 from node.formats.fhir.elements import R4_TYPES
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.relevance import Relevance, relevance_of
@@ -37,7 +37,7 @@ AMBIGUOUS = SearchFields("", {}, tuple(sorted(ALL_KINDS)), None)
 
 def search_fields_of(resource: dict[str, Any] | None, categories: Iterable[str]) -> SearchFields:
     """Return the search fields of a resource or of another file. ``categories`` count only for the latter."""
-    unsearched = tuple(sorted(unsearchable_types(resource, categories)))
+    unsearched = tuple(sorted(possible_embedded_types(resource, categories)))
     # A file that is no resource stands as a Binary.
     if not resource or resource is UNREADABLE or isinstance(resource.get("data"), bytes):
         return SearchFields("", {}, unsearched, None)

@@ -15,7 +15,7 @@ from node.formats.fhir.sections import match_section_types
 ALL_KINDS = frozenset(DATES) - {DOCUMENT}
 
 
-def unsearchable_types(resource: dict[str, Any] | None, categories: Iterable[str]) -> frozenset[str]:
+def possible_embedded_types(resource: dict[str, Any] | None, categories: Iterable[str]) -> frozenset[str]:
     """Return the types that a record may hold beside the resource that it is. None is a record that nobody can read.
 
     A file without such structure, such as a scan, counts by its ``categories``.

@@ -22,7 +22,7 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, Stage, UnconvertibleError
+from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
 
@@ -148,8 +148,12 @@ class _CdaMapper:
 
     def _add(self, entry: Element, concept: Json, resource: Json) -> Fact:
         key = (own_id, concept_key(concept), read_time(entry).key) if (own_id := read_id(entry)) else ()
-        stage = Stage.PRELIMINARY if resource.get("status") in ("preliminary", "registered") else Stage.STATED
-        fact = Fact(drop_empty(resource), key, Stage.WITHDRAWN if _status(entry) == "nullified" else stage)
+        stage = (
+            StatementStage.PRELIMINARY
+            if resource.get("status") in ("preliminary", "registered")
+            else StatementStage.STATED
+        )
+        fact = Fact(drop_empty(resource), key, StatementStage.WITHDRAWN if _status(entry) == "nullified" else stage)
         self._found.facts.append(fact)
         return fact
 

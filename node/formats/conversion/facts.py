@@ -16,7 +16,7 @@ ANY_TYPE = "*"
 """The type of a gap that may hold facts of every type."""
 
 
-class Stage(IntEnum):
+class StatementStage(IntEnum):
     """What a statement does to earlier ones about its fact. If their times are equal, the higher stage is later.
 
     ``STATED`` is for facts that change without a correction, such as a diagnosis. ``CONFIRMED`` makes a preliminary
@@ -45,7 +45,7 @@ class Fact:
 
     resource: Json
     key: tuple[str, ...]
-    stage: Stage = Stage.STATED
+    stage: StatementStage = StatementStage.STATED
     issued_s: int = 0
     results: tuple["Fact", ...] = ()
 
@@ -57,7 +57,7 @@ class Fact:
     @property
     def has_content(self) -> bool:
         """Whether it can become a record. Otherwise it only acts on an earlier statement."""
-        return self.stage < Stage.WITHDRAWN and self.stage != Stage.CONFIRMED
+        return self.stage < StatementStage.WITHDRAWN and self.stage != StatementStage.CONFIRMED
 
 
 class ConversionGap(NamedTuple):

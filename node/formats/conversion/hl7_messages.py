@@ -13,7 +13,7 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, Stage, UnconvertibleError
+from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
 from node.formats.conversion.hl7_results import build_attachments, map_results
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments, read_segments
 from node.formats.hl7v2.parser import Hl7Message
@@ -78,7 +78,9 @@ def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> 
     """A key counts only if its first part, the order or visit, is known."""
     if is_deleted and not key[0]:
         raise UnconvertibleError("a deletion names no order or visit")
-    return Fact(drop_empty(resource), key if key[0] else (), Stage.WITHDRAWN if is_deleted else Stage.STATED)
+    return Fact(
+        drop_empty(resource), key if key[0] else (), StatementStage.WITHDRAWN if is_deleted else StatementStage.STATED
+    )
 
 
 def _map_allergy(segment: Hl7Segment, _visit: str) -> Fact:
@@ -286,7 +288,7 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             }
             # An addendum under its document's own number must not replace that document.
             fact = _fact(resource, ("" if is_addendum and parent in ("", own) else own,))
-            fact.stage = Stage.PRELIMINARY if status == "preliminary" else Stage.STATED
+            fact.stage = StatementStage.PRELIMINARY if status == "preliminary" else StatementStage.STATED
             found.facts.append(fact)
             if event == "T10" and parent not in ("", own):
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))

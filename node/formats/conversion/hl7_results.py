@@ -16,7 +16,7 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
-from node.formats.conversion.facts import Conversion, Fact, Json, Stage, UnconvertibleError
+from node.formats.conversion.facts import Conversion, Fact, Json, StatementStage, UnconvertibleError
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
@@ -25,17 +25,20 @@ TEXT_TYPES = ("TX", "FT")
 _CODED_TYPES = ("CE", "CWE", "CNE", "CF")
 _PLAIN_TYPES = (*TEXT_TYPES, "", "ST", "NM", "SN", "ID", "IS", "DT", "DTM", "TS", "TM")
 _STATUSES = {
-    **dict.fromkeys("IO", ("registered", Stage.PRELIMINARY)),
-    **dict.fromkeys("PRS", ("preliminary", Stage.PRELIMINARY)),
-    **dict.fromkeys("FUV", ("final", Stage.FINAL)),
-    **dict.fromkeys("AB", ("amended", Stage.CORRECTED)),
-    "C": ("corrected", Stage.CORRECTED),
-    "X": ("cancelled", Stage.CORRECTED),
-    "D": ("entered-in-error", Stage.WITHDRAWN),
-    "W": ("entered-in-error", Stage.WRONG_PATIENT),
+    **dict.fromkeys("IO", ("registered", StatementStage.PRELIMINARY)),
+    **dict.fromkeys("PRS", ("preliminary", StatementStage.PRELIMINARY)),
+    **dict.fromkeys("FUV", ("final", StatementStage.FINAL)),
+    **dict.fromkeys("AB", ("amended", StatementStage.CORRECTED)),
+    "C": ("corrected", StatementStage.CORRECTED),
+    "X": ("cancelled", StatementStage.CORRECTED),
+    "D": ("entered-in-error", StatementStage.WITHDRAWN),
+    "W": ("entered-in-error", StatementStage.WRONG_PATIENT),
 }
-_REPORT_STATUSES = _STATUSES | {"A": ("partial", Stage.PRELIMINARY), "S": ("registered", Stage.PRELIMINARY)}
-_UNKNOWN = ("unknown", Stage.STATED)
+_REPORT_STATUSES = _STATUSES | {
+    "A": ("partial", StatementStage.PRELIMINARY),
+    "S": ("registered", StatementStage.PRELIMINARY),
+}
+_UNKNOWN = ("unknown", StatementStage.STATED)
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
 _FLAGS = ("L", "H", "LL", "HH", "LU", "HU", "<", ">", "N", "A", "AA", "S", "R", "I", "POS", "NEG", "DET", "ND", "IND")
 _COMPARED = re.compile(r"(<=|>=|<|>|)=?(.*)", re.DOTALL)
@@ -122,8 +125,8 @@ class _OrderMapper:
         code, (status, stage) = require_concept(first.concept(3) or self._test), _STATUSES.get(first.code(11), _UNKNOWN)
         key = self._key and (*self._key, concept_key(code), first.text(4))
         if first.code(11) == "U" and not first.text(5):
-            stage = Stage.CONFIRMED
-        if not key and stage >= Stage.CORRECTED:
+            stage = StatementStage.CONFIRMED
+        if not key and stage >= StatementStage.CORRECTED:
             self._found.add_gap("a correction names no order, so the earlier result stays", "Observation")
         if not is_file:
             return Fact(drop_empty(self._observation(lines, code, status)), key, stage, self._issued_s)
@@ -184,7 +187,7 @@ class _OrderMapper:
         status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
         if results and not any(each.has_content for each in results):
             stage = min(each.stage for each in results)
-        if stage >= Stage.CORRECTED and not any(each.name == "OBX" for each in self._group):
+        if stage >= StatementStage.CORRECTED and not any(each.name == "OBX" for each in self._group):
             self._found.add_gap("an order is cancelled or corrected without naming its results", "Observation")
         section = order.code(24) or ("LAB" if concept_key(self._category(self._test)) == "laboratory" else "")
         resource = {
@@ -199,7 +202,13 @@ class _OrderMapper:
         }
         # A message may have only the changed results. Its report must not replace the one with all of them.
         key = self._key and (*self._key, *sorted({repr(each.key[-2:]) for each in results}))
-        return Fact(drop_empty(resource), key, Stage.STATED if stage == Stage.FINAL else stage, self._issued_s, results)
+        return Fact(
+            drop_empty(resource),
+            key,
+            StatementStage.STATED if stage == StatementStage.FINAL else stage,
+            self._issued_s,
+            results,
+        )
 
 
 def _build_flag(flag: str) -> Json:

@@ -9,7 +9,7 @@ import msgspec
 
 from node.formats.analysis.contents import is_hl7
 from node.formats.conversion.cda import convert_cda
-from node.formats.conversion.facts import ANY_TYPE, Conversion, ConversionGap, Fact, Json, Stage
+from node.formats.conversion.facts import ANY_TYPE, Conversion, ConversionGap, Fact, Json, StatementStage
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import CDA_ID, is_markup, may_be_json, read_file_as_resource
 from node.formats.text_extraction import decode_text, from_base64
@@ -22,7 +22,7 @@ CONVERTED_BYTES_MAX = 128 << 20
 encode_resource = msgspec.json.Encoder(decimal_format="number").encode
 
 
-def is_original(resource: Json) -> bool:
+def is_cda_or_hl7v2(resource: Json) -> bool:
     """Tell whether ``read_file_as_resource`` has read a CDA document or HL7 v2."""
     return CDA_ID in resource or (isinstance(resource.get("data"), bytes) and is_hl7(resource["data"]))
 
@@ -30,7 +30,7 @@ def is_original(resource: Json) -> bool:
 def is_convertible(content: bytes, resource: Json | None) -> bool:
     """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with such a file as its only content."""
     if resource is None or not may_be_json(content[:64]):
-        return resource is not None and is_original(resource)
+        return resource is not None and is_cda_or_hl7v2(resource)
     beginning = from_base64(_attached_data(resource)[:16_384])
     return is_hl7(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
 
@@ -40,7 +40,7 @@ def _attached_data(resource: Json) -> str:
     return str(data[0]) if len(data) == 1 and resource["resourceType"] == "DocumentReference" else ""
 
 
-def convert_original(content: bytes) -> list[Conversion]:
+def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
     """Return the conversion of a document, or of each message of a file. What cannot be read is a gap."""
     try:
         found = _convert(content)
@@ -91,6 +91,6 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Fact, 
             # Two equal measurements or doses are two events. A diagnosis that two sections list is one.
             seen[name] += fact.type not in ("AllergyIntolerance", "Condition")
             name += b"%d" % seen[name]
-            if fact.key and fact.stage >= Stage.CORRECTED:
+            if fact.key and fact.stage >= StatementStage.CORRECTED:
                 conversion.add_gap("a correction fits several entries, so the earlier ones stay", fact.type)
         yield fact, blake2b(name, digest_size=16).hexdigest()

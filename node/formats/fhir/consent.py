@@ -169,7 +169,9 @@ def write_consent(stated: ParsedConsent, names: LedgerNameMapper) -> dict[str, A
     return {name: value for name, value in written.items() if value}
 
 
-def complete_draft(draft: dict[str, Any], names: LedgerNameMapper, name: str, day: str) -> dict[str, Any]:
+def add_required_consent_elements(
+    draft: dict[str, Any], names: LedgerNameMapper, name: str, day: str
+) -> dict[str, Any]:
     """Add the missing elements that R4 and IHE require to a proposed Consent. They change no rule.
 
     ``name`` is the id of the draft, and ``day`` the one on which it was made.

@@ -125,7 +125,7 @@ def identifier_pairs_of(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
     return frozenset((str(each.get("system", "")), str(each["value"])) for each in found)
 
 
-def shared_identifiers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+def non_unique_identifiers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
     """Return the identifiers of a Patient whose type says that others may have them too, such as a family's policy.
 
     Return none if the Patient has no other identifier: then its system uses them for patients.
@@ -261,7 +261,7 @@ def patient_identifiers_in(resource: dict[str, Any]) -> tuple[str, ...]:
             named = _REFERENCE.fullmatch(text)
             if named and named["type"] == "Patient":
                 found[f"|{named['id']}"] = None
-        own = (number for person in people for number in identifier_pairs_of(person) - shared_identifiers(person))
+        own = (number for person in people for number in identifier_pairs_of(person) - non_unique_identifiers(person))
         found |= {f"{system}|{value}": None for system, value in own}
     return tuple(found)
 
@@ -379,7 +379,7 @@ def traits_of(people: Iterable[dict[str, Any]]) -> IdentityTraits:
     return found
 
 
-def trait_elements(person: dict[str, Any]) -> dict[str, Any]:
+def strip_patient_to_demographics(person: dict[str, Any]) -> dict[str, Any]:
     """Return a Patient with only the elements that a node compares or stores."""
     names = (
         "name",

@@ -289,7 +289,7 @@ def treatments_by(staffer: StaffMember, treatments: Iterable[TreatmentPeriod]) -
     return [each for each in treatments if each.department in staffer.departments or each.who == staffer.id]
 
 
-def find_personal_connections(
+def traits_shared_with_patient(
     staffer: StaffMember, patient: PersonTraits, numbers: Collection[str], *, is_employed: bool
 ) -> list[str]:
     """Return what somebody has in common with a patient, as keys of ``POINTS``."""

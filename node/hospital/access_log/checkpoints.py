@@ -45,7 +45,7 @@ from node.hospital.access_log.entries import (
 from node.hospital.access_log.store import AccessLogError
 from node.hospital.access_log.verification import LogSnapshot, LogVerificationReport, LogVerifier
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.records.key_release import RepeatedRead
@@ -497,7 +497,7 @@ class CheckpointWorker(SingleJobWorker):
         answer = await self._context.send(SealLog(number, seal.root), self._sent_until_ms // 1000)
         if not isinstance(answer, bytes):
             log.warning("checkpoint %d was rejected, and is sent again later: %s", number, answer.detail)
-        elif refusal := await wait_for_refusal(self._context.ledger, self._context.commits, answer):
+        elif refusal := await await_acceptance_or_refusal(self._context.ledger, self._context.commits, answer):
             log.warning("checkpoint %d is not on the ledger yet, and is sent again if needed: %s", number, refusal[1])
         else:
             await in_thread(self._settle, number + 1)

@@ -48,7 +48,7 @@ class StoredImport:
     period: tuple[int, int] | None
 
 
-class ErrorMarkRequest(NamedTuple):
+class MarkMistakenRequest(NamedTuple):
     """Who marks entries, why, and when. ``is_own`` tells whether an entry is an access of that officer."""
 
     who: str
@@ -59,7 +59,7 @@ class ErrorMarkRequest(NamedTuple):
     is_own: Callable[[Line], bool]
 
 
-class ErrorMarkCount(NamedTuple):
+class MarkedMistakenCounts(NamedTuple):
     """How many entries were ``marked``, and how many were not because they are the officer's ``own``."""
 
     marked: int = 0
@@ -119,18 +119,20 @@ class ImportStore(PrivacyOfficerStore):
                     rows += file.execute("SELECT source, delivery, first_ms, last_ms FROM days")
         return rows
 
-    def mark_entry(self, patients: Collection[str], line: str, mistake: ErrorMarkRequest) -> ErrorMarkCount:
+    def mark_entry(self, patients: Collection[str], line: str, mistake: MarkMistakenRequest) -> MarkedMistakenCounts:
         """Mark the entries with an id among those of some DIDs and MRNs."""
         counts = [self._mark("patient", number, mistake, line) for number in map(self.row_id_of, patients) if number]
-        return ErrorMarkCount(*map(sum, zip(*counts, strict=True)))
+        return MarkedMistakenCounts(*map(sum, zip(*counts, strict=True)))
 
-    def mark_delivery(self, number: int, mistake: ErrorMarkRequest) -> ErrorMarkCount:
+    def mark_delivery(self, number: int, mistake: MarkMistakenRequest) -> MarkedMistakenCounts:
         """Mark the entries that only this delivery has. If that is interrupted, the next call marks the rest."""
         with self._using(), self._files.people as file:
             file.execute("UPDATE deliveries SET is_mistaken = 1 WHERE number = ?", (number,))
         return self._mark("delivery", number, mistake)
 
-    def _mark(self, column: str, value: int, mistake: ErrorMarkRequest, wanted: str | None = None) -> ErrorMarkCount:
+    def _mark(
+        self, column: str, value: int, mistake: MarkMistakenRequest, wanted: str | None = None
+    ) -> MarkedMistakenCounts:
         marked = own = 0
         for month in self._files.months():
             after = (0, 0, 0)
@@ -146,10 +148,10 @@ class ImportStore(PrivacyOfficerStore):
                     self._insert([*marks.values()], numbers, mistake.now_ms)
                     self.removals += 1
                 marked, own, after = marked + len(marks), own + own_here, (rows[-1][0], rows[-1][2], rows[-1][1])
-        return ErrorMarkCount(marked, own)
+        return MarkedMistakenCounts(marked, own)
 
     def _marks(
-        self, rows: Sequence[Any], mistake: ErrorMarkRequest, wanted: str | None
+        self, rows: Sequence[Any], mistake: MarkMistakenRequest, wanted: str | None
     ) -> tuple[dict[tuple[int, ...], Access], int]:
         """Return the marks for some rows by their keys, and the number of the officer's own entries among them."""
         cipher, marks, own = self._files.cipher, dict[tuple[int, ...], Access](), 0

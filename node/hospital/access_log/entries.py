@@ -504,7 +504,7 @@ class DailyAccessGroup(NamedTuple):
     entries: list[AccessItem]
 
 
-def log_pass_preimage(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
+def log_fetch_grant_signing_bytes(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
     """Return what a patient or a delegate signs to let a member fetch the patient's entries from other members."""
     return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
 
@@ -538,7 +538,7 @@ def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str
 
     If an EHR has logged a read that the ledger has too, the EHR's entry joins that row, and gets ``same_as``.
     """
-    ordered = sorted(attach_error_marks(entries), key=lambda entry: entry["time"], reverse=True)
+    ordered = sorted(flag_mistaken_entries(entries), key=lambda entry: entry["time"], reverse=True)
     reads = defaultdict[object, list[AccessItem]](list)
     for each in ordered:
         if each["origin"] == LEDGER and each["action"] == "read" and each.get("served") and each.get("actor_name"):
@@ -556,7 +556,7 @@ def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str
     return sorted(rows.values(), key=lambda row: row.folded or "")
 
 
-def attach_error_marks(entries: Iterable[AccessItem]) -> list[AccessItem]:
+def flag_mistaken_entries(entries: Iterable[AccessItem]) -> list[AccessItem]:
     """Move each mark into the entry that it calls mistaken, as ``mistaken``. One mark covers one of equal entries."""
     marks, others = defaultdict[tuple[str, str], list[AccessItem]](list), list[AccessItem]()
     for each in entries:

@@ -95,7 +95,9 @@ def journal_path(folder: Path, journal: str, time_s: int) -> Path:
     return folder / f"{journal}-{datetime.fromtimestamp(time_s, UTC):%Y-%m}.jsonl"
 
 
-def signatures_since(folder: Path, since_s: int, encryption_secrets: Sequence[bytes]) -> list[StaffSigningEntry]:
+def staff_signing_entries_since(
+    folder: Path, since_s: int, encryption_secrets: Sequence[bytes]
+) -> list[StaffSigningEntry]:
     """Return the signatures after a time, the oldest first. This blocks on the disk.
 
     One that does not decrypt keeps its place and time, and its texts are ``DAMAGED``.

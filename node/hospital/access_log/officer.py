@@ -28,12 +28,12 @@ from node.hospital.access_log.anomaly_rules import (
     TreatmentPeriod,
     UserAccount,
     comparable_traits,
-    find_personal_connections,
     has_treatment_relationship,
     is_in_care,
     missing_comparison_data,
     normalise_user_id,
     split_name,
+    traits_shared_with_patient,
     treatments_by,
 )
 from node.hospital.access_log.cases import (
@@ -425,7 +425,7 @@ class _Comparison:
         for visit in visits:
             staffer = directory.staffer(visit.account)
             tie = self._tie(visit, staffer, traits, stays)
-            kinship = tuple(find_personal_connections(staffer, traits, patient.ids, is_employed=employee is not None))
+            kinship = tuple(traits_shared_with_patient(staffer, traits, patient.ids, is_employed=employee is not None))
             reasons = (
                 ()
                 if tie == CareRelationship.TREATS

@@ -24,7 +24,7 @@ from node.hospital.access_log.entries import (
     IdentityMask,
     Line,
     LogPage,
-    log_pass_preimage,
+    log_fetch_grant_signing_bytes,
 )
 from node.hospital.access_log.store import END_MS, StoredLogEntry
 from node.hospital.member.context import MemberContext
@@ -162,7 +162,7 @@ class PatientLogService:
             person = PEOPLE.get(self._context.state, signer)
             if person is None or not now_s <= int(until) <= now_s + PASS_S_MAX:
                 return None
-            message = log_pass_preimage(self._context.custodian.chain_id, member, patient_did, int(until))
+            message = log_fetch_grant_signing_bytes(self._context.custodian.chain_id, member, patient_did, int(until))
             verify_signature(person.signing_key, message, bytes.fromhex(signature))
         except (ValueError, DidError, SignatureError):
             return None

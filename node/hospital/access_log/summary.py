@@ -6,7 +6,7 @@ from collections.abc import Iterable
 import msgspec
 
 from caretrace.answers.access_log import EhrLook, LedgerLook, LookGroup, RepeatLook
-from node.hospital.access_log.entries import EHR, MARK, AccessItem, attach_error_marks, collapsed_group_of
+from node.hospital.access_log.entries import EHR, MARK, AccessItem, collapsed_group_of, flag_mistaken_entries
 
 
 def summarize(looks: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGroup]:
@@ -15,7 +15,7 @@ def summarize(looks: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGr
     Entries that a hospital has marked as mistaken are left out, and so are the marks.
     """
     groups: dict[object, list[AccessItem]] = {}
-    for each in attach_error_marks(msgspec.to_builtins(look) | {"look": look} for look in looks):
+    for each in flag_mistaken_entries(msgspec.to_builtins(look) | {"look": look} for look in looks):
         if "mistaken" not in each and each["action"] != MARK:
             groups.setdefault((each["origin"], each["member"], each["actor"], _kind(each)), []).append(each)
     return [LookGroup(newest=same[0]["look"], count=len(same), records=_records(same)) for same in groups.values()]

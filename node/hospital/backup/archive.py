@@ -19,7 +19,7 @@ from node.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home, load_config
 from node.hospital.backup.encryption import decrypting_reader
 from node.hospital.backup.packing import add_tar_entry, extract_private_file
 from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, BackupFolder, name_in_home
-from node.hospital.backup.shared_files import MONTH_NAME, SharedFileWriter, parse_chunk_list, reassemble_file
+from node.hospital.backup.shared_files import MONTH_NAME, IncrementalChunkWriter, parse_chunk_list, reassemble_file
 from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, is_read_only, open_checked_copy
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.mounts import ROW_KEYS, UNPACKED_KEYS
@@ -48,7 +48,9 @@ PathsFor = Callable[[Config], PathOf]
 """Returns the function for that, once the settings are known; it may reject them."""
 
 
-def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFileWriter, lacks: dict[str, str]) -> None:
+def write_archive(
+    file: IO[bytes], home: Home, config: Config, shared: IncrementalChunkWriter, lacks: dict[str, str]
+) -> None:
     """Write everything that exists only in this home, except store and ciphertext; its node may keep running.
 
     The files in ``lacks`` are left out, and damaged ones are added to it, with the reason.

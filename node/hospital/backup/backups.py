@@ -37,7 +37,7 @@ from node.hospital.backup.archive import (
     unpack_set_with_fallback,
     write_archive,
 )
-from node.hospital.backup.damage import find_overwritten_files, find_unreadable_sets, is_file_intact
+from node.hospital.backup.damage import find_recently_damaged_files, find_unreadable_sets, is_file_intact
 from node.hospital.backup.encryption import encrypt_to_file
 from node.hospital.backup.retention import expired_sets, sets_to_thin_out
 from node.hospital.backup.sets import (
@@ -52,7 +52,7 @@ from node.hospital.backup.sets import (
     name_in_archive,
     name_in_home,
 )
-from node.hospital.backup.shared_files import SharedFileWriter, find_damaged_chunks, remove_unneeded_chunks
+from node.hospital.backup.shared_files import IncrementalChunkWriter, find_damaged_chunks, remove_unneeded_chunks
 from node.hospital.backup.snapshots import SCRATCH
 from node.hospital.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
@@ -139,7 +139,7 @@ def create_backup(
         if name in backups.names():
             raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
         gone: tuple[str, ...] = ()
-        made, overwritten = None, find_overwritten_files(backups)
+        made, overwritten = None, find_recently_damaged_files(backups)
         while made is None:
             try:
                 made = _write_set(
@@ -171,7 +171,7 @@ def _write_set(
     is_frequent: bool,
 ) -> CreatedBackup:
     name, place = now.strftime(TIME_FORMAT), StorePaths.of(home, config)
-    logs = SharedFileWriter(
+    logs = IncrementalChunkWriter(
         backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None, overwritten
     )
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
@@ -603,7 +603,7 @@ def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progr
 # the vault, where they are unreadable so far. Everything else waits in ``adopted/MEMBER.SET``.
 
 
-class AdoptedBackup(NamedTuple):
+class AdoptedPredecessorBackup(NamedTuple):
     """The result. ``bucket`` is the object store with the ciphertext, if the backup has none."""
 
     member: str
@@ -612,7 +612,7 @@ class AdoptedBackup(NamedTuple):
     bucket: str
 
 
-def adopt_backup(
+def adopt_predecessor_backup(
     backups: BackupFolder,
     name: str,
     identities: Sequence[x25519.Identity],
@@ -624,7 +624,7 @@ def adopt_backup(
     vault: Vault,
     open_keys: OpenKeys,
     progress: Progress,
-) -> AdoptedBackup:
+) -> AdoptedPredecessorBackup:
     """Adopt a set. After an interruption, or with a newer set, only the missing ciphertext is copied.
 
     Raises:
@@ -671,4 +671,4 @@ def adopt_backup(
             unpacked.path.rename(target)
     finally:
         shutil.rmtree(unpacked.path, ignore_errors=True)
-    return AdoptedBackup(content.member, content.ciphertexts - len(lost), missing | lost, content.vault)
+    return AdoptedPredecessorBackup(content.member, content.ciphertexts - len(lost), missing | lost, content.vault)

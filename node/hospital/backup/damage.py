@@ -27,7 +27,7 @@ FileState = tuple[int, int]
 """A file's length, and the time of its last change."""
 
 
-def file_state(found: os.stat_result) -> FileState:
+def file_change_stamp(found: os.stat_result) -> FileState:
     """Return what changes when a file is written."""
     return found.st_size, found.st_mtime_ns
 
@@ -38,7 +38,7 @@ def list_backup_files(backups: BackupFolder) -> dict[str, FileState]:
     for folder in _FOLDERS:
         with suppress(FileNotFoundError), os.scandir(backups.folder / folder) as entries:
             named = ((folder + each.name, each) for each in entries)
-            found |= {name: file_state(each.stat()) for name, each in named if BACKUP_FILE.match(name)}
+            found |= {name: file_change_stamp(each.stat()) for name, each in named if BACKUP_FILE.match(name)}
     return found
 
 
@@ -65,14 +65,14 @@ def is_file_intact(backups: BackupFolder, name: str) -> bool:
     return not find_corruption(path)
 
 
-def find_overwritten_files(backups: BackupFolder) -> set[str]:
+def find_recently_damaged_files(backups: BackupFolder) -> set[str]:
     """Return the damaged files among those that were written since the last backup. Older ones are not read."""
     if not (names := backups.names()):
         return set()
     files = list_backup_files(backups)
     _, since_ns = files[f"sets/{names[-1]}.json"]
     changed = (name for name, (_, changed_ns) in files.items() if changed_ns >= since_ns)
-    return {name for name in changed if not is_description(name) and not is_file_intact(backups, name)}
+    return {name for name in changed if not is_set_manifest(name) and not is_file_intact(backups, name)}
 
 
 def find_unreadable_sets(backups: BackupFolder) -> dict[str, str]:
@@ -97,7 +97,7 @@ def filter_needed_files(backups: BackupFolder, names: Collection[str]) -> set[st
     return {name for name in names if PurePath(name).stem in stems}
 
 
-def is_description(name: str) -> bool:
+def is_set_manifest(name: str) -> bool:
     """Tell whether a file is the one that marks a set as complete."""
     return name.startswith("sets/") and name.endswith(".json")
 

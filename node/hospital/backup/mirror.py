@@ -16,10 +16,10 @@ from node.hospital.backup.archive import Progress
 from node.hospital.backup.damage import (
     BACKUP_FILE,
     FileState,
-    file_state,
+    file_change_stamp,
     filter_needed_files,
-    is_description,
     is_file_intact,
+    is_set_manifest,
     list_backup_files,
 )
 from node.hospital.backup.sets import BackupError, BackupFolder
@@ -49,7 +49,7 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
     """
     with backups.writing(), _transfer_journal(backups) as note:
         here, there = list_backup_files(backups), _objects(bucket)
-        if foreign := sorted(filter(is_description, there.keys() - here.keys() - note.keys())):
+        if foreign := sorted(filter(is_set_manifest, there.keys() - here.keys() - note.keys())):
             detail = f"the bucket has backups that {backups.folder} lacks, such as {foreign[-1]}"
             advice = "stop any other node that uses it, and fetch them into that folder: caretrace backup download"
             raise BackupError("backup.other_folder", f"{detail}; {advice}")
@@ -67,8 +67,8 @@ def upload_backups(backups: BackupFolder, bucket: "S3Bucket", progress: Progress
             note[name] = here[name]
             progress(count, len(new))
         expired = there.keys() - here.keys()
-        bucket.delete([name for name in expired if is_description(name)])
-        bucket.delete([name for name in expired if not is_description(name)])
+        bucket.delete([name for name in expired if is_set_manifest(name)])
+        bucket.delete([name for name in expired if not is_set_manifest(name)])
         for name in note.keys() - here.keys():
             del note[name]
     return UploadResult(len(new), sorted(fetched - damaged), sorted(damaged))
@@ -82,7 +82,7 @@ def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progre
         VaultError: the object store refuses, or does not answer. The next call continues.
     """
     there = _objects(bucket)
-    if not any(map(is_description, there)):
+    if not any(map(is_set_manifest, there)):
         raise BackupError("backup.not_found", "the bucket has no backup below this prefix")
     make_folder(backups.folder)
     with backups.writing(), _transfer_journal(backups) as note:
@@ -98,11 +98,11 @@ def _fetch(bucket: "S3Bucket", backups: BackupFolder, name: str, length: int) ->
     make_folder((path := backups.folder / name).parent)
     with private_writer(path, replace=True) as file:
         file.writelines(bucket.download(name, length))
-    return file_state(path.stat())
+    return file_change_stamp(path.stat())
 
 
 def _in_order(names: Iterable[str]) -> list[str]:
-    return sorted(names, key=lambda name: (is_description(name), name))
+    return sorted(names, key=lambda name: (is_set_manifest(name), name))
 
 
 def _objects(bucket: "S3Bucket") -> dict[str, int]:

@@ -52,7 +52,7 @@ def changed_offsets(before: bytes, digests: Sequence[bytes]) -> list[int]:
     return [at * PAGE_BYTES for at, each in enumerate(digests) if not before.startswith(each, at * DIGEST_BYTES)]
 
 
-def write_changes(file: IO[bytes], size_bytes: int, offsets: Iterable[int], changes: IO[bytes]) -> None:
+def write_changed_pages(file: IO[bytes], size_bytes: int, offsets: Iterable[int], changes: IO[bytes]) -> None:
     """Write some pages of a file to ``changes``, in rising order."""
     changes.write(size_bytes.to_bytes(_NUMBER_BYTES))
     for offset in offsets:
@@ -60,7 +60,7 @@ def write_changes(file: IO[bytes], size_bytes: int, offsets: Iterable[int], chan
         changes.write(offset.to_bytes(_NUMBER_BYTES) + file.read(min(PAGE_BYTES, size_bytes - offset)))
 
 
-def apply_changes(changes: IO[bytes], file: IO[bytes]) -> None:
+def apply_changed_pages(changes: IO[bytes], file: IO[bytes]) -> None:
     """Bring the earlier copy of a file up to date.
 
     Raises:

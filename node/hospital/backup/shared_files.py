@@ -24,12 +24,12 @@ from node.hospital.backup.encryption import decrypting_reader, encrypt_to_file
 from node.hospital.backup.packing import (
     DIGEST_BYTES,
     add_tar_entry,
-    apply_changes,
+    apply_changed_pages,
     changed_offsets,
     extract_private_file,
     file_length,
     page_digests,
-    write_changes,
+    write_changed_pages,
 )
 from node.hospital.backup.sets import LOG_PREFIX, BackupError, BackupFolder, file_sha256, name_in_home
 from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, open_checked_copy, open_frozen_database
@@ -52,7 +52,7 @@ class _Checksum(msgspec.Struct, frozen=True):
     sealed_sha256: str
 
 
-class SharedFileWriter:
+class IncrementalChunkWriter:
     """Adds the chunks of one new set to ``log/``."""
 
     def __init__(
@@ -137,7 +137,7 @@ class SharedFileWriter:
 
             def write(part: IO[bytes]) -> None:
                 part.write(name.encode())
-                write_changes(file, size_bytes, offsets, part)
+                write_changed_pages(file, size_bytes, offsets, part)
 
             self._add(name, write, digests)
         return [*chain, name]
@@ -286,7 +286,7 @@ def _unpack_changes(path: Path, identities: Sequence[x25519.Identity], target: P
     with _decrypted_chunk(path, identities) as changes, target.open("r+b") as file:
         if changes.read(len(path.name)) != path.name.encode():
             raise BackupError("backup.damaged", f"{path} contains the wrong chunk")
-        apply_changes(changes, file)
+        apply_changed_pages(changes, file)
 
 
 def _state_of(source: Path) -> list[tuple[int, int]]:

@@ -54,7 +54,7 @@ from node.hospital.vault.store_files import (
     StorePaths,
     bind_database_to_key_file,
     create_database,
-    dead_slots,
+    key_slots_to_shred,
     read_store_metadata,
     translate_store_errors,
 )
@@ -104,7 +104,7 @@ def copy_store(
         with shared_lock(place.key_file):
             with database:
                 database.execute("BEGIN")
-                dead = dead_slots(database, files.keys)
+                dead = key_slots_to_shred(database, files.keys)
                 while rows.copy_segment(only_full=False):
                     pass
                 rows.find_unlisted(dead)

@@ -61,7 +61,7 @@ class _Subject(NamedTuple):
     stated: Hl7Patient
     mrns: list[str]
     former: list[str]
-    report: mpi.PatientReported
+    report: mpi.DemographicsReceived
 
 
 class AdtHandler:
@@ -151,7 +151,7 @@ class AdtHandler:
                 raise Hl7MessageError("patient.another", "these MRNs belong to different patients here")
         return _Subject(stated, mrns, former, replace(self._report_of(mrns[0], stated), event_s=notice.recorded_s))
 
-    def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.PatientReported:
+    def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.DemographicsReceived:
         national = {self._national_system, self._settings.mllp_national_authority} - {""}
         own = {self._system, self._settings.mllp_authority}
         listed = [each for each in stated.resource["identifier"] if each["system"] == self._national_system]
@@ -317,7 +317,7 @@ class AdtHandler:
         return bool(await self._index.store.numbers.differences(chart, mrns, traits))
 
 
-class ProblemExpiry(SingleJobWorker):
+class AdtCleanupWorker(SingleJobWorker):
     """Drops the merges that a person has carried out, old problems with messages, and old visits."""
 
     name = "source_problems"

@@ -8,10 +8,10 @@ from weakref import WeakValueDictionary
 import trio
 from msgspec.structs import replace
 
-from node.hospital.ehr.former_copies import FormerCopyIndexes
+from node.hospital.ehr.former_copies import InheritedSyncIndexes
 from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.progress import CopyIndex, SyncStateStore
+from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
@@ -31,7 +31,7 @@ class ChartLocks:
         numbers: MrnIndex,
         intake: EhrIngester,
         progress: SyncStateStore,
-        former: FormerCopyIndexes,
+        former: InheritedSyncIndexes,
     ) -> None:
         """``system`` is the hospital's MRN system."""
         self._context, self._system, self._numbers = context, system, numbers
@@ -75,7 +75,7 @@ class ChartLocks:
         owners = await in_thread(lambda: [*map(self._numbers.owner, numbers)], reads_only=True)
         return next((each for each in owners if each and each != target.patient), NO_FILE)
 
-    def _current(self, patient: bytes, stored: CopyIndex, numbers: tuple[str, ...]) -> CopyIndex:
+    def _current(self, patient: bytes, stored: SyncedResourceIndex, numbers: tuple[str, ...]) -> SyncedResourceIndex:
         """Return a mutable copy of the index, without the data that new MRNs or a new consent have invalidated."""
         entry = PEOPLE.get(self._context.state, patient)
         consent = entry.newest_consent if isinstance(entry, Patient) else None

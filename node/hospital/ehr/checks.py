@@ -12,7 +12,7 @@ from node.hospital.ehr.client import (
     EhrError,
     EhrRefusedError,
     EhrSearchResult,
-    referenced_names,
+    referenced_resource_ids,
     type_of,
 )
 from node.hospital.ehr.demographic_search import search_by_birth_date
@@ -50,7 +50,7 @@ def check_chart_searches(ehr: EhrClient, person: EhrPerson) -> Iterator[SearchCh
         yield _tried(f"{kind}/ID", partial(_read, ehr, name))[0]
 
 
-def check_emergency_search(ehr: EhrClient, patient: dict[str, Any]) -> SearchCheck:
+def check_name_and_birth_search(ehr: EhrClient, patient: dict[str, Any]) -> SearchCheck:
     """Search for a patient by name and birth date.
 
     Raises:
@@ -92,4 +92,4 @@ def _read(ehr: EhrClient, name: str) -> EhrSearchResult:
 def _referred(ehr: EhrClient, contents: Iterable[bytes]) -> dict[str, str]:
     """Return one Medication, Binary and Encounter that resources refer to, by type."""
     kinds = (*INLINED_TYPES, "Encounter")
-    return {type_of(name): name for each in contents for name in referenced_names(ehr.base, each, kinds)}
+    return {type_of(name): name for each in contents for name in referenced_resource_ids(ehr.base, each, kinds)}

@@ -163,7 +163,7 @@ def type_of(name: str) -> str:
     return name.partition("/")[0]
 
 
-def referenced_names(base: str, content: bytes, kinds: Container[str]) -> Iterator[str]:
+def referenced_resource_ids(base: str, content: bytes, kinds: Container[str]) -> Iterator[str]:
     """Yield the resources of some types that a resource refers to. Those of other servers are left out."""
     for address in references_and_urls_in(content):
         name = (address.removeprefix(base) if base else to_relative_reference(address)).removeprefix("/")

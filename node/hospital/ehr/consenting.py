@@ -22,7 +22,7 @@ from node.hospital.member.workers import CommittedBlock
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.mrn_index import load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, acts_for
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient, is_member_or_successor
 from node.ledger.contracts.signers import active_member_name
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.people import all_patients
@@ -39,7 +39,7 @@ def has_consented_to(state: StateReader, patient: bytes, member: str, now_ms: in
             return False
         staff = (person.member for did in provision.practitioners if (person := PEOPLE.get(state, did)))
         named = (*provision.members, *(role.partition("/")[0] for role in provision.roles), *staff)
-        is_named = provision.effect == "permit" and any(acts_for(member, each, state) for each in named)
+        is_named = provision.effect == "permit" and any(is_member_or_successor(member, each, state) for each in named)
         return is_named or any(map(names_member, provision.provisions))
 
     entry = PEOPLE.get(state, patient)

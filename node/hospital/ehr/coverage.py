@@ -10,9 +10,9 @@ from node.formats.fhir.search import DOCUMENT
 from node.hospital.ehr.client import EhrClient
 from node.hospital.ehr.gap_messages import (
     FRESH_KINDS,
-    ChartCoverage,
+    ChartSyncCoverage,
     CoverageGap,
-    CoverageQuery,
+    SyncCoverageQuery,
     gaps_for_types,
     gaps_from_problems,
     to_record_gap,
@@ -31,7 +31,7 @@ STALE_POLL_S = 0.025
 STUDY_POLL_S = 0.1
 
 
-class CoverageReporter:
+class SyncGapReporter:
     """Compares the resource types that readers may access in a chart with those that were copied."""
 
     def __init__(
@@ -50,7 +50,7 @@ class CoverageReporter:
         self._first, self._files, self._inventories = first, files, inventories
         self.rereads = OnReadRefresher(context, pulls, settings.fresh_seconds)
 
-    async def of(self, patient: bytes, question: CoverageQuery) -> ChartCoverage:
+    async def of(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return a chart's gaps, and prioritise its sync. This covers consents that predate the EHR connection.
 
         A sync triggered by the patient's own access is visible only to the patient, and a study's to nobody.
@@ -73,7 +73,7 @@ class CoverageReporter:
             progress = await self._progress.of(patient)
         old = self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress)
         is_failing = bool(self._ehr.outage) or self.rereads.has_failed(patient)
-        return ChartCoverage(
+        return ChartSyncCoverage(
             lacks=(
                 *self._gaps(patient, wanted, progress),
                 *gaps_for_types("unreachable" if is_failing else "outdated", old, progress),
@@ -100,7 +100,11 @@ class CoverageReporter:
         return patient in self._files.turns.interruptions
 
     def _awaits_refresh(
-        self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState, question: CoverageQuery
+        self,
+        patient: bytes,
+        wanted: Mapping[str, RequiredFreshness],
+        progress: ChartSyncState,
+        question: SyncCoverageQuery,
     ) -> bool:
         """Tell whether a reader needs a type that is due only by its age. That sync is usually quick."""
         if self._ehr.outage or self._is_interrupted(patient):
@@ -109,7 +113,7 @@ class CoverageReporter:
         is_whole_chart = {*FRESH_KINDS} <= {*question.fresh}
         return bool(stale if is_whole_chart else stale & {*question.fresh})
 
-    async def of_exports(self, patient: bytes, question: CoverageQuery) -> ChartCoverage | None:
+    async def of_exports(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage | None:
         """Return the coverage at a hospital that only imports exports; None before its first import."""
         if not await self._inventories.has_any():
             return None
@@ -120,10 +124,10 @@ class CoverageReporter:
             return await self._of_unsynced(patient, question)
         return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
 
-    async def _of_unsynced(self, patient: bytes, question: CoverageQuery) -> ChartCoverage:
+    async def _of_unsynced(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return the coverage of a chart that is not synchronised."""
         is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
-        return ChartCoverage(lacks=await self._gaps_of_unsynced(patient, is_own=question.is_own) if is_read else ())
+        return ChartSyncCoverage(lacks=await self._gaps_of_unsynced(patient, is_own=question.is_own) if is_read else ())
 
     async def _gaps_of_unsynced(self, patient: bytes, *, is_own: bool = False) -> tuple[CoverageGap, ...]:
         return (
@@ -139,7 +143,7 @@ class CoverageReporter:
         """
         kinds, since_ms = types_in_categories(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
         if not self._settings.fhir:
-            exported = {each: await self.of_exports(each, CoverageQuery(is_own=True)) for each in patients}
+            exported = {each: await self.of_exports(each, SyncCoverageQuery(is_own=True)) for each in patients}
             return self._record_gaps({patient: each.lacks for patient, each in exported.items() if each}, kinds)
         for patient in patients:
             self._pulls.occasions.demand(patient, kinds, since_ms)

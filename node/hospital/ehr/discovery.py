@@ -25,7 +25,7 @@ from node.hospital.ehr.discovery_messages import (
     PatientTraits,
     name_traits_of,
 )
-from node.hospital.ehr.treatments import VisitTreatments
+from node.hospital.ehr.treatments import VisitTreatmentDeclarer
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.patient_worker import PatientWorker
@@ -35,11 +35,11 @@ from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.linked_charts import ChartLink, ChartRelations, ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
-from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import RegistrationError
 from node.hospital.records.guardian_limits import ADULT_AGE, age_on
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, acts_for, current_member_name
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, current_member_name, is_member_or_successor
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed
 from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
@@ -53,10 +53,12 @@ def hospital_of_chart(state: StateReader, chart: bytes) -> str:
     return current_member_name(person.member, state) if isinstance(person, Patient) else ""
 
 
-def keeps_chart(state: StateReader, member: str, chart: bytes) -> bool:
+def is_sponsor_or_custodian(state: StateReader, member: str, chart: bytes) -> bool:
     """Tell whether a member sponsors a chart, or has records in it. It may link no other."""
     sponsor = hospital_of_chart(state, chart)
-    return bool(sponsor) and any(acts_for(member, each, state) for each in (sponsor, *CUSTODIANS.get(state, chart)))
+    return bool(sponsor) and any(
+        is_member_or_successor(member, each, state) for each in (sponsor, *CUSTODIANS.get(state, chart))
+    )
 
 
 async def discoverable_person(store: MpiStore, chart: bytes) -> Demographics | None:
@@ -85,8 +87,8 @@ class DiscoveryWorker(PatientWorker):
         config: Config,
         data_keys: DataKeyStore,
         store: MpiStore,
-        treatments: VisitTreatments,
-        notices: PatientMatchWorker,
+        treatments: VisitTreatmentDeclarer,
+        notices: UnclaimedChartMatchWorker,
         tombstones: PatientErasureService,
     ) -> None:
         """``notices`` tells patients of another chart."""
@@ -108,7 +110,7 @@ class DiscoveryWorker(PatientWorker):
             members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
         members &= {*other_treating_members(state, self._context.member)}
         members -= relations.discovered_at | relations.to_ask if is_first else set()
-        if members and keeps_chart(state, self._context.member, chart):
+        if members and is_sponsor_or_custodian(state, self._context.member, chart):
 
             def marked(now: ChartRelations) -> ChartRelations:
                 return replace(now, to_ask=now.to_ask | members, revision=now.revision + 1)
@@ -201,7 +203,7 @@ class DiscoveryWorker(PatientWorker):
         context = self._context
         if member in silent or member not in other_treating_members(context.state, context.member):
             return member not in silent
-        links = (each for each in relations.graded if keeps_chart(context.state, member, each.chart))
+        links = (each for each in relations.graded if is_sponsor_or_custodian(context.state, member, each.chart))
         decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
         traits, needs_desk = await self._traits_of(chart), await in_thread(self.needs_desk, chart)
         request = DiscoveryRequest(chart, context.ledger.head.height, traits, decided[-LINKS_MAX:], needs_desk)
@@ -229,7 +231,7 @@ class DiscoveryWorker(PatientWorker):
         for found in response.charts:
             before = relations.link_to(found.chart)
             is_refused = before is not None and before.grade == "distinct" and bool(before.by)
-            if is_refused or found.chart == chart or not keeps_chart(state, member, found.chart):
+            if is_refused or found.chart == chart or not is_sponsor_or_custodian(state, member, found.chart):
                 continue
             kept = before if before and before.grade == found.grade else ChartLink(found.chart, found.grade)
             link = replace(kept, traits=found.traits, is_review=found.grade == "possible")

@@ -11,7 +11,7 @@ from node.config import Config
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.consenting import has_consented_to
 from node.hospital.ehr.directory import EhrPatientDirectory
-from node.hospital.ehr.discovery import DiscoveryWorker, discoverable_person, keeps_chart
+from node.hospital.ehr.discovery import DiscoveryWorker, discoverable_person, is_sponsor_or_custodian
 from node.hospital.ehr.discovery_messages import (
     DISCOVERY_SERVICE,
     LINKS_MAX,
@@ -65,7 +65,7 @@ class DiscoveryResponder:
             return None
         state, links = self._context.state, (await in_thread(self._relations.relations, request.chart)).graded
         # A peer can state a link by itself. Only one with compared traits shows that it knows the person.
-        is_linked = any(keeps_chart(state, peer, each.chart) and each.traits for each in links)
+        is_linked = any(is_sponsor_or_custodian(state, peer, each.chart) and each.traits for each in links)
         may_learn = is_linked or has_consented_to(state, request.chart, peer, self._context.wall_ms())
         person = await discoverable_person(self._store, request.chart) if may_learn else None
         return name_traits_of(person) if person else PatientTraits()
@@ -74,7 +74,9 @@ class DiscoveryResponder:
     async def on_discovery_request(self, peer: str, request: DiscoveryRequest) -> DiscoveryResponse | None:
         """Link this hospital's charts of a person with the peer's, and return them. None means: ask again later."""
         context = self._context
-        if not await context.catch_up(request.height) or not keeps_chart(context.state, peer, request.chart):
+        if not await context.catch_up(request.height) or not is_sponsor_or_custodian(
+            context.state, peer, request.chart
+        ):
             return None
         if not treats_patients(peer, context.state) or not self._is_within_quota(peer, request):
             return None
@@ -109,7 +111,7 @@ class DiscoveryResponder:
         """Only their owner links two charts that both began with a key."""
         state = self._context.state
         is_keyless = was_registered_without_key(state, own) or was_registered_without_key(state, other)
-        return own != other and is_keyless and keeps_chart(state, self._context.member, own)
+        return own != other and is_keyless and is_sponsor_or_custodian(state, self._context.member, own)
 
     def _own_mrns_in(self, asked: Demographics) -> list[str]:
         systems = {self._store.system, self._config.source.mllp_authority} - {""}

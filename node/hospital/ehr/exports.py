@@ -11,7 +11,7 @@ from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.client import NAME, EhrClient, relative_reference_of
 from node.hospital.ehr.ingest import SYSTEM, EhrIngester, SyncResult
-from node.hospital.ehr.inventories import ExportReconciler, Inventory
+from node.hospital.ehr.inventories import ExportedResourceList, ExportReconciler
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.patients import EhrPerson, is_replaced, merge_survivor_of
 from node.hospital.ehr.sync import ChartSynchroniser, run_ehr_request
@@ -61,7 +61,7 @@ class BulkImporter:
         name: str,
         stated: bytes,
         resources: Mapping[str, bytes],
-        inventory: Inventory | None,
+        inventory: ExportedResourceList | None,
         *,
         registers: bool,
         survivor: bytes = b"",

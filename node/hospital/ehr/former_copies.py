@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
-from node.hospital.ehr.progress import COPIES, CopyIndex, read_index_row
+from node.hospital.ehr.progress import COPIES, SyncedResourceIndex, read_index_row
 from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import MrnIndex
@@ -21,7 +21,7 @@ from node.ledger.contracts.record_state import load_versions
 _ADOPTED = "adoptedcopies"
 
 
-def adopt_sync_state(old: DataKeyStore, own: DataKeyStore, patients: Iterable[bytes]) -> None:
+def adopt_predecessor_sync_state(old: DataKeyStore, own: DataKeyStore, patients: Iterable[bytes]) -> None:
     """Adopt a predecessor's visits and copy indexes. The indexes apply once this hospital reads the same EHR."""
     VisitHistoryStore(own).adopt(old)
     for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
@@ -34,27 +34,30 @@ def adopt_sync_state(old: DataKeyStore, own: DataKeyStore, patients: Iterable[by
             _adopt(own, patient, [*_all_lists(old, patient), *left])
 
 
-def _adopt(own: DataKeyStore, patient: bytes, lists: list[CopyIndex]) -> None:
+def _adopt(own: DataKeyStore, patient: bytes, lists: list[SyncedResourceIndex]) -> None:
     others = [each for each in _adopted(own, patient) if each not in lists]
     own.rows(_ADOPTED).put(patient, msgspec.msgpack.encode(lists + others))
 
 
-def _all_lists(data_keys: DataKeyStore, patient: bytes) -> list[CopyIndex]:
-    return [*filter(None, [read_index_row(data_keys.rows(COPIES), patient, CopyIndex)]), *_adopted(data_keys, patient)]
+def _all_lists(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceIndex]:
+    return [
+        *filter(None, [read_index_row(data_keys.rows(COPIES), patient, SyncedResourceIndex)]),
+        *_adopted(data_keys, patient),
+    ]
 
 
-def _adopted(data_keys: DataKeyStore, patient: bytes) -> list[CopyIndex]:
-    return read_index_row(data_keys.rows(_ADOPTED), patient, list[CopyIndex]) or []
+def _adopted(data_keys: DataKeyStore, patient: bytes) -> list[SyncedResourceIndex]:
+    return read_index_row(data_keys.rows(_ADOPTED), patient, list[SyncedResourceIndex]) or []
 
 
-class FormerCopyIndexes:
+class InheritedSyncIndexes:
     """Completes a chart's copy index from the indexes of former charts and of predecessors."""
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, numbers: MrnIndex, server: str) -> None:
         """``server`` is the address of this hospital's EHR."""
         self._context, self._data_keys, self._numbers, self._server = context, data_keys, numbers, server
 
-    def add_to(self, patient: bytes, copies: CopyIndex) -> None:
+    def add_to(self, patient: bytes, copies: SyncedResourceIndex) -> None:
         """Add the records that a chart has inherited from other indexes, and their data on the EHR's patients."""
         for former in self._lists(patient, copies):
             lacking = ((name, each) for name, each in former.entries.items() if name not in copies.entries)
@@ -71,9 +74,9 @@ class FormerCopyIndexes:
                 separated = {number: each for number, each in former.separated.items() if number not in copies.numbers}
                 copies.separated = separated | copies.separated
 
-    def _lists(self, patient: bytes, own: CopyIndex) -> Iterator[CopyIndex]:
+    def _lists(self, patient: bytes, own: SyncedResourceIndex) -> Iterator[SyncedResourceIndex]:
         for did in dict.fromkeys((patient, *(source for _, source in self._numbers.former_charts(patient)))):
-            if did != patient and (left := read_index_row(self._data_keys.rows(COPIES), did, CopyIndex)):
+            if did != patient and (left := read_index_row(self._data_keys.rows(COPIES), did, SyncedResourceIndex)):
                 yield left
             for adopted in _adopted(self._data_keys, did):
                 # Another EHR has other resources under the same ids.

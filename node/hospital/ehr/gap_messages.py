@@ -35,7 +35,7 @@ class CoverageGap(Value, frozen=True):
         return not self.kinds or any(kind in kinds for kind in self.kinds)
 
 
-class CoverageQuery(Value, frozen=True, kw_only=True):
+class SyncCoverageQuery(Value, frozen=True, kw_only=True):
     """Which data of a chart a reader needs, and how fresh it must be.
 
     Attributes:
@@ -49,7 +49,7 @@ class CoverageQuery(Value, frozen=True, kw_only=True):
     is_export: bool = False
 
 
-class ChartCoverage(Value, frozen=True, kw_only=True):
+class ChartSyncCoverage(Value, frozen=True, kw_only=True):
     """A chart's gaps (``lacks``), and when each type was last read. ``is_rereading``: a refresh is running."""
 
     lacks: Annotated[tuple[CoverageGap, ...], msgspec.Meta(max_length=16)] = ()

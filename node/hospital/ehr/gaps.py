@@ -17,10 +17,10 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Uin
 from node.hospital.ehr.gap_messages import (
     FRESH_KINDS,
     REREAD_S,
-    ChartCoverage,
+    ChartSyncCoverage,
     CoverageGap,
-    CoverageQuery,
     Kinds,
+    SyncCoverageQuery,
     to_record_gap,
 )
 from node.hospital.ehr.sync_triggers import may_add_records
@@ -34,9 +34,9 @@ from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBER_NAMES,
     PEOPLE,
-    acts_for,
     current_member_name,
     former_hospitals,
+    is_member_or_successor,
 )
 from node.ledger.contracts.signers import active_member_names
 from node.ledger.network.peers import NO_SUCH_SERVICE
@@ -56,14 +56,14 @@ class GapRequest(Value, frozen=True):
 
     patient: Bytes32
     height: Uint
-    question: CoverageQuery
+    question: SyncCoverageQuery
 
 
 class GapResponse(Value, frozen=True):
     """The coverage; None without an EHR connection. All other records are registered up to ``height``."""
 
     height: Uint
-    coverage: ChartCoverage | None
+    coverage: ChartSyncCoverage | None
 
 
 class GapRequestV1(Value, frozen=True):
@@ -103,8 +103,8 @@ GAPS_SERVICE_V1: PeerService[GapRequestV1, GapResponseV1] = PeerService(
     logger="caretrace.source",
 )
 _MEMBERS: Form[tuple[str, ...]] = Form(tuple[MemberName, ...], 64 << 10)
-_UNREACHABLE = ChartCoverage(lacks=(CoverageGap("unreachable", ()),))
-_DEFAULT_QUERY = CoverageQuery()
+_UNREACHABLE = ChartSyncCoverage(lacks=(CoverageGap("unreachable", ()),))
+_DEFAULT_QUERY = SyncCoverageQuery()
 
 
 class ChartCompleteness(NamedTuple):
@@ -124,7 +124,7 @@ class GapExchange:
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Begin without an EHR connection."""
         self._context, self._data_keys = context, data_keys
-        self.own: Callable[[bytes, CoverageQuery], Awaitable[ChartCoverage | None]] | None = None
+        self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
         self._sources: set[str] | None = None
         self._without_source: set[str] = set()
         self._skipped_until: dict[str, float] = {}
@@ -134,12 +134,12 @@ class GapExchange:
         self._without_source.discard(member)
         self._skipped_until.pop(member, None)
 
-    async def find(self, patient: bytes, question: CoverageQuery = _DEFAULT_QUERY) -> ChartCompleteness:
+    async def find(self, patient: bytes, question: SyncCoverageQuery = _DEFAULT_QUERY) -> ChartCompleteness:
         """Return a chart's gaps. Call this before listing records: the ledger then has all that are not in a gap."""
         if self._sources is None:
             stored = await in_thread(self._data_keys.get_value, _SOURCES, reads_only=True)
             self._sources = {*_MEMBERS.decode(stored)} if stored else set()
-        found, sources, now = dict[str, ChartCoverage](), self._sources, trio.current_time()
+        found, sources, now = dict[str, ChartSyncCoverage](), self._sources, trio.current_time()
         # A hospital can import its first export without a restart, so those of the patient are always asked.
         skipped = {member for member, until in self._skipped_until.items() if now < until}
         before, unasked = {*sources}, (self._without_source | skipped) - self._hospitals_of(patient)
@@ -161,32 +161,32 @@ class GapExchange:
         return _completeness(found)
 
     async def _coverage_at(
-        self, member: str, patient: bytes, question: CoverageQuery, sources: set[str]
-    ) -> ChartCoverage:
+        self, member: str, patient: bytes, question: SyncCoverageQuery, sources: set[str]
+    ) -> ChartSyncCoverage:
         context = self._context
         if member == context.member:
-            return await self._own_coverage(patient, question) or ChartCoverage()
+            return await self._own_coverage(patient, question) or ChartSyncCoverage()
         answer = await self._ask(member, GapRequest(patient, context.ledger.head.height, question))
         if answer is None:
             may_copy = member in sources and may_add_records(context.state, patient, member, context.wall_ms())
             if may_copy or (member not in self._without_source and member in self._hospitals_of(patient)):
                 return _UNREACHABLE
             self._skipped_until[member] = trio.current_time() + (0 if member in sources else SILENCE_S)
-            return ChartCoverage()
+            return ChartSyncCoverage()
         if answer.coverage is None:
             sources.discard(member)
             self._without_source.add(member)
-            return ChartCoverage()
+            return ChartSyncCoverage()
         sources.add(member)
         self._without_source.discard(member)
         with trio.move_on_after(REQUEST_TIMEOUT_S):
             if await context.catch_up(answer.height):
                 return answer.coverage
         if member in self._hospitals_of(patient):
-            return ChartCoverage(lacks=(CoverageGap("copying", ()),))
-        return ChartCoverage(lacks=answer.coverage.lacks)
+            return ChartSyncCoverage(lacks=(CoverageGap("copying", ()),))
+        return ChartSyncCoverage(lacks=answer.coverage.lacks)
 
-    async def _own_coverage(self, patient: bytes, question: CoverageQuery) -> ChartCoverage | None:
+    async def _own_coverage(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage | None:
         try:
             return await self.own(patient, question) if self.own else None
         except VaultError as error:
@@ -205,7 +205,7 @@ class GapExchange:
             first = await GAPS_SERVICE_V1.request(peers, member, asked, left_s)
         except (PeerUnreachableError, DecodeError) as error:
             return GapResponse(0, None) if str(error) == NO_SUCH_SERVICE else None
-        coverage = ChartCoverage(lacks=tuple(CoverageGap(each.cause, each.kinds) for each in first.lacks))
+        coverage = ChartSyncCoverage(lacks=tuple(CoverageGap(each.cause, each.kinds) for each in first.lacks))
         return GapResponse(first.height, coverage if first.has_source else None)
 
     def _hospitals_of(self, patient: bytes) -> set[str]:
@@ -224,7 +224,9 @@ class GapExchange:
     @GAPS_SERVICE_V1.handler
     async def on_v1_request(self, peer: str, request: GapRequestV1) -> GapResponseV1:
         """Answer a member with release 0.6.0."""
-        answer = await self._answer(peer, GapRequest(request.patient, request.height, CoverageQuery(fresh=FRESH_KINDS)))
+        answer = await self._answer(
+            peer, GapRequest(request.patient, request.height, SyncCoverageQuery(fresh=FRESH_KINDS))
+        )
         lacks = answer.coverage.lacks if answer.coverage else ()
         return GapResponseV1(answer.coverage is not None, answer.height, tuple(map(_as_v1, lacks)))
 
@@ -238,15 +240,15 @@ class GapExchange:
         person, is_concerned = PEOPLE.get(context.state, patient), context.member in self._hospitals_of(patient)
         # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
         # ledger.
-        is_believed = person is not None and acts_for(peer, person.member, context.state)
-        question = request.question if is_believed else CoverageQuery(fresh=request.question.fresh)
+        is_believed = person is not None and is_member_or_successor(peer, person.member, context.state)
+        question = request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
         coverage = await self._own_coverage(patient, question) if is_current or not is_concerned else _UNREACHABLE
-        if coverage == ChartCoverage() and is_concerned and question != request.question:
-            coverage = ChartCoverage(lacks=(CoverageGap("not_copied", ()),))
+        if coverage == ChartSyncCoverage() and is_concerned and question != request.question:
+            coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
         return GapResponse(context.ledger.head.height, coverage)
 
 
-def _completeness(found: dict[str, ChartCoverage]) -> ChartCompleteness:
+def _completeness(found: dict[str, ChartSyncCoverage]) -> ChartCompleteness:
     members = sorted(found)
     copies = [
         EhrCopy(member=member, as_of={kind: format_time_ms(time_ms) for kind, time_ms in found[member].read_ms})

@@ -16,8 +16,8 @@ from node.formats.analysis.bundles import INLINED_TYPES, BundleEntry, inline_bin
 from node.formats.analysis.classification import Classification, classify_resource
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
-    blind_identity_keys,
     dependency_order,
+    hash_identifying_texts,
     identity_keys_of,
     inherit_classifications,
     medication_name_of,
@@ -26,13 +26,13 @@ from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from node.hospital.ehr.patients import EhrPerson
-from node.hospital.ehr.progress import CopiedResource, CopyIndex, SyncProblem, make_sync_problem
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.ehr.progress import CopiedResource, SyncedResourceIndex, SyncProblem, make_sync_problem
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
-from node.hospital.records.ingest_planner import DeliveredContent, DeliveryError, IngestError, IngestErrorKind
+from node.hospital.records.ingest_planner import DeliveredContent, IngestEntryError, IngestError, IngestErrorKind
 from node.hospital.records.ingest_request import IngestComponents, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.labels import LabelError
 from node.hospital.records.record_identity import DeliveryOptions
@@ -60,7 +60,7 @@ class SyncTarget(NamedTuple):
 
     patient: bytes
     person: EhrPerson
-    copies: CopyIndex
+    copies: SyncedResourceIndex
     answers: Mapping[str, str]
     is_live: bool
 
@@ -125,7 +125,7 @@ class EhrIngester:
         Raises the same errors as ``ingest``.
         """
         async with self._parts.turns.wait(patient):
-            file = await in_thread(ChartView, self._parts.known, patient)
+            file = await in_thread(IngestRecordLookup, self._parts.known, patient)
             document = await in_thread(file.document, record)
             if document is None or document.is_erased or (document.newest.withdrawn and belongs_to is None):
                 return False
@@ -142,7 +142,7 @@ class EhrIngester:
         """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
 
         def find() -> list[str]:
-            known, file = self._parts.patient_numbers, ChartView(self._parts.known, patient)
+            known, file = self._parts.patient_numbers, IngestRecordLookup(self._parts.known, patient)
             named, others = known.digests(numbers), known.digests({*known.mrns_of(patient)} - {*numbers})
             records = [each.record for each in file.documents()]
             deliveries = known.deliveries([version for each in records for version in file.ids(each)])
@@ -165,7 +165,7 @@ class EhrIngester:
         """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
 
         def find() -> list[str]:
-            file, lost = ChartView(self._parts.known, target.patient), self._parts.known.lost
+            file, lost = IngestRecordLookup(self._parts.known, target.patient), self._parts.known.lost
             return [name for name in names if lost.filter_unreadable(file.current(target.copies.entries[name].record))]
 
         return await in_thread(find)
@@ -174,7 +174,9 @@ class EhrIngester:
         """Return patient and record of a resource that came from a server, or without one from a system."""
         known, (kind, _, own_id) = self._parts.known, name.partition("/")
         facts = identity_keys_of({"resourceType": kind, "id": own_id}, system, f"{server}/{name}" if server else "")
-        records = await in_thread(lambda: known.find_in_all_charts(blind_identity_keys(facts, known.data_keys.digest)))
+        records = await in_thread(
+            lambda: known.find_in_all_charts(hash_identifying_texts(facts, known.data_keys.digest))
+        )
         entries = ((RECORDS.get(self._parts.ledger.state, each), each) for each in records)
         return [(entry.patient, known.first_of(record)) for entry, record in entries if entry]
 
@@ -227,7 +229,7 @@ class EhrIngester:
         wishes = _GO_ON._replace(named_by=target.copies.numbers)
         try:
             made = await self._filing.ingest([_entry(target, each, erased, unknown) for each in parcel], wishes)
-        except (IngestError, FhirError, DeliveryError, UploadError, LabelError) as error:
+        except (IngestError, FhirError, IngestEntryError, UploadError, LabelError) as error:
             if isinstance(error, IngestError) and error.obstacle in _TRANSIENT:
                 raise
             if isinstance(error, UploadError) or error.code.startswith("tx."):  # No transaction is accepted.
@@ -266,7 +268,7 @@ class EhrIngester:
 
     async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
         """Wait for a transaction. Return why the ledger has refused it, or None."""
-        refusal = await wait_for_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
+        refusal = await await_acceptance_or_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
         if refusal and refusal[0].startswith("tx."):
             raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
         return refusal

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from node.hospital.ehr.chart_locks import ChartLocks
-from node.hospital.ehr.gap_messages import ChartCoverage, CoverageGap, gaps_from_problems
+from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, gaps_from_problems
 from node.hospital.ehr.ingest import SyncResult, SyncTarget
 from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.progress import (
@@ -32,7 +32,7 @@ _FAILED = "an export is incomplete. Repeat it and import it with its manifest.js
 _MISSING = "a later export no longer has it. If the EHR has deleted it, import that export with --missing withdraw"
 
 
-class Inventory(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+class ExportedResourceList(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     """The ``names`` of all resources of one patient in an export, and what to do with the ``missing`` ones.
 
     Only the types in ``kinds`` are compared, or all if there are none; never those that have ``failed``. The chart's
@@ -74,7 +74,7 @@ class ExportReconciler:
             self._has_any = bool(await in_thread(self._data_keys.get_value, _IMPORTED, reads_only=True))
         return self._has_any
 
-    async def coverage(self, patient: bytes, kinds: Collection[str]) -> ChartCoverage:
+    async def coverage(self, patient: bytes, kinds: Collection[str]) -> ChartSyncCoverage:
         """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``."""
         own, exported = (await self._progress.of(patient)).problems, (await self._progress.copies(patient)).exported
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
@@ -87,7 +87,7 @@ class ExportReconciler:
                 )
         unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in lacks))
         lacks += [CoverageGap("not_copied", unasked)] if unasked else []
-        return ChartCoverage(lacks=(*lacks,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
+        return ChartSyncCoverage(lacks=(*lacks,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
 
     async def report(self, export: ExportReport) -> None:
         """Store the failures of an export. Drop the earlier ones whose types, patients and period it covers."""
@@ -101,7 +101,7 @@ class ExportReconciler:
             kept = [each for each in progress.problems if each.code != EXPORT_FAILED or not _settles(export, each)]
             progress.problems = [*dict.fromkeys((*kept, *new))]
 
-    async def compare(self, patient: bytes, person: EhrPerson, inventory: Inventory) -> SyncResult:
+    async def compare(self, patient: bytes, person: EhrPerson, inventory: ExportedResourceList) -> SyncResult:
         """Find the current records of a chart that an export no longer has. Types with a newer export are skipped.
 
         Raises:
@@ -121,7 +121,7 @@ class ExportReconciler:
             await in_thread(self._data_keys.put_value, _IMPORTED, b"1")
             self._has_any = True
 
-    async def _compare(self, target: SyncTarget, inventory: Inventory) -> SyncResult:
+    async def _compare(self, target: SyncTarget, inventory: ExportedResourceList) -> SyncResult:
         tally, copies = SyncResult({}, []), target.copies
         skipped = {*inventory.failed, *(kind for kind, each in copies.exported.items() if each > inventory.time_ms)}
         if WHOLE_CHART not in inventory.failed:

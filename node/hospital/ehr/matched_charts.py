@@ -9,20 +9,20 @@ from collections.abc import Awaitable, Callable, Iterable
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
-from node.hospital.ehr.discovery import hospital_of_chart, keeps_chart
+from node.hospital.ehr.discovery import hospital_of_chart, is_sponsor_or_custodian
 from node.hospital.ehr.discovery_messages import LINKS_MAX, MATCHES_SERVICE, ChartRequest
-from node.hospital.ehr.gap_messages import ChartCoverage, CoverageGap, CoverageQuery
+from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import is_clinician
-from node.ledger.contracts.entries import PEOPLE, Practitioner, acts_for
+from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.views.access import PractitionerAccess
 
 LINKED = "linked"
 
-Coverage = Callable[[bytes, CoverageQuery], Awaitable[ChartCoverage | None]]
+Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
 
 
 class MatchedChartFinder:
@@ -52,7 +52,7 @@ class MatchedChartFinder:
         found = {context.member: await in_thread(self.known_matches, chart, reads_only=True)}
         request = ChartRequest(chart, context.ledger.head.height, reader)
         for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
-            if keeps_chart(context.state, member, chart):
+            if is_sponsor_or_custodian(context.state, member, chart):
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
                 if named and all(hospital_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
@@ -64,23 +64,29 @@ class MatchedChartFinder:
         if request.reader is None or not await self._context.catch_up(request.height):
             return None
         state, person = self._context.state, PEOPLE.get(self._context.state, request.reader)
-        if not person or not acts_for(peer, person.member, state) or not self.may_read(request.reader, request.chart):
+        if (
+            not person
+            or not is_member_or_successor(peer, person.member, state)
+            or not self.may_read(request.reader, request.chart)
+        ):
             return None
         return tuple(await in_thread(self.known_matches, request.chart, reads_only=True))
 
-    async def add_identity_gaps(self, coverage: Coverage, chart: bytes, query: CoverageQuery) -> ChartCoverage | None:
+    async def add_identity_gaps(
+        self, coverage: Coverage, chart: bytes, query: SyncCoverageQuery
+    ) -> ChartSyncCoverage | None:
         """Return this hospital's ``coverage`` of a chart, with the gaps that the index knows."""
         found = await coverage(chart, query)
         causes = await in_thread(self._gap_causes, chart, query.is_own, reads_only=True)
         if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
             return found
-        found = found or ChartCoverage()
+        found = found or ChartSyncCoverage()
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
 
     def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
         context, store = self._context, self._index.store
         relations, mrns = self._index.relations.relations(chart), store.mrns_of(chart)
-        if not mrns and not (relations.graded and keeps_chart(context.state, context.member, chart)):
+        if not mrns and not (relations.graded and is_sponsor_or_custodian(context.state, context.member, chart)):
             return []
         states, matches = [*filter(None, map(store.state_of, mrns))], self.known_matches(chart)
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)

@@ -9,7 +9,7 @@ from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.unclaimed import PatientRegistrar
 
 
-class MergedRestrictions:
+class MrnRestrictionCopier:
     """Copies restrictions between MRNs, because such patients often have no chart. Each step is idempotent."""
 
     def __init__(self, registrar: PatientRegistrar, forgetting: PatientErasureService) -> None:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demographics_of, traits_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.ingest import NO_FILE, EhrIngester, SyncTarget
-from node.hospital.ehr.merged_restrictions import MergedRestrictions
+from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, is_replaced
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
@@ -44,7 +44,7 @@ class MergeReconciler:
         intake: EhrIngester,
         targets: ChartLocks,
         progress: SyncStateStore,
-        restrictions: MergedRestrictions,
+        restrictions: MrnRestrictionCopier,
     ) -> None:
         """Use a node's components."""
         self._index, store = index, index.store

@@ -15,20 +15,20 @@ from msgspec.structs import replace
 from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.facts import ANY_TYPE
-from node.formats.conversion.originals import convert_original
+from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.formats.hl7v2.events import msh_fields_of
-from node.hospital.ehr.gap_messages import ChartCoverage, CoverageGap, CoverageQuery
+from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
 from node.hospital.ehr.mllp import Hl7MessageError
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import HOSPITAL, SyncStateStore, make_sync_problem
 from node.hospital.ehr.sync import ChartSynchroniser
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S
-from node.hospital.records.ingest_planner import DeliveredContent, DeliveryError, IngestError, IngestErrorKind
+from node.hospital.records.ingest_planner import DeliveredContent, IngestEntryError, IngestError, IngestErrorKind
 from node.hospital.records.ingest_request import IMPORT, IngestComponents, IngestEntry, IngestOptions
 from node.hospital.records.labels import LabelError, LabelKeyError
 from node.hospital.records.release_policy import FROZEN
@@ -41,7 +41,7 @@ UNSTORED_MAX = 256
 _CLINICAL = re.compile(rb"[\r\n] *(?:AL1|IAM|DG1|PRB|PR1|ORC|OB[RX]|RX[A-Z]|TXA)")
 _ORDERS = {"ServiceRequest"}
 _UNSTORED = b"messages not stored for "
-_Coverage = Callable[[bytes, CoverageQuery], Awaitable[ChartCoverage | None]]
+_Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
 
 
 class Hl7MessageStore:
@@ -115,7 +115,7 @@ class Hl7MessageStore:
         return is_protected or bool(registrar.objections.find(mrns)) or registrar.is_forgotten(mrns)
 
     def _is_erased(self, patient: bytes, name: str) -> bool:
-        chart = ChartView(self._parts.known, patient)
+        chart = IngestRecordLookup(self._parts.known, patient)
         return any(map(self._parts.known.is_erased, chart.ids(chart.named(name))[-1:]))
 
     async def _ingest_message(self, message: bytes, name: str, chart: bytes, mrns: Sequence[str]) -> str:
@@ -138,13 +138,13 @@ class Hl7MessageStore:
                 return "withheld"
             is_passing = error.obstacle in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
             raise Hl7MessageError(error.code, str(error), is_passing=is_passing) from None
-        except (DeliveryError, UploadError, LabelKeyError) as error:
+        except (IngestEntryError, UploadError, LabelKeyError) as error:
             raise Hl7MessageError(error.code, str(error), is_passing=error.code != "labels.not_permitted") from None
         except (FhirError, LabelError) as error:
             raise Hl7MessageError(error.code, str(error)) from None
         transaction = made.deposited.transaction if made.deposited else None
         if transaction and (
-            refusal := await wait_for_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
+            refusal := await await_acceptance_or_refusal(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
         ):
             if refusal[0] == "record.not_permitted":
                 return "withheld"
@@ -153,7 +153,9 @@ class Hl7MessageStore:
 
     # --- Gaps ---------------------------------------------------------------------------------------------------------
 
-    async def add_message_gaps(self, coverage: _Coverage, chart: bytes, query: CoverageQuery) -> ChartCoverage | None:
+    async def add_message_gaps(
+        self, coverage: _Coverage, chart: bytes, query: SyncCoverageQuery
+    ) -> ChartSyncCoverage | None:
         """Return this hospital's ``coverage`` of a chart, with the types of the messages that it has not stored."""
         found = await coverage(chart, query)
         if self._settings.mllp == "off" or (found is not None and not self._settings.mllp_store):
@@ -163,7 +165,10 @@ class Hl7MessageStore:
         is_read = types and (query.is_own or self._pulls.occasions.of(chart, is_requested=False, with_demands=False))
         if not is_read:
             return found
-        found, gap = found or ChartCoverage(), CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),))
+        found, gap = (
+            found or ChartSyncCoverage(),
+            CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),)),
+        )
         return replace(found, lacks=(*found.lacks, gap))
 
     def _missing(self, mrn: str) -> dict[str, list[str]]:
@@ -188,7 +193,7 @@ class Hl7MessageStore:
 
 def _clinical_types(message: bytes) -> list[str]:
     """Return the FHIR types of what a message says about the patient's health. A mere order says nothing yet."""
-    conversions = convert_original(message) if _CLINICAL.search(message) else []
+    conversions = convert_cda_or_hl7v2(message) if _CLINICAL.search(message) else []
     types = {fact.type for each in conversions for fact in each.facts}
     return sorted(types.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
 

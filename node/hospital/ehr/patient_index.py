@@ -6,18 +6,18 @@ from typing import assert_never
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits
 from node.hospital.ehr.discovery import DiscoveryWorker
-from node.hospital.ehr.merged_restrictions import MergedRestrictions
+from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.sync_triggers import may_add_records
-from node.hospital.ehr.treatments import VisitTreatments
+from node.hospital.ehr.treatments import VisitTreatmentDeclarer
 from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, LinkGrade
-from node.hospital.people.mpi_store import MpiStore, as_typed_mrn, find_chart_by_mrns
+from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.unclaimed import OBJECTED, RegistrationError
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, acts_for
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed
 
 BY_MERGE = "a merge in the EHR"
@@ -40,8 +40,8 @@ class MasterPatientIndex:
         context: MemberContext,
         store: MpiStore,
         relations: ChartRelationStore,
-        restrictions: MergedRestrictions,
-        treatments: VisitTreatments,
+        restrictions: MrnRestrictionCopier,
+        treatments: VisitTreatmentDeclarer,
         discovery: DiscoveryWorker,
         visits: VisitHistoryStore,
     ) -> None:
@@ -62,7 +62,7 @@ class MasterPatientIndex:
                     await self._open_visit(admission)
                 case mpi.CloseVisit(chart, reason, has_died):
                     await self.treatments.discharge(chart, reason, has_died=has_died)
-                case mpi.RefreshChart(chart, was_held):
+                case mpi.RematchChart(chart, was_held):
                     await self._discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
                     if was_held:
                         await self.resync(chart)
@@ -96,7 +96,7 @@ class MasterPatientIndex:
     async def confirm_person(self, number: str, person: Demographics) -> None:
         """Take demographics that staff have confirmed as the baseline of an MRN."""
         if mrn := self.store.own_mrn(number):
-            await self.apply(mpi.DeskConfirmed(mrn, person, self.store.real_traits(person)))
+            await self.apply(mpi.IdentityConfirmedAtDesk(mrn, person, self.store.real_traits(person)))
 
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
@@ -134,7 +134,7 @@ class MasterPatientIndex:
             return False
         if shown in (await in_thread(self.relations.relations, chart)).matched:
             return True
-        is_foreign = not acts_for(self._context.member, person.member, state)
+        is_foreign = not is_member_or_successor(self._context.member, person.member, state)
         return is_unclaimed(state, chart) and (
             is_foreign or shown in await in_thread(self._registrar.lost_mrns.patients)
         )
@@ -196,7 +196,7 @@ class MasterPatientIndex:
         state, member, registrar = self._context.state, self._context.member, self._registrar
         if may_add_records(state, chart, member, self._context.wall_ms()) or registrar.why_unavailable():
             return chart
-        has_withdrawn = any(acts_for(member, each, state) for each in CUSTODIANS.get(state, chart))
+        has_withdrawn = any(is_member_or_successor(member, each, state) for each in CUSTODIANS.get(state, chart))
         objection = await in_thread(registrar.objections.find, [mrn])
         if has_withdrawn or objection or await registrar.is_closed(chart):
             return chart
@@ -211,7 +211,7 @@ class MasterPatientIndex:
     async def _attach_mrn(self, effect: mpi.AttachMrn) -> None:
         chart, mrn, known, role = effect
         await self._numbers.link(chart, [mrn])
-        await self._numbers.learn(chart, [mrn, known, as_typed_mrn(known)], IdentityTraits())
+        await self._numbers.learn(chart, [mrn, known, mrn_without_hospital_system(known)], IdentityTraits())
         if role == "renumbered":
             await in_thread(self._numbers.record_renumbering, known, mrn)
         elif role == "duplicate":

@@ -31,7 +31,7 @@ NOT_EXPORTED = "source.not_exported"
 HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""
 COPIES = "sourced"
-"""The kind of the rows with a ``CopyIndex``."""
+"""The kind of the rows with a ``SyncedResourceIndex``."""
 _IDLE = "sourceidle"
 
 T = TypeVar("T")
@@ -166,7 +166,7 @@ class CopiedResource(msgspec.Struct, frozen=True, array_like=True):
     parts: str = ""
 
 
-class CopyIndex(msgspec.Struct, kw_only=True):
+class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     """A chart's ingested resources by ``Type/id``, and its MRNs (``numbers``) at that time.
 
     ``denied`` has the digests of the resources that the patient's consents, up to ``consent``, do not let this hospital
@@ -270,11 +270,14 @@ class SyncStateStore:
                 else:
                     rows.remove(patient)
 
-    async def copies(self, patient: bytes) -> CopyIndex:
+    async def copies(self, patient: bytes) -> SyncedResourceIndex:
         """Return a chart's copy index."""
-        return await in_thread(read_index_row, self._copies, patient, CopyIndex, reads_only=True) or CopyIndex()
+        return (
+            await in_thread(read_index_row, self._copies, patient, SyncedResourceIndex, reads_only=True)
+            or SyncedResourceIndex()
+        )
 
-    async def store_copies(self, patient: bytes, copies: CopyIndex) -> None:
+    async def store_copies(self, patient: bytes, copies: SyncedResourceIndex) -> None:
         """Store a chart's copy index. Call it only after the ledger has registered the records."""
         await in_thread(self._copies.put, patient, msgspec.msgpack.encode(copies))
 

@@ -22,7 +22,7 @@ from node.hospital.ehr.client import (
     EhrRefusedError,
     EhrTransientError,
     identifier_query,
-    referenced_names,
+    referenced_resource_ids,
     type_of,
 )
 from node.hospital.ehr.progress import FAILED, STAY_UNREAD, SyncProblem, make_sync_problem
@@ -74,7 +74,7 @@ class ReferenceReader:
     def read_parts(self, name: str, resources: Mapping[str, bytes], known: Mapping[str, bytes]) -> dict[str, bytes]:
         """Return the parts of one of ``resources``. Those that are ``known`` are not read again."""
         found, waiting = dict[str, bytes](), [resources[name]]
-        for part in (part for each in waiting for part in referenced_names(self._ehr.base, each, INLINED_TYPES)):
+        for part in (part for each in waiting for part in referenced_resource_ids(self._ehr.base, each, INLINED_TYPES)):
             if part in found or len(found) == PARTS_MAX:
                 continue
             try:
@@ -129,7 +129,7 @@ class ReferenceReader:
         return found
 
     def _stays_of(self, content: bytes) -> list[str]:
-        named = [*referenced_names(self._ehr.base, content, STAYS)]
+        named = [*referenced_resource_ids(self._ehr.base, content, STAYS)]
         # Ingest reports a resource that cannot be parsed.
         with suppress(FhirError, ValueError, RecursionError):
             queries = encounter_identifier_queries(parse_resource(content))
@@ -145,7 +145,7 @@ class ReferenceReader:
                 # A stay that was only read for others is tried again with them.
                 if each in resources:
                     self._report(each, FAILED, detail)
-                    results = referenced_names(self._ehr.base, resources[each], ("Observation",))
+                    results = referenced_resource_ids(self._ehr.base, resources[each], ("Observation",))
                     waiting += [(one, f"it waits for the labels of {each}") for one in results if one in resources]
 
     def _report(self, name: str, code: str, detail: str) -> None:

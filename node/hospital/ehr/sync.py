@@ -21,7 +21,15 @@ from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import contained_in, subject_references_of
 from node.hospital.ehr.chart_locks import NOBODY, ChartLocks
-from node.hospital.ehr.client import GONE, EhrClient, EhrDownError, EhrError, EhrRefusedError, referenced_names, type_of
+from node.hospital.ehr.client import (
+    GONE,
+    EhrClient,
+    EhrDownError,
+    EhrError,
+    EhrRefusedError,
+    referenced_resource_ids,
+    type_of,
+)
 from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, EhrIngester, SyncResult, SyncTarget, resource_digest
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.patients import EhrPerson, PatientIdentityError, find_patient_candidates
@@ -36,7 +44,7 @@ from node.hospital.people.unclaimed import OBJECTED, PatientRegistrar
 from node.hospital.records.ingest_planner import IngestError
 from node.hospital.records.labels import LabelKeyError
 from node.hospital.records.release_policy import FROZEN
-from node.ledger.contracts.entries import PEOPLE, acts_for, former_hospitals
+from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed
 
 FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
@@ -118,7 +126,7 @@ class ChartSynchroniser:
         state, member = self._context.state, self._context.member
         person, obstacle = PEOPLE.get(state, patient), await self.why_blocked(patient)
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
-        is_own = any(acts_for(member, each, state) for each in hospitals)
+        is_own = any(is_member_or_successor(member, each, state) for each in hospitals)
         # A patient who has objected can read their chart after claiming it, and so can those they consent to.
         if (
             obstacle == OBJECTED
@@ -330,7 +338,7 @@ class ChartSynchroniser:
             await self._ingest(target, reader, {name: content}, tally, parts)
 
     def _part_names(self, content: bytes) -> set[str]:
-        return {*referenced_names(self._ehr.base, content, INLINED_TYPES)}
+        return {*referenced_resource_ids(self._ehr.base, content, INLINED_TYPES)}
 
     def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
         digests = [resource_digest(parts.get(name, b"")) for name in sorted(self._part_names(content))]

@@ -24,7 +24,7 @@ from node.ledger.contracts.entries import (
     Patient,
     member_and_predecessors,
 )
-from node.ledger.contracts.record_state import load_kinds
+from node.ledger.contracts.record_state import load_record_classification
 from node.ledger.contracts.treatment import load_treatment
 from node.ledger.views.rendering import walk_linked_list
 
@@ -167,7 +167,12 @@ def _opened_by(state: StateReader, provision: Provision, around: set[str]) -> se
     within = around & {*(provision.categories or around)}
     if provision.records:
         entries = ((record, RECORDS.get(state, record)) for record in provision.records)
-        within &= {name for record, entry in entries if entry for name in load_kinds(state, record, entry).categories}
+        within &= {
+            name
+            for record, entry in entries
+            if entry
+            for name in load_record_classification(state, record, entry).categories
+        }
     denied = (each for each in provision.provisions if each == _denial_of(each))
     own = within - {name for each in denied for name in each.categories} if provision.effect == "permit" else set()
     return own.union(*(_opened_by(state, each, within) for each in provision.provisions))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from caretrace.protocol.codec import Value
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelations, ChartRelationStore
 from node.hospital.people.unclaimed import RegistrationError
@@ -21,7 +21,7 @@ LIFETIME_S = 60
 DAY_S = 86_400
 
 
-class VisitTreatments:
+class VisitTreatmentDeclarer:
     """The treatments of one hospital. Methods raise ``RegistrationError`` if the ledger does not take a transaction."""
 
     def __init__(self, context: MemberContext, relations: ChartRelationStore, days: int, follow_up_days: int) -> None:
@@ -122,6 +122,6 @@ class VisitTreatments:
         sent = await context.send(payload, context.now_s() + LIFETIME_S)
         if not isinstance(sent, bytes):
             raise RegistrationError(sent.code, sent.detail, is_passing=True)
-        refusal = await wait_for_refusal(context.ledger, context.commits, sent)
+        refusal = await await_acceptance_or_refusal(context.ledger, context.commits, sent)
         if refusal and refusal[0] != unchanged:
             raise RegistrationError(*refusal, is_passing=refusal[0].startswith("tx."))

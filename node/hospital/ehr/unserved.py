@@ -11,7 +11,7 @@ from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.threads import in_thread
 from node.hospital.records.sensitive import current_records
 from node.ledger.contracts.entries import CUSTODIANS
-from node.ledger.contracts.record_state import load_holders, load_kinds, serving_members
+from node.ledger.contracts.record_state import load_holders, load_record_classification, serving_members
 from node.ledger.contracts.signers import active_member_name
 
 
@@ -37,7 +37,7 @@ async def gaps_of_departed_members(
 def _unserved(state: StateReader, patient: bytes) -> list[tuple[bytes, str, tuple[str, ...]]]:
     """Return each such record with its custodian and its categories."""
     return [
-        (record, entry.custodian, load_kinds(state, record, entry).categories)
+        (record, entry.custodian, load_record_classification(state, record, entry).categories)
         for record, entry in current_records(state, patient)
         if not serving_members(state, load_holders(state, record, entry))
     ]

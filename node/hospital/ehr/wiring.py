@@ -6,29 +6,29 @@ from typing import Any, NamedTuple
 
 from node.config import Config
 from node.home import Home
-from node.hospital.ehr.adt import AdtHandler, ProblemExpiry
+from node.hospital.ehr.adt import AdtCleanupWorker, AdtHandler
 from node.hospital.ehr.chart_locks import ChartLocks
 from node.hospital.ehr.client import EhrClient, sleep_blocking
-from node.hospital.ehr.coverage import CoverageReporter
+from node.hospital.ehr.coverage import SyncGapReporter
 from node.hospital.ehr.directory import EhrPatientDirectory
 from node.hospital.ehr.discovery import DiscoveryWorker
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.exports import UNKNOWN_SERVER, BulkImporter
-from node.hospital.ehr.former_copies import FormerCopyIndexes
+from node.hospital.ehr.former_copies import InheritedSyncIndexes
 from node.hospital.ehr.gaps import GapExchange
 from node.hospital.ehr.ingest import EhrIngester
 from node.hospital.ehr.inventories import ExportReconciler
 from node.hospital.ehr.matched_charts import MatchedChartFinder
-from node.hospital.ehr.merged_restrictions import MergedRestrictions
+from node.hospital.ehr.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.ehr.message_store import Hl7MessageStore
 from node.hospital.ehr.mllp import MllpListener
 from node.hospital.ehr.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, SyncProblem, SyncStateStore
 from node.hospital.ehr.sync import ChartSynchroniser
-from node.hospital.ehr.treatments import VisitTreatments
+from node.hospital.ehr.treatments import VisitTreatmentDeclarer
 from node.hospital.ehr.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
-from node.hospital.ehr.worklist import DeskWorklist
+from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
 from node.hospital.people.linked_charts import ChartRelationStore
@@ -36,7 +36,7 @@ from node.hospital.people.lost_mrns import LostMrnScanner
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.possible_matches import PatientMatchWorker
+from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.ingest_request import IngestComponents
 
@@ -64,7 +64,7 @@ class EhrConnector:
         search: PatientSearch,
         registrar: PatientRegistrar,
         forgetting: PatientErasureService,
-        notices: PatientMatchWorker,
+        notices: UnclaimedChartMatchWorker,
         gaps: GapExchange,
         sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
@@ -73,12 +73,12 @@ class EhrConnector:
         data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, EhrIngester(filing)
         self.ehr = ehr = EhrClient(home, settings, context.wall_ms, sleep)
         self.progress = progress = SyncStateStore(data_keys)
-        former = FormerCopyIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
+        former = InheritedSyncIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
         targets = ChartLocks(context, system, numbers, intake, progress, former)
-        restrictions = MergedRestrictions(registrar, forgetting)
+        restrictions = MrnRestrictionCopier(registrar, forgetting)
         entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
         relations = ChartRelationStore(data_keys)
-        treatments = VisitTreatments(context, relations, settings.treatment_days, settings.follow_up_days)
+        treatments = VisitTreatmentDeclarer(context, relations, settings.treatment_days, settings.follow_up_days)
         self.discovery = DiscoveryWorker(context, config, data_keys, entries, treatments, notices, forgetting)
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
@@ -89,8 +89,8 @@ class EhrConnector:
         self.first = PrioritySyncWorker(context, pulls, self.files)
         self.refreshes = PeriodicSyncWorker(context, pulls, progress, ehr, system)
         inventories = ExportReconciler(data_keys, targets, progress)
-        self.coverage = CoverageReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
-        self.upkeep = ProblemExpiry(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
+        self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
+        self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.followers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.followers += [self.coverage.rereads] if settings.fhir else []
@@ -108,7 +108,7 @@ class EhrConnector:
         index.resync, index.separate_records = self._resync, self.merges.separate
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = LostMrnScanner(context, registrar.lost_mrns)
-        self.worklist = DeskWorklist(context, index, self.merges, self.progress, self.lost_mrns)
+        self.worklist = IdentityReviewWorklist(context, index, self.merges, self.progress, self.lost_mrns)
         self.matches = MatchedChartFinder(context, index, self.pulls.occasions)
         self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
         if self.system:

@@ -51,7 +51,7 @@ class _Task:
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
 
 
-class DeskWorklist:
+class IdentityReviewWorklist:
     """The worklist of one hospital."""
 
     def __init__(
@@ -128,7 +128,7 @@ class DeskWorklist:
         for entry in self._store.entries_with_tasks():
             if hold := entry.state.hold:
                 same = partial(index.confirm_person, entry.mrn, hold.person)
-                repaired = partial(index.apply, mpi.DeskConfirmed(entry.mrn, None))
+                repaired = partial(index.apply, mpi.IdentityConfirmedAtDesk(entry.mrn, None))
                 reported = mpi.IndexEntry(mrn=entry.mrn, person=hold.person)
                 yield _Task(kind="overlay", first=entry, second=reported, actions={"same": same, "different": repaired})
             for review in entry.state.reviews:

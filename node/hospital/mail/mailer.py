@@ -49,7 +49,7 @@ from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
-from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, acts_for
+from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
 from node.ledger.views.delegates import excluded_delegate
 from node.ledger.views.disclosure import StateWithDisclosures
@@ -617,7 +617,7 @@ class MailSubscriptions:
 
     def _key_of(self, person: bytes) -> bytes:
         entry = PEOPLE.get(self._context.state, person)
-        if entry is None or not acts_for(self.member, entry.member, self._context.state):
+        if entry is None or not is_member_or_successor(self.member, entry.member, self._context.state):
             where = f"their own hospital, {entry.member}" if entry else "the hospital that has registered them"
             raise MailError("mail.other_hospital", f"people get their messages from {where}")
         return entry.signing_key

@@ -16,7 +16,7 @@ from caretrace.protocol.transaction import (
     encode_envelope,
     sign_body,
 )
-from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.signers import load_key_owner
 from storage.ledger import Ledger
 
@@ -51,7 +51,11 @@ class Custodian:
 def payer_for(custodian: Custodian, signers: Sequence[bytes], state: StateReader) -> str:
     """Return the payer of a transaction that this node signs. After a merger, a person's is their old hospital."""
     speaker = None if custodian.service_key in signers else load_key_owner(state, signers[0])
-    return speaker[1].member if speaker and acts_for(custodian.member, speaker[1].member, state) else custodian.member
+    return (
+        speaker[1].member
+        if speaker and is_member_or_successor(custodian.member, speaker[1].member, state)
+        else custodian.member
+    )
 
 
 # --- Waiting for a transaction ----------------------------------------------------------------------------------------
@@ -88,7 +92,7 @@ async def wait_for_outcome(ledger: Ledger, commits: CommitFeed, tx_id: bytes, ti
     return None if place is None else ledger.outcome(*place)
 
 
-async def wait_for_refusal(
+async def await_acceptance_or_refusal(
     ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float = COMMIT_TIMEOUT_S
 ) -> tuple[str, str] | None:
     """Wait for a transaction. Return None if the ledger has accepted it, and else an error code and a message."""

@@ -35,7 +35,7 @@ class MessageAnnouncement(Value, frozen=True):
     height: Uint
 
 
-class AnnouncingMember(msgspec.Struct, frozen=True):
+class MemberWithMessages(msgspec.Struct, frozen=True):
     """A member that has messages about a patient, and the time of the newest one that was mailed."""
 
     member: str
@@ -154,14 +154,14 @@ class AnnouncementWorker(Worker[bytes]):
                 return
             senders = [
                 *(each for each in known if each != old),
-                AnnouncingMember(member, patient, announcement.news_ms),
+                MemberWithMessages(member, patient, announcement.news_ms),
             ]
             await in_thread(self._rows.put, reader, msgspec.msgpack.encode(senders))
 
-    async def senders(self, reader: bytes) -> list[AnnouncingMember]:
+    async def senders(self, reader: bytes) -> list[MemberWithMessages]:
         """Return the members that have announced messages for a reader."""
         row = await in_thread(self._rows.get, reader, reads_only=True)
-        return msgspec.msgpack.decode(row, type=list[AnnouncingMember]) if row else []
+        return msgspec.msgpack.decode(row, type=list[MemberWithMessages]) if row else []
 
     async def forget(self, reader: bytes) -> None:
         """Destroy a reader's announcements."""

@@ -18,7 +18,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService, optional_codec
 from node.hospital.messages.store import MessageDetails, MessageStore, StoredMessage
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, RECORDS, acts_for
+from node.ledger.contracts.entries import PEOPLE, RECORDS, is_member_or_successor
 
 log = logging.getLogger("caretrace.custody")
 
@@ -180,7 +180,7 @@ class MessageExchange:
         # Attack: the member in between invents a request, changes one, or gives it to another hospital.
         preimage = request.preimage(context.custodian.chain_id)
         is_signed = self._has_signed(request.author, preimage, request.signature, request.until_s)
-        if not (is_signed and acts_for(context.member, request.hospital, context.state)):
+        if not (is_signed and is_member_or_successor(context.member, request.hospital, context.state)):
             raise RequestRefusedError("message.invalid")
         record = RECORDS.get(context.state, request.record) if request.record else None
         is_of_patient = record.patient == request.patient if record else not request.record

@@ -17,7 +17,7 @@ from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
-from node.ledger.contracts.entries import PEOPLE, acts_for, current_member_name
+from node.ledger.contracts.entries import PEOPLE, current_member_name, is_member_or_successor
 from node.ledger.contracts.people import LINKS, LinkEntry
 from node.ledger.contracts.signers import load_signing_keys
 
@@ -69,7 +69,7 @@ class LinkedChartFinder:
         patient = PEOPLE.get(self._context.state, entry.patient)
         assert patient is not None, "an emergency is about a patient"
         member, hospital = self._context.member, current_member_name(patient.member, self._context.state)
-        if hospital == member or not acts_for(member, entry.member, self._context.state):
+        if hospital == member or not is_member_or_successor(member, entry.member, self._context.state):
             return found, []
         others = await LINKED_SERVICE.try_request(
             self._context.peers, hospital, LinkedChartsRequest(case, entry.height)
@@ -85,7 +85,7 @@ class LinkedChartFinder:
         # Attack: a member asks for a patient's other charts without an emergency of its own.
         if (
             entry is None
-            or not acts_for(peer, entry.member, self._context.state)
+            or not is_member_or_successor(peer, entry.member, self._context.state)
             or not emergency_permits_reads(entry, self._context.wall_ms())
         ):
             return None

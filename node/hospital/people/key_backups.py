@@ -65,7 +65,7 @@ class _Row(msgspec.Struct, frozen=True, array_like=True):
     places: Sequence[bytes]
 
 
-class KeyBoxUsage(NamedTuple):
+class WrappedKeyBackupUsage(NamedTuple):
     """What this node has seen of a box: the kind of device that added it, and its last use. None means unknown."""
 
     made_on: str | None = None
@@ -77,7 +77,7 @@ class _PlaceTakenError(Exception):
     """A list names the place of another patient's box."""
 
 
-class KeyBoxStore:
+class WrappedKeyBackupStore:
     """Stores one signed list for each patient. Every call blocks on the disk.
 
     A list is a row of the custody store, so a box that its patient removes is destroyed. An SQLite file finds the
@@ -137,13 +137,13 @@ class KeyBoxStore:
         file.execute("INSERT INTO lists VALUES (?, ?, ?, NULL)", (patient, row.partner, sha256(row.signed).digest()))
         file.executemany(f"INSERT OR {if_taken} INTO places VALUES (?, ?)", [(each, patient) for each in row.places])  # noqa: S608
 
-    def uses(self, patient: bytes) -> dict[bytes, KeyBoxUsage]:
+    def uses(self, patient: bytes) -> dict[bytes, WrappedKeyBackupUsage]:
         """Return the usage of a patient's boxes, by their places."""
         if not self.path.exists():
             return {}
         with self._opened() as file:
             rows = file.execute("SELECT place, made_on, used_s, used_on FROM uses WHERE patient = ?", (patient,))
-            return {place: KeyBoxUsage(*noted) for place, *noted in rows}
+            return {place: WrappedKeyBackupUsage(*noted) for place, *noted in rows}
 
     def record_added(self, patient: bytes, places: Iterable[bytes], device: str) -> None:
         """Record on which kind of device some boxes were added."""
@@ -332,7 +332,7 @@ INVENTORY_SERVICE: PeerService[bytes, _Inventory | None] = PeerService(
 )
 
 
-class KeyBoxError(Exception):
+class KeyBackupError(Exception):
     """A box cannot be found, or a list cannot be stored; ``code`` is stable."""
 
     def __init__(self, code: str, detail: str) -> None:
@@ -392,7 +392,7 @@ class KeyBackupStatus:
     partner: str | None
     address: str | None
     is_copied: bool
-    uses: Mapping[bytes, KeyBoxUsage]
+    uses: Mapping[bytes, WrappedKeyBackupUsage]
 
 
 class KeyBackupService(Worker[str]):
@@ -401,7 +401,7 @@ class KeyBackupService(Worker[str]):
     name = "key_boxes"
     retry_s = RETRY_S
 
-    def __init__(self, context: MemberContext, store: KeyBoxStore) -> None:
+    def __init__(self, context: MemberContext, store: WrappedKeyBackupStore) -> None:
         """Use a node's components. Nothing is compared with other members before ``run``."""
         super().__init__(context)
         self.address = ""
@@ -418,11 +418,11 @@ class KeyBackupService(Worker[str]):
         """Return the wrapped key at a place, and record this use. Only its owner can compute the place.
 
         Raises:
-            KeyBoxError: there is no such box, it was removed, or the ledger does not name its key.
+            KeyBackupError: there is no such box, it was removed, or the ledger does not name its key.
         """
         patient, _ = await self._box_at(place)
         # This node may have restored a backup from before the patient removed the box.
-        with suppress(PeerUnreachableError, KeyBoxError):
+        with suppress(PeerUnreachableError, KeyBackupError):
             kept = await self._load(patient)
             partner = kept and kept.partner_of(self._member)
             if partner and partner not in self._once_equal and self._has_request_left(self._patient(patient)):
@@ -444,20 +444,20 @@ class KeyBackupService(Worker[str]):
         content = _LIST.decode(_SIGNED.decode(signed).content) if signed else None
         box = content and {each.place: each for each in await self._boxes(content)}.get(place)
         if not (content and box):
-            raise KeyBoxError("key_box.unknown", "this node keeps no such key backup")
+            raise KeyBackupError("key_box.unknown", "this node keeps no such key backup")
         current, *replaced = load_signing_keys(self._context.state, content.patient)
         # A replaced key still decrypts what was encrypted to it, so it is withheld too.
         if not box.sealed or box.key in replaced:
-            raise KeyBoxError("key_box.removed", "the patient has removed this key backup, or replaced its key")
+            raise KeyBackupError("key_box.removed", "the patient has removed this key backup, or replaced its key")
         if box.key != current:
-            raise KeyBoxError("key_box.not_in_force", "the ledger does not name the key in this backup yet")
+            raise KeyBackupError("key_box.not_in_force", "the ledger does not name the key in this backup yet")
         return content.patient, box.sealed
 
     async def show(self, patient: bytes) -> KeyBackupStatus:
         """Return a patient's boxes, after a comparison with the other hospital's copy.
 
         Raises:
-            KeyBoxError: this is no patient.
+            KeyBackupError: this is no patient.
         """
         return await self._compared(patient, may_ask=self._has_request_left(self._patient(patient)))
 
@@ -521,29 +521,33 @@ class KeyBackupService(Worker[str]):
         """Store a patient's next list, and send it to the other hospital. The same list again changes nothing.
 
         Raises:
-            KeyBoxError: the list is invalid, is not based on the stored one, or belongs to other hospitals.
+            KeyBackupError: the list is invalid, is not based on the stored one, or belongs to other hospitals.
             VaultError: the disk failed, and nothing changed.
         """
         entry, offered = self._patient(patient), self._checked(patient, signed)
         content = offered.content
         if offered.age:
-            raise KeyBoxError("key_box.invalid", "the list is signed with a replaced key")
+            raise KeyBackupError("key_box.invalid", "the list is signed with a replaced key")
         if (
             not content.previous_ms
             < content.time_ms
             <= max(self._context.wall_ms() + _HOUR_MS, content.previous_ms + 1)
         ):
-            raise KeyBoxError("key_box.invalid", "the list's time is not after the previous one, or is in the future")
+            raise KeyBackupError(
+                "key_box.invalid", "the list's time is not after the previous one, or is in the future"
+            )
         if not self._has_request_left(entry):
-            raise KeyBoxError("key_box.too_often", "too many key backup requests in this hour; try again later")
+            raise KeyBackupError("key_box.too_often", "too many key backup requests in this hour; try again later")
         async with self._changing:
             kept = await self._load(patient)
             if kept is None and entry.member != self._member:
-                raise KeyBoxError("key_box.other_hospital", f"send the list to {entry.member}")
+                raise KeyBackupError("key_box.other_hospital", f"send the list to {entry.member}")
             if kept is None or kept.signed != signed:
                 expected = (kept.content.time_ms if kept else 0, self._keeper(patient, kept))
                 if (content.previous_ms, content.keeper) != expected:
-                    raise KeyBoxError("key_box.changed", "the list or its second hospital has changed; fetch it again")
+                    raise KeyBackupError(
+                        "key_box.changed", "the list or its second hospital has changed; fetch it again"
+                    )
                 known = {box.place for box in await self._boxes(kept.content)} if kept else set()
                 await self._keep(offered, await self._carried(kept, offered))
                 added = {box.place for box in content.boxes if box.sealed} - known
@@ -556,7 +560,7 @@ class KeyBackupService(Worker[str]):
             offered = self._checked(patient, signed)
             if offered.partner_of(self._member) is not None:
                 await self._keep_if_newer(offered)
-        except KeyBoxError as error:
+        except KeyBackupError as error:
             log.warning("a list of patients' keys from a predecessor's backup is not stored: %s", error)
 
     @BOXES_SERVICE.handler
@@ -573,7 +577,7 @@ class KeyBackupService(Worker[str]):
                 if replaced and offered.lacks(replaced):
                     return replaced.signed  # The peer needs these changes too.
             kept = await self._load(offer.patient)
-        except (KeyBoxError, VaultError) as error:
+        except (KeyBackupError, VaultError) as error:
             log.warning("a list of key backups from %s is not stored: %s", peer, error)
             return b""
         return kept.signed if kept and (offer.signed or kept.is_between(self._member, peer)) else b""
@@ -605,7 +609,7 @@ class KeyBackupService(Worker[str]):
             while after is not None and peer in MEMBER_NAMES.get(self._context.state):
                 after, is_page_equal = await self._compare_page(peer, after)
                 is_equal &= is_page_equal
-        except (PeerUnreachableError, DecodeError, KeyBoxError, VaultError) as error:
+        except (PeerUnreachableError, DecodeError, KeyBackupError, VaultError) as error:
             # It may be offline, run an older release, or know patients whom this ledger does not have yet.
             log.debug("key backups were not compared with %s: %s", peer, error)
             return False
@@ -640,7 +644,7 @@ class KeyBackupService(Worker[str]):
             return bool(answer)
         try:
             return await self._keep_if_newer(self._checked(patient, answer))
-        except KeyBoxError as error:
+        except KeyBackupError as error:
             log.warning("a list of key backups from %s is not stored: %s", peer, error)
             return False
 
@@ -680,7 +684,7 @@ class KeyBackupService(Worker[str]):
         try:
             await in_thread(self._store.keep, patient, partner, offered.signed, places, stored)
         except _PlaceTakenError:
-            raise KeyBoxError("key_box.invalid", "an id in the list belongs to another key backup") from None
+            raise KeyBackupError("key_box.invalid", "an id in the list belongs to another key backup") from None
         in_use = [box.place for box in _merged(offered.content.boxes, changes) if box.sealed]
         await self._note(self._store.prune_uses, patient, in_use)
 
@@ -696,11 +700,11 @@ class KeyBackupService(Worker[str]):
             content = _LIST.decode(statement.content)
             verify_signature(statement.signer, b"CARETRACE/key-boxes/1" + statement.content, statement.signature)
         except (DecodeError, SignatureError) as error:
-            raise KeyBoxError("key_box.invalid", f"not a signed list of key backups: {error}") from None
+            raise KeyBackupError("key_box.invalid", f"not a signed list of key backups: {error}") from None
         if (content.chain_id, content.patient) != (self._chain_id, patient) or statement.signer not in keys:
-            raise KeyBoxError("key_box.invalid", "the list belongs to another patient or network")
+            raise KeyBackupError("key_box.invalid", "the list belongs to another patient or network")
         if max(Counter(box.key for box in content.boxes if box.sealed).values(), default=0) > BOXES_MAX:
-            raise KeyBoxError("key_box.too_many", f"a key has at most {BOXES_MAX} backups")
+            raise KeyBackupError("key_box.too_many", f"a key has at most {BOXES_MAX} backups")
         return _VerifiedList(signed, content, keys.index(statement.signer), hospital, self._former(patient))
 
     def _former(self, patient: bytes) -> tuple[str, ...]:
@@ -710,7 +714,7 @@ class KeyBackupService(Worker[str]):
         """Return a patient's entry, with the member that is their hospital now."""
         entry = PEOPLE.get(self._context.state, patient)
         if not isinstance(entry, Patient):
-            raise KeyBoxError("identity.not_patient", "only patients have key backups")
+            raise KeyBackupError("identity.not_patient", "only patients have key backups")
         return msgspec.structs.replace(entry, member=current_member_name(entry.member, self._context.state))
 
     def _keeper(self, patient: bytes, kept: _VerifiedList | None) -> str | None:

@@ -24,7 +24,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.people.linked_charts import ChartRelationStore, ProvenLink, has_exclusion
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for, former_hospitals
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, former_hospitals, is_member_or_successor
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.record_state import load_holders, serving_members
 from node.ledger.contracts.signers import active_member_names, load_signing_keys
@@ -159,7 +159,7 @@ def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
     """Tell whether a patient's links may be encrypted to a member: it is, or was, their hospital."""
     person = PEOPLE.get(state, patient)
     hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
-    return any(acts_for(member, each, state) for each in hospitals)
+    return any(is_member_or_successor(member, each, state) for each in hospitals)
 
 
 def _holders_to_tell(state: StateReader, files: Sequence[bytes]) -> set[str]:

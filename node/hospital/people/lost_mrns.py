@@ -19,7 +19,7 @@ from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.linked_charts import ChartRelationStore, has_exclusion
 from node.hospital.people.mrn_index import MrnIndex, load_patient_value
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.people import all_patients
 
@@ -118,7 +118,7 @@ class LostMrnScanner(SingleJobWorker):
         """An older patient may have come to the desk after the backup. That matters if they have an exclusion."""
         state, member = self._context.state, self._context.member
         for did, patient in all_patients(self._context.ledger):
-            is_own = acts_for(member, patient.member, state) and not is_unclaimed(state, did)
+            is_own = is_member_or_successor(member, patient.member, state) and not is_unclaimed(state, did)
             lacks_mrn = is_own and not self._store.has_mrn(did)
             if lacks_mrn and (has_exclusion(state, did) or not self._is_older(did, backup_ms)):
                 yield did

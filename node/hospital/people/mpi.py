@@ -26,7 +26,7 @@ NOBODY = Demographics()
 # --- Entries ----------------------------------------------------------------------------------------------------------
 
 
-class MrnHold(Struct, frozen=True):
+class SuspectedOverlayHold(Struct, frozen=True):
     """An MRN seems overlaid with another ``person``. ``admission`` waits for the hold's end.
 
     If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
@@ -58,7 +58,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_reported: bool = False
     updated_s: int = 0
     linked_s: dict[str, int] = {}
-    hold: MrnHold | None = None
+    hold: SuspectedOverlayHold | None = None
     reviews: tuple[MrnReview, ...] = ()
 
 
@@ -80,7 +80,7 @@ class IndexEntry(Struct, frozen=True, kw_only=True):
 # --- Events -----------------------------------------------------------------------------------------------------------
 
 
-class PatientReported(Struct, frozen=True, kw_only=True):
+class DemographicsReceived(Struct, frozen=True, kw_only=True):
     """The EHR describes a patient: in an ADT message, or in a Patient resource (``is_read``).
 
     Attributes:
@@ -116,7 +116,7 @@ class PatientDischarged(Struct, frozen=True):
     reason: Reason
 
 
-class DeskConfirmed(Struct, frozen=True):
+class IdentityConfirmedAtDesk(Struct, frozen=True):
     """The desk has checked who has an MRN. Without a ``person``, the entry was right and the EHR is repaired."""
 
     mrn: str
@@ -145,7 +145,9 @@ class MrnsRelated(Struct, frozen=True):
     misfits: tuple[str, ...] = ()
 
 
-IndexEvent = PatientReported | PatientAdmitted | PatientDischarged | DeskConfirmed | ReviewChanged | MrnsRelated
+IndexEvent = (
+    DemographicsReceived | PatientAdmitted | PatientDischarged | IdentityConfirmedAtDesk | ReviewChanged | MrnsRelated
+)
 
 # --- Effects ----------------------------------------------------------------------------------------------------------
 
@@ -164,7 +166,7 @@ class CloseVisit(NamedTuple):
     has_died: bool
 
 
-class RefreshChart(NamedTuple):
+class RematchChart(NamedTuple):
     """Compare a chart with other hospitals' again. If it ``was_held``, also copy it from the EHR again."""
 
     chart: bytes
@@ -204,7 +206,7 @@ class SeparateMrns(NamedTuple):
     misfits: tuple[str, ...]
 
 
-IndexEffect = OpenVisit | CloseVisit | RefreshChart | CopyRestrictions | AttachMrn | LinkCharts | SeparateMrns
+IndexEffect = OpenVisit | CloseVisit | RematchChart | CopyRestrictions | AttachMrn | LinkCharts | SeparateMrns
 
 
 class IndexTransition(NamedTuple):
@@ -217,15 +219,15 @@ class IndexTransition(NamedTuple):
 # --- Rules ------------------------------------------------------------------------------------------------------------
 
 
-def step(entries: Mapping[str, IndexEntry], event: IndexEvent) -> IndexTransition:
+def apply_mpi_event(entries: Mapping[str, IndexEntry], event: IndexEvent) -> IndexTransition:
     """Apply an event to the entries of the MRNs that it names."""
     entry = entries[event.mrn]
     match event:
-        case PatientReported():
+        case DemographicsReceived():
             return _report_patient(entry, event)
         case PatientAdmitted() | PatientDischarged():
             return _follow_visit(entry, event)
-        case DeskConfirmed():
+        case IdentityConfirmedAtDesk():
             return _confirm_patient(entry, event)
         case ReviewChanged(review=review, is_open=is_open):
             others = [each for each in entry.state.reviews if (each.kind, each.other) != (review.kind, review.other)]
@@ -236,7 +238,7 @@ def step(entries: Mapping[str, IndexEntry], event: IndexEvent) -> IndexTransitio
             assert_never(event)
 
 
-def _report_patient(entry: IndexEntry, event: PatientReported) -> IndexTransition:
+def _report_patient(entry: IndexEntry, event: DemographicsReceived) -> IndexTransition:
     state, real = entry.state, event.real
     if not entry.may_store or event.person == NOBODY or 0 < event.event_s < state.updated_s:
         return IndexTransition()
@@ -259,7 +261,7 @@ def _report_patient(entry: IndexEntry, event: PatientReported) -> IndexTransitio
     return _release_mrn(replace(updated, person=person), has_changed=has_changed)
 
 
-def _is_overlay(entry: IndexEntry, event: PatientReported) -> bool:
+def _is_overlay(entry: IndexEntry, event: DemographicsReceived) -> bool:
     """Tell whether a report describes another person than the entry. An overlay keeps the EHR's Patient id."""
     baseline, real = entry.state.baseline, event.real
     if event.on_file == "contradicted" and not (entry.person.given or entry.state.is_reported):
@@ -274,8 +276,8 @@ def _is_overlay(entry: IndexEntry, event: PatientReported) -> bool:
     return is_doubtful or has_other_name or not is_mistyped_date(baseline.birth_date, real.birth_date)
 
 
-def _hold_mrn(entry: IndexEntry, event: PatientReported) -> IndexTransition:
-    before = entry.state.hold or MrnHold(NOBODY, is_read=True)
+def _hold_mrn(entry: IndexEntry, event: DemographicsReceived) -> IndexTransition:
+    before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
     hold = replace(before, person=event.person, is_read=before.is_read and event.is_read)
     return IndexTransition((entry.changed(hold=hold),))
 
@@ -285,11 +287,11 @@ def _release_mrn(entry: IndexEntry, *, has_changed: bool = False) -> IndexTransi
     if hold and hold.admission:
         effects.append(OpenVisit(PatientAdmitted(entry.mrn, hold.admission)))
     if entry.chart and (hold or has_changed):
-        effects.append(RefreshChart(entry.chart, was_held=hold is not None))
+        effects.append(RematchChart(entry.chart, was_held=hold is not None))
     return IndexTransition((entry.changed(hold=None),), tuple(effects))
 
 
-def _confirm_patient(entry: IndexEntry, event: DeskConfirmed) -> IndexTransition:
+def _confirm_patient(entry: IndexEntry, event: IdentityConfirmedAtDesk) -> IndexTransition:
     if event.person is None:
         # The admission that waits was the other person's.
         return _release_mrn(entry.changed(hold=entry.state.hold and replace(entry.state.hold, admission=None)))
@@ -322,7 +324,11 @@ def _relate_mrns(survivor: IndexEntry, duplicate: IndexEntry, event: MrnsRelated
     if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
         # Some EHRs link a mother with her baby, or twins.
         review = ReviewChanged(survivor.mrn, MrnReview("link", duplicate.mrn), is_open=True)
-        return step({survivor.mrn: survivor}, review) if survivor.chart or duplicate.chart else IndexTransition()
+        return (
+            apply_mpi_event({survivor.mrn: survivor}, review)
+            if survivor.chart or duplicate.chart
+            else IndexTransition()
+        )
     has_two_ids = traits.get("national identifier") is False
     return _merge_entries(survivor, duplicate, is_renumbering=event.how == "renumber", has_two_ids=has_two_ids)
 
@@ -348,6 +354,6 @@ def _merge_entries(
 
 def _join_chart(new: IndexEntry, known: IndexEntry, *, is_held: bool) -> IndexEntry:
     """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
-    hold = MrnHold(new.person, is_read=False) if is_held else None
+    hold = SuspectedOverlayHold(new.person, is_read=False) if is_held else None
     joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
     return replace(joined, person=NOBODY)

@@ -30,13 +30,13 @@ from node.hospital.people.identity_rules import (
 )
 from node.hospital.people.mpi import (
     NOBODY,
+    DemographicsReceived,
     IndexEffect,
     IndexEntry,
     IndexEvent,
     MrnsRelated,
     MrnState,
-    PatientReported,
-    step,
+    apply_mpi_event,
 )
 from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex, load_patient_value
 from node.hospital.people.unclaimed import PatientRegistrar
@@ -49,10 +49,10 @@ MRN_TYPE = {"coding": [{"code": "MR"}]}
 
 def find_chart_by_mrns(known: MrnIndex, numbers: Sequence[str]) -> bytes | None:
     """Return the chart with one of these MRNs, even if it was entered without its system."""
-    return next(filter(None, map(known.owner, (*numbers, *map(as_typed_mrn, numbers)))), None)
+    return next(filter(None, map(known.owner, (*numbers, *map(mrn_without_hospital_system, numbers)))), None)
 
 
-def as_typed_mrn(mrn: str) -> str:
+def mrn_without_hospital_system(mrn: str) -> str:
     """Return an MRN as it was stored if somebody typed it before the hospital's system was configured."""
     return f"{DESK_SYSTEM}|{mrn.partition('|')[2]}"
 
@@ -80,9 +80,9 @@ class MpiStore:
         with self.names.transaction():
             mrns = (event.mrn, event.other) if isinstance(event, MrnsRelated) else (event.mrn,)
             before = {mrn: self.load(mrn) for mrn in mrns}
-            if isinstance(event, PatientReported):
+            if isinstance(event, DemographicsReceived):
                 event = self._with_stored_facts(before[event.mrn], event)
-            entries, effects = step(before, event)
+            entries, effects = apply_mpi_event(before, event)
             for entry in entries:
                 self._save(before[entry.mrn], entry)
         return effects
@@ -132,7 +132,7 @@ class MpiStore:
         """Return demographics without this hospital's placeholders."""
         return without_placeholders(person, self._config.source.placeholder_names)
 
-    def report_of(self, mrn: str, patient: dict[str, Any]) -> PatientReported:
+    def report_of(self, mrn: str, patient: dict[str, Any]) -> DemographicsReceived:
         """Return the event for a Patient resource."""
         national = self._config.national_identifier_system
         pairs = [each for each in sorted(identifier_pairs_of(patient)) if not is_placeholder_identifier("|".join(each))]
@@ -146,17 +146,21 @@ class MpiStore:
             national_id=sanitise_text(national_id),
             other_mrns=tuple(sanitise_text("|".join(each)) for each in others)[:KEPT_MAX],
         )
-        return PatientReported(mrn=mrn, person=person, real=self.real_traits(person))
+        return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person))
 
     def _stored_spelling(self, mrn: str) -> str:
-        return as_typed_mrn(mrn) if not self.numbers.owner(mrn) and self.numbers.owner(as_typed_mrn(mrn)) else mrn
+        return (
+            mrn_without_hospital_system(mrn)
+            if not self.numbers.owner(mrn) and self.numbers.owner(mrn_without_hospital_system(mrn))
+            else mrn
+        )
 
     def _may_register(self, mrn: str) -> bool:
         registrar = self.registrar
         is_closed = registrar.protections.policy_for([mrn]) == "closed" or registrar.objections.find([mrn])
         return registrar.is_on and not is_closed
 
-    def _with_stored_facts(self, entry: IndexEntry, event: PatientReported) -> PatientReported:
+    def _with_stored_facts(self, entry: IndexEntry, event: DemographicsReceived) -> DemographicsReceived:
         real = event.real
         if entry.chart is None or event.person.version == entry.person.version:
             return event

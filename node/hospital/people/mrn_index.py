@@ -72,7 +72,7 @@ class MrnMove(msgspec.Struct, frozen=True):
     cause: ChangeCause
 
 
-class MovedMrn(NamedTuple):
+class MrnMoveInTombstone(NamedTuple):
     """A move of an MRN, as its tombstone has it."""
 
     time_ms: int
@@ -234,10 +234,13 @@ class MrnIndex:
         moves = ((number, each.source) for number in self.mrns_of(patient) for each in self.moves(number))
         return [(number, source) for number, source in moves if source != patient]
 
-    def merge_moves(self, told: Iterable[MovedMrn]) -> list[MovedMrn]:
+    def merge_moves(self, told: Iterable[MrnMoveInTombstone]) -> list[MrnMoveInTombstone]:
         """Repeat the moves that this store has missed, each once. Return the stored moves that are not among them."""
         with self._changing:
-            given, stored = {*told}, {msgspec.msgpack.decode(row, type=MovedMrn) for _, row in self._moved.items()}
+            given, stored = (
+                {*told},
+                {msgspec.msgpack.decode(row, type=MrnMoveInTombstone) for _, row in self._moved.items()},
+            )
             newest_ms = {each.number: each.time_ms for each in sorted(stored)}
             for move in sorted(given - stored):
                 if move.time_ms >= newest_ms.get(move.number, 0) and self.owner(move.number) == move.source:
@@ -248,7 +251,7 @@ class MrnIndex:
                     self._note_move(move)
         return sorted(stored - given)
 
-    def _note_move(self, move: MovedMrn) -> None:
+    def _note_move(self, move: MrnMoveInTombstone) -> None:
         row = msgspec.msgpack.encode(move)
         self._moved.put(bytes.fromhex(self._data_keys.digest(row.hex())), row)
         self._move_count += 1
@@ -420,7 +423,7 @@ class MrnIndex:
         if owner != patient:
             self._data_keys.put_value(_number(number), patient)
             if owner:
-                self._note_move(MovedMrn(cause.time_ms, number, owner, patient, cause.by))
+                self._note_move(MrnMoveInTombstone(cause.time_ms, number, owner, patient, cause.by))
 
     def _list(self, patient: bytes, numbers: Sequence[str]) -> None:
         if not self._is_linked(patient):

@@ -30,11 +30,11 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
 from node.hospital.people.linked_charts import ChartRelationStore
-from node.hospital.people.mrn_index import ChangeCause, MovedMrn, MrnIndex
+from node.hospital.people.mrn_index import ChangeCause, MrnIndex, MrnMoveInTombstone
 from node.hospital.people.protections import PatientProtections, ProtectionFlag
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.people.tombstone_exchange import TombstoneExchange
-from node.hospital.people.unclaimed import Objection, ObjectionStore
+from node.hospital.people.unclaimed import ChartOptOutStore, Objection
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
@@ -117,7 +117,7 @@ class _Eraser:
         self._data = data
         self._secrets = encryption_secrets
         self._progress = data.data_keys.rows("forgot")
-        self._objections, self._protections = ObjectionStore(data.data_keys), PatientProtections(data.data_keys)
+        self._objections, self._protections = ChartOptOutStore(data.data_keys), PatientProtections(data.data_keys)
         self.newest_objection_ms = 0
         """The time of the last objection or withdrawal that ``merge`` has seen."""
 
@@ -159,7 +159,7 @@ class _Eraser:
 
     def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         lacking = self._data.numbers.merge_moves(
-            MovedMrn(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
+            MrnMoveInTombstone(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
             for each in tombstones
             if each.subject == "move"
         )

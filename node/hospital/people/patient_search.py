@@ -39,8 +39,8 @@ from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,
     Practitioner,
-    acts_for,
     current_member_name,
+    is_member_or_successor,
 )
 from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed
@@ -457,7 +457,7 @@ class PatientSearch:
         state = self._context.state
         person = PEOPLE.get(state, request.practitioner)
         # Attack: a member asks in the name of another hospital's practitioner, or of a researcher.
-        if not isinstance(person, Practitioner) or not acts_for(peer, person.member, state):
+        if not isinstance(person, Practitioner) or not is_member_or_successor(peer, person.member, state):
             return False
         return is_clinician(person) and not enrolment_refusal_code(person, self._context.wall_ms() // 1000, state)
 

@@ -29,14 +29,14 @@ from node.hospital.people.patient_search import (
     is_clinician,
 )
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, Patient, acts_for
+from node.ledger.contracts.entries import PEOPLE, Patient, is_member_or_successor
 from node.ledger.contracts.signers import active_member_name, is_unclaimed
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 log = logging.getLogger("caretrace.custody")
 
 
-class PatientMatchRequest(Value, frozen=True):
+class UnclaimedChartMatchRequest(Value, frozen=True):
     """Repeats a practitioner's search, which has found the unclaimed chart ``file`` at the asking hospital."""
 
     practitioner: Bytes32
@@ -46,7 +46,7 @@ class PatientMatchRequest(Value, frozen=True):
     birth_date: NameText
 
 
-class PatientMatchResponse(Value, frozen=True):
+class UnclaimedChartMatchResponse(Value, frozen=True):
     """DIDs of the matching patients. Catch up to block ``height`` before reading their state.
 
     Unclaimed charts are included, because they may be claimed later, and get exclusions.
@@ -56,10 +56,10 @@ class PatientMatchResponse(Value, frozen=True):
     height: Uint
 
 
-NAMESAKES_SERVICE: PeerService[PatientMatchRequest, PatientMatchResponse | None] = PeerService(
+NAMESAKES_SERVICE: PeerService[UnclaimedChartMatchRequest, UnclaimedChartMatchResponse | None] = PeerService(
     "custody.namesakes",
-    Form(PatientMatchRequest, 4096),
-    Form(PatientMatchResponse | None, 1024),
+    Form(UnclaimedChartMatchRequest, 4096),
+    Form(UnclaimedChartMatchResponse | None, 1024),
     3 * REQUEST_TIMEOUT_S,
     lambda _: None,
 )
@@ -78,7 +78,7 @@ MOVES_SERVICE: PeerService[MrnMoveNotice, bool] = PeerService(
 )
 
 
-class PatientMatchWorker(Worker[bytes]):
+class UnclaimedChartMatchWorker(Worker[bytes]):
     """Matches the unclaimed charts that emergencies have found with other hospitals' patients, in both directions.
 
     Attributes:
@@ -190,7 +190,9 @@ class PatientMatchWorker(Worker[bytes]):
         # The name of a patient who was forgotten must not stay here, or travel.
         members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
         height = self._context.ledger.head.height
-        request = PatientMatchRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
+        request = UnclaimedChartMatchRequest(
+            search.practitioner, patient, height, search.query.name, search.query.birth_date
+        )
 
         async def ask(member: str) -> bool:
             files = None if member in silent else await self._ask(member, request)
@@ -209,7 +211,7 @@ class PatientMatchWorker(Worker[bytes]):
         await in_thread(self._files.change, patient, settled)
         return not left
 
-    async def _ask(self, member: str, request: PatientMatchRequest) -> Sequence[bytes] | None:
+    async def _ask(self, member: str, request: UnclaimedChartMatchRequest) -> Sequence[bytes] | None:
         """Return the matching charts at a hospital; None if it does not say."""
         context = self._context
         try:
@@ -226,14 +228,14 @@ class PatientMatchWorker(Worker[bytes]):
         return [did for did in answer.files if isinstance(PEOPLE.get(context.state, did), Patient)]
 
     @NAMESAKES_SERVICE.handler
-    async def on_request(self, peer: str, request: PatientMatchRequest) -> PatientMatchResponse | None:
+    async def on_request(self, peer: str, request: UnclaimedChartMatchRequest) -> UnclaimedChartMatchResponse | None:
         """Answer another hospital. Answer None if this node cannot tell now."""
         if not all(PEOPLE.get(self._context.state, each) for each in (request.practitioner, request.file)):
             await self._context.catch_up(request.height)
         is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
         return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
 
-    async def _answer(self, peer: str, request: PatientMatchRequest) -> PatientMatchResponse | None:
+    async def _answer(self, peer: str, request: UnclaimedChartMatchRequest) -> UnclaimedChartMatchResponse | None:
         query = PatientQuery("", request.name, request.birth_date)
         try:
             fitting = await in_thread(self._search.close_matches, query, reads_only=True)
@@ -250,7 +252,9 @@ class PatientMatchWorker(Worker[bytes]):
             return None
         if found:
             self.on_found()
-        return PatientMatchResponse(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
+        return UnclaimedChartMatchResponse(
+            tuple(each.did for each in found if each.did), self._context.ledger.head.height
+        )
 
     def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
         """Tell patients with a key of a member's chart. Store it for the others: it may be newer than their search."""
@@ -258,7 +262,7 @@ class PatientMatchWorker(Worker[bytes]):
         person = PEOPLE.get(state, file)
         for did in patients:
             if is_unclaimed(state, did):
-                if isinstance(person, Patient) and acts_for(member, person.member, state):
+                if isinstance(person, Patient) and is_member_or_successor(member, person.member, state):
                     self._files.add_source(did, file)
             else:
                 self._log_once(did, member)

@@ -32,8 +32,8 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     STUDIES,
     Practitioner,
-    acts_for,
     current_member_name,
+    is_member_or_successor,
 )
 
 LIST_BYTES_MAX = 4 << 20
@@ -175,7 +175,7 @@ class StaffListService(Worker[str]):
             person = PEOPLE.get(state, did)
             if not isinstance(person, Practitioner):
                 raise StaffListError("identity.not_practitioner", "a staff list names practitioners only")
-            if not acts_for(member, person.member, state):
+            if not is_member_or_successor(member, person.member, state):
                 raise StaffListError("identity.other_member", f"{person.member} enrolled this person, not {member}")
         return await self._store(hospital, contact, names)
 
@@ -191,7 +191,7 @@ class StaffListService(Worker[str]):
             VaultFullError: the disk is full, and nothing changed.
         """
         entry = STUDIES.get(self._context.state, study)
-        if entry is None or not acts_for(self._custodian.member, entry.member, self._context.state):
+        if entry is None or not is_member_or_successor(self._custodian.member, entry.member, self._context.state):
             raise StaffListError("study.not_yours", "only the node of the member that leads a study can describe it")
         await self._store(None, None, {_study_key(study, name): text for name, text in texts.items()})
 

@@ -18,7 +18,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile, tombstone_id
-from node.ledger.contracts.entries import MEMBER_NAMES, acts_for
+from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor
 
 TOMBSTONE_BYTES_MAX = 1 << 15
 MEMBER_BYTES_MAX = 64 << 20
@@ -136,10 +136,12 @@ class TombstoneExchange(Worker[str]):
     async def on_request(self, peer: str, request: _Request) -> _Answer | None:
         """Keep and return the tombstones of the asking member. Its successor may also read them."""
         # A successor asks right after the vote.
-        if request.member != peer and not acts_for(peer, request.member, self._context.state):
+        if request.member != peer and not is_member_or_successor(peer, request.member, self._context.state):
             await self._context.catch_up(self._context.ledger.head.header.height + 1)
         # Attack: a member fills the space of another one, or counts its tombstones.
-        if request.member != peer and (request.offered or not acts_for(peer, request.member, self._context.state)):
+        if request.member != peer and (
+            request.offered or not is_member_or_successor(peer, request.member, self._context.state)
+        ):
             return None
         try:
             return await in_thread(self._answer, request)

@@ -25,7 +25,7 @@ from caretrace.protocol.transaction import Transaction, encode_body, encode_enve
 from caretrace.protocol.treatment import BY_TREATMENT
 from node.formats.fhir.patient_matching import Demographics, name_tokens, traits_of
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, wait_for_refusal
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
 from node.hospital.people.linked_charts import ChartRelationStore
@@ -105,7 +105,7 @@ def _may_be_same(number: str, other: str) -> bool:
     return normalise_mrn(number) == normalise_mrn(other) and (len(systems) == 1 or is_typed)
 
 
-class ObjectionStore:
+class ChartOptOutStore:
     """The objections at one hospital. They outlast ``patient forget``. All methods block on the disk.
 
     ``node.hospital.people.patient_erasure`` has the other members keep them, so that they also outlast the disk.
@@ -204,10 +204,10 @@ def _seed_keys(data_keys: DataKeyStore) -> list[bytes]:
     return [data_keys.derived_key(_SEEDS), *(msgspec.msgpack.decode(adopted, type=list[bytes]) if adopted else ())]
 
 
-def copy_predecessor_desk_data(old: DataKeyStore, own: DataKeyStore, renamed: Callable[[str], str]) -> None:
+def inherit_opt_outs_and_id_checks(old: DataKeyStore, own: DataKeyStore, renamed: Callable[[str], str]) -> None:
     """Add a predecessor's objections, checks and flags. ``renamed`` returns what one of its MRNs is called."""
-    objections, old_checks, checks = ObjectionStore(own), IdentityCheckStore(old), IdentityCheckStore(own)
-    for objection in ObjectionStore(old).all():
+    objections, old_checks, checks = ChartOptOutStore(own), IdentityCheckStore(old), IdentityCheckStore(own)
+    for objection in ChartOptOutStore(old).all():
         objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
     PatientProtections(own).adopt(old, renamed)
     own.put_value(_ADOPTED_SEEDS, msgspec.msgpack.encode(sorted({*_seed_keys(own)[1:], *_seed_keys(old)})))
@@ -235,7 +235,7 @@ class PatientRegistrar:
         self._numbers = numbers
         self._names = names
         self.is_on = is_on
-        self.objections = ObjectionStore(data_keys)
+        self.objections = ChartOptOutStore(data_keys)
         self.protections = protections
         self.lost_mrns = LostMrnStore(data_keys)
         self.checks = IdentityCheckStore(data_keys)
@@ -524,7 +524,9 @@ class PatientRegistrar:
         signatures = [sign_body(body, each) for each in (seed, custodian.service_seed)]
         (answer,) = await context.submit([encode_envelope(body, signatures)])
         if isinstance(answer, bytes):
-            refusal = await wait_for_refusal(context.ledger, context.commits, transaction_id(body), timeout_s)
+            refusal = await await_acceptance_or_refusal(
+                context.ledger, context.commits, transaction_id(body), timeout_s
+            )
         else:
             refusal = answer.code, answer.detail
         if refusal and PEOPLE.get(context.state, did) is None:

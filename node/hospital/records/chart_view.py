@@ -5,16 +5,22 @@ from functools import cached_property, lru_cache
 
 from caretrace.protocol.codes import HIDDEN_LABEL
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.identity_keys import IdentityKeys, to_relative_reference
+from node.formats.analysis.identity_keys import DeduplicationKeys, to_relative_reference
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.hospital.records.classification import DeniedTopics, RecordLabels
+from node.hospital.records.classification import RecordLabels, RuledOutTopicStore
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.held_records import denied_records, find_label_key
 from node.hospital.records.identity_index import FactIndex, Key, VersionFacts
-from node.hospital.records.label_tags import has_hidden_labels, read_labels
-from node.hospital.records.record_identity import VersionedRecord, is_lookalike, is_unchanged, name_keys, search_keys
+from node.hospital.records.label_tags import has_unreadable_labels, read_labels
+from node.hospital.records.record_identity import (
+    VersionedRecord,
+    duplicate_lookup_keys,
+    identifier_lookup_keys,
+    is_lookalike,
+    is_unchanged,
+)
 from node.ledger.contracts.entries import RECORDS
-from node.ledger.contracts.record_state import load_kinds, load_versions
+from node.ledger.contracts.record_state import load_record_classification, load_versions
 
 PLANNED = "#"
 """Begins the id of a record that a request is about to add."""
@@ -22,7 +28,7 @@ DIGESTS_KEPT = 4096
 """A request needs the digest of each text three times: to pair its resource, to decide about it, and to store it."""
 
 
-class ChartView:
+class IngestRecordLookup:
     """Finds a patient's records by facts and names: the stored ones, and those that a request is about to add.
 
     Records are named by their first version.
@@ -83,24 +89,24 @@ class ChartView:
         versions = (self._known.find(each) for each in load_versions(self._state, version))
         return self._document(self._known.first_of(version), [each for each in versions if each])
 
-    def plan(self, record: str, facts: IdentityKeys) -> None:
+    def plan(self, record: str, facts: DeduplicationKeys) -> None:
         """Suppose that a record gets a version, so that later entries of the request are compared with it."""
         count = len(self._planned.versions(record))
         self._planned.add(f"{record} {count}".encode(), VersionFacts(self.patient, record, facts))
         self._documents.pop(record, None)
 
-    def near(self, facts: IdentityKeys, *more: Key) -> list[VersionedRecord]:
+    def near(self, facts: DeduplicationKeys, *more: Key) -> list[VersionedRecord]:
         """Return all records that a resource may belong to, and those that are listed under ``more``."""
-        return self._listed((*search_keys(facts), *more))
+        return self._listed((*duplicate_lookup_keys(facts), *more))
 
-    def near_delivery(self, facts: IdentityKeys, *more: Key) -> list[VersionedRecord]:
+    def near_delivery(self, facts: DeduplicationKeys, *more: Key) -> list[VersionedRecord]:
         """Like ``near``, but quick for a resource that comes again unchanged, however many others look alike."""
-        named = self._listed((*name_keys(facts), *more))
+        named = self._listed((*identifier_lookup_keys(facts), *more))
         return named if is_unchanged(named, facts) else self.near(facts, *more)
 
-    def near_paired(self, facts: IdentityKeys, *more: Key) -> list[VersionedRecord]:
+    def near_paired(self, facts: DeduplicationKeys, *more: Key) -> list[VersionedRecord]:
         """Like ``near_delivery``, without mere lookalikes. ``more`` lists those that the pairing has found."""
-        named = self._listed((*name_keys(facts), *more))
+        named = self._listed((*identifier_lookup_keys(facts), *more))
         if is_unchanged(named, facts):
             return named
         records = {each.record for each in named}
@@ -129,8 +135,8 @@ class ChartView:
         for version, entry in registered[-1:]:
             if entry.tags:
                 topics |= {label.code for label in read_labels(entry.tags, self._label_key).values()}
-                topics |= {HIDDEN_LABEL} if has_hidden_labels(entry.tags, self._label_key) else set()
-            topics |= {GENETICS} & {*load_kinds(self._state, version, entry).categories}
+                topics |= {HIDDEN_LABEL} if has_unreadable_labels(entry.tags, self._label_key) else set()
+            topics |= {GENETICS} & {*load_record_classification(self._state, version, entry).categories}
         for version in self.ids(record)[len(registered) :]:
             about = self._known.deposits.pending_metadata(version)
             topics |= {*about.sensitivities, *{GENETICS} & {*about.categories}} if about else set()
@@ -140,7 +146,7 @@ class ChartView:
     def was_genetic(self, record: str) -> bool:
         """Tell whether a registered version of a record has the category ``genetics``."""
         entries = ((each, entry) for each in self.ids(record) if (entry := RECORDS.get(self._state, each)))
-        return any(GENETICS in load_kinds(self._state, *each).categories for each in entries)
+        return any(GENETICS in load_record_classification(self._state, *each).categories for each in entries)
 
     def lifted(self, record: str) -> frozenset[str]:
         """Return the digests of the labels that do not go down from a record."""
@@ -150,7 +156,7 @@ class ChartView:
         """Return the labels that a person has removed from a record."""
         if record.startswith(PLANNED):
             return ()
-        return DeniedTopics(self._known.ledger, self._known.data_keys).find(IdKind.RECORD.parse(record))
+        return RuledOutTopicStore(self._known.ledger, self._known.data_keys).find(IdKind.RECORD.parse(record))
 
     def type(self, record: str) -> str:
         """Return the resource type of a record."""
@@ -183,7 +189,7 @@ class ChartView:
         found = self._listed([("follows", self.digest(to_relative_reference(medicine)))])
         return [each for each in found if each.newest.inserted and not each.is_erased]
 
-    def erased_whole(self, facts: IdentityKeys) -> str:
+    def erased_whole(self, facts: DeduplicationKeys) -> str:
         """Return an erased record that a new resource is a part of; empty if there is none, or another one is here."""
         wholes = self._listed([*(("part", name) for name in facts.names), *(("name", name) for name in facts.wholes)])
         return wholes[0].record if wholes and all(each.is_erased for each in wholes) else ""

@@ -29,7 +29,7 @@ from node.hospital.records.held_records import HeldRecords, RecordDetails, forma
 from node.hospital.records.label_tags import read_labels
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import RECORDS, RecordEntry, acts_for
+from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_holders, load_versions
@@ -155,7 +155,7 @@ class _LabelPropagation:
 # The node remembers which guessed topics a hospital has corrected, so that it does not guess them again.
 
 
-class DeniedTopics:
+class RuledOutTopicStore:
     """Topics that a record is not about: labels, or the category ``genetics``. All methods block on the disk."""
 
     def __init__(self, ledger: Ledger, data_keys: DataKeyStore) -> None:
@@ -236,7 +236,7 @@ class ClassificationReviewer:
         self._held = held
         self._data_keys = data_keys
         self._wall_ms = wall_ms
-        self.denied = DeniedTopics(ledger, data_keys)
+        self.denied = RuledOutTopicStore(ledger, data_keys)
 
     def review(
         self, record: bytes, unstated: Collection[str] = (), not_about: Collection[str] = ()
@@ -292,7 +292,7 @@ class ClassificationReviewer:
     def _is_current(self, record: bytes, entry: RecordEntry) -> bool:
         state = self._ledger.state
         return (
-            acts_for(self._custodian.member, entry.custodian, state)
+            is_member_or_successor(self._custodian.member, entry.custodian, state)
             and load_versions(state, record)[-1] == record
             and load_holders(state, record, entry).requested_ms is None
             and not self._held.derivations.is_destroyed(record, entry)

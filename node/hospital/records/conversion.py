@@ -14,19 +14,19 @@ from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.facts import ConversionGap
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
-from node.hospital.records.chart_view import ChartView
-from node.hospital.records.conversion_planner import ConversionPlan, ConversionPlanner, read_or_rebuild
-from node.hospital.records.derivation_table import ConvertedOriginal, DerivationTable, RecordRole
+from node.hospital.records.chart_view import IngestRecordLookup
+from node.hospital.records.conversion_planner import ConversionPlan, ConversionPlanner, read_row_unless_damaged
+from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable, SourceConversionState
 from node.hospital.records.erasure import destroy_record, is_destroyed_at
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.ingest_executor import COMMIT_S, IngestExecutor
 from node.hospital.records.ingest_planner import (
     DeliveredContent,
-    DeliveryError,
+    IngestEntryError,
     IngestError,
     IngestErrorKind,
     with_labels,
@@ -37,7 +37,7 @@ from node.hospital.records.search_index import erase_search_index
 from node.hospital.records.uploads import RecordMetadata, UploadedRecord, UploadError
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import RECORDS, acts_for
+from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.record_state import load_versions
 
 log = logging.getLogger("caretrace.custody")
@@ -56,7 +56,7 @@ class RecordConverter:
         self._parts, self._table = parts, DerivationTable(parts.known.data_keys)
         self._ingest, self._executor = IngestService(parts), IngestExecutor(parts)
 
-    async def convert(self, version: bytes, *, again: bool = False) -> ConvertedOriginal | None:
+    async def convert(self, version: bytes, *, again: bool = False) -> SourceConversionState | None:
         """Convert a record unless that is done, and wait for the commits. Return None if it is no original.
 
         Raises:
@@ -78,8 +78,8 @@ class RecordConverter:
                 await in_thread(self._mark_done, each)
             return await self._find(first)
 
-    async def _find(self, first: bytes) -> ConvertedOriginal | None:
-        return await in_thread(read_or_rebuild, self._table.find_original, first)
+    async def _find(self, first: bytes) -> SourceConversionState | None:
+        return await in_thread(read_row_unless_damaged, self._table.find_original, first)
 
     def _mark_done(self, first: bytes) -> None:
         if row := self._table.find_original(first):
@@ -89,7 +89,7 @@ class RecordConverter:
     async def _convert_one(self, patient: bytes, first: bytes) -> set[bytes]:
         """Return the other originals that must be converted again."""
         parts = self._parts
-        chart = await in_thread(ChartView, parts.known, patient)
+        chart = await in_thread(IngestRecordLookup, parts.known, patient)
         plan = await in_thread(lambda: ConversionPlanner(parts, chart, first).plan())
         if plan is None:
             return set()
@@ -102,11 +102,11 @@ class RecordConverter:
             for each in (*plan.withdrawals, *plan.unlabelled)
         ]
         for kind, transaction in {(kind, each.transaction) for kind, each in made if each and each.transaction}:
-            if refusal := await wait_for_refusal(parts.ledger, parts.commits, transaction, COMMIT_S):
+            if refusal := await await_acceptance_or_refusal(parts.ledger, parts.commits, transaction, COMMIT_S):
                 if refusal[0].startswith("tx."):
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
                 plan.converted.gaps.append(ConversionGap(kind, f"the ledger has refused a record ({refusal[0]})"))
-        chart = await in_thread(ChartView, parts.known, patient)
+        chart = await in_thread(IngestRecordLookup, parts.known, patient)
         missing = await in_thread(self._store_records, chart, first, plan)
         await parts.wholes.link(patient, {first: plan.converted.records.values()})
         if missing and await self._executor.register_again(chart, IdKind.RECORD.id(first), missing):
@@ -121,7 +121,7 @@ class RecordConverter:
     ) -> list[tuple[str, UploadedRecord | None]]:
         try:
             results = await self._ingest.ingest_derived(deliveries)
-        except (IngestError, DeliveryError, LabelError) as error:
+        except (IngestError, IngestEntryError, LabelError) as error:
             if isinstance(error, IngestError) and error.obstacle in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT):
                 raise
             if len(deliveries) > 1:
@@ -141,7 +141,9 @@ class RecordConverter:
         await self._parts.wholes.link(deliveries[0].about.patient, {plan.converted.version: hidden})
         return [(kind, each.deposited) for kind, each in pairs]
 
-    async def _revise(self, chart: ChartView, plan: ConversionPlan, first: bytes, record: str) -> UploadedRecord | None:
+    async def _revise(
+        self, chart: IngestRecordLookup, plan: ConversionPlan, first: bytes, record: str
+    ) -> UploadedRecord | None:
         """Withdraw a derived record, or remove the labels that were denied for its original."""
         if plan.withdrawals.get(record):
             return await self._executor.withdraw_misfiled(chart, record, None)
@@ -152,7 +154,7 @@ class RecordConverter:
         done = await self._executor.register_again(chart, record, about)
         return done[0] if done else None
 
-    def _store_records(self, chart: ChartView, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
+    def _store_records(self, chart: IngestRecordLookup, first: bytes, plan: ConversionPlan) -> RecordMetadata | None:
         """Store an original's records. Return the categories and labels of new ones, if the original lacks some."""
         row, named = plan.converted, {name: chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
@@ -171,13 +173,13 @@ class RecordConverter:
         state = self._parts.ledger.state
         entry, row = (
             RECORDS.get(state, version),
-            read_or_rebuild(self._table.find_original, load_versions(state, version)[0]),
+            read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]),
         )
         if entry is None or row is None:
             return []
-        chart = ChartView(self._parts.known, entry.patient)
+        chart = IngestRecordLookup(self._parts.known, entry.patient)
         found = ((each, RECORDS.get(state, each)) for name in row.facts for each in chart.ids(chart.named(name)))
-        return [each for each, its in found if its is None or RecordRole.DERIVED in self._table.role_of(its)]
+        return [each for each, its in found if its is None or ConversionRoleFlags.DERIVED in self._table.role_of(its)]
 
     def forget_original(self, version: bytes, patient: bytes) -> None:
         """Remove the digests of an erased original's facts, unless another original states them. This blocks."""
@@ -208,10 +210,12 @@ class ConversionWorker(PatientWorker):
         state, member = self._context.state, self._context.member
         for each in block.transactions:
             for record in registered_records(each) if each.body.payer == member else ():
-                if RecordRole.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
+                if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
                     yield record
         for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
-            if (entry := RECORDS.get(state, each.arguments.record)) and acts_for(member, entry.custodian, state):
+            if (entry := RECORDS.get(state, each.arguments.record)) and is_member_or_successor(
+                member, entry.custodian, state
+            ):
                 yield each.arguments.record
 
     @override
@@ -223,8 +227,10 @@ class ConversionWorker(PatientWorker):
 
     def _is_original(self, version: bytes) -> bool:
         state = self._context.state
-        has_role = RecordRole.ORIGINAL in self._table.role_of(RECORDS.get(state, version))
-        return has_role or read_or_rebuild(self._table.find_original, load_versions(state, version)[0]) is not None
+        has_role = ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, version))
+        return (
+            has_role or read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]) is not None
+        )
 
     async def _convert(self, version: bytes) -> bool:
         try:
@@ -266,7 +272,7 @@ class ConversionWorker(PatientWorker):
             )
 
         for each in self._converter.derived_versions(erased):
-            _, originals = read_or_rebuild(self._table.originals_of, each) or ("", [])
+            _, originals = read_row_unless_damaged(self._table.originals_of, each) or ("", [])
             if all(map(is_gone, originals)):
                 self._table.store_tombstone(each)
                 destroy_record(self._vault, self._data_keys, each)

@@ -15,19 +15,24 @@ from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
     RECORD_URN,
-    IdentityKeys,
+    DeduplicationKeys,
     identity_keys_of,
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.conversion.facts import Conversion, ConversionGap, Fact, Stage
-from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource, is_convertible
+from node.formats.conversion.facts import Conversion, ConversionGap, Fact, StatementStage
+from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource, is_convertible
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import classify_with_metadata
-from node.hospital.records.derivation_rules import Resolution, Statement, resolve_statements
-from node.hospital.records.derivation_table import ConvertedOriginal, DerivationTable, FactHistory, RecordRole
+from node.hospital.records.derivation_rules import Statement, WinningStatement, resolve_statements
+from node.hospital.records.derivation_table import (
+    ConversionRoleFlags,
+    DerivationTable,
+    FactHistory,
+    SourceConversionState,
+)
 from node.hospital.records.ingest_planner import DeliveredContent
 from node.hospital.records.ingest_request import IMPORT, IngestComponents
 from node.hospital.records.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
@@ -56,7 +61,7 @@ class ConversionPlan:
         others: originals whose statement now counts, so that they must be converted again.
     """
 
-    converted: ConvertedOriginal
+    converted: SourceConversionState
     stated: list[str] = field(default_factory=list)
     deliveries: list[DeliveredContent] = field(default_factory=list)
     withdrawals: dict[str, bool] = field(default_factory=dict)
@@ -64,7 +69,7 @@ class ConversionPlan:
     others: set[bytes] = field(default_factory=set)
 
 
-def read_or_rebuild(find: Callable[[T], Row | None], name: T) -> Row | None:
+def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | None:
     """Read a row of the table. A damaged one counts as missing, so that converting the originals again mends it."""
     try:
         return find(name)
@@ -76,17 +81,19 @@ def read_or_rebuild(find: Callable[[T], Row | None], name: T) -> Row | None:
 class ConversionPlanner:
     """Plans for the newest version of one original. The caller must hold the patient's lock."""
 
-    def __init__(self, parts: IngestComponents, chart: ChartView, first: bytes) -> None:
+    def __init__(self, parts: IngestComponents, chart: IngestRecordLookup, first: bytes) -> None:
         """Read the original's row and labels."""
         self._parts, self._chart, self._state = parts, chart, parts.ledger.state
         self._table, self._versions = DerivationTable(parts.known.data_keys), load_versions(self._state, first)
         self._newest, self._is_erased = self._versions[-1], parts.known.is_erased(self._versions[-1])
-        self._plan = ConversionPlan(read_or_rebuild(self._table.find_original, first) or ConvertedOriginal())
+        self._plan = ConversionPlan(
+            read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
+        )
         self._rows = {first: self._plan.converted}
         self._labels = chart.topics(IdKind.RECORD.id(first)).all - NOT_STRICT - {GENETICS}
         self._denied = chart.denied(IdKind.RECORD.id(first))
         self._histories = dict[str, FactHistory]()
-        self._before = dict[str, Resolution]()
+        self._before = dict[str, WinningStatement]()
         self._contents = dict[tuple[str, str], DeliveredContent]()
 
     def plan(self) -> ConversionPlan | None:
@@ -102,7 +109,7 @@ class ConversionPlanner:
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
         for name in sorted(row.facts):
             self._open_history(name, "")
-        for conversion in convert_original(content) if content else ():
+        for conversion in convert_cda_or_hl7v2(content) if content else ():
             self._enter_conversion(conversion, "" if system == IMPORT else system)
             row.gaps += sorted({*conversion.gaps})
         # A report is delivered after the results that it refers to.
@@ -129,7 +136,7 @@ class ConversionPlanner:
             return b"", ""
         role, system = self._table.role_of(entry), known.facts.address.system
         # An attachment without the role came from the EHR, which has its facts as FHIR, or from a client without scope.
-        if RecordRole.ORIGINAL not in role and known.facts.type not in ("", "Composition"):
+        if ConversionRoleFlags.ORIGINAL not in role and known.facts.type not in ("", "Composition"):
             return b"", ""
         if held.locate(self._newest, entry).size_bytes > RESOURCE_BYTES_MAX:
             return b"", ""
@@ -138,7 +145,10 @@ class ConversionPlanner:
 
     def _has_only_inferred_labels(self, content: bytes) -> bool:
         """An original of an earlier release does not count: its patient has relied on its exclusion as a whole."""
-        if any(self._table.role_of(RECORDS.get(self._state, each)) != RecordRole.ORIGINAL for each in self._versions):
+        if any(
+            self._table.role_of(RECORDS.get(self._state, each)) != ConversionRoleFlags.ORIGINAL
+            for each in self._versions
+        ):
             return False
         if not self._labels:
             return True
@@ -151,11 +161,11 @@ class ConversionPlanner:
     def _open_history(self, name: str, sender: str) -> FactHistory:
         """Load a fact's history, and retire what this original has said before."""
         if name not in self._histories:
-            history = read_or_rebuild(self._table.find_history, name) or FactHistory(name, sender)
+            history = read_row_unless_damaged(self._table.find_history, name) or FactHistory(name, sender)
             self._histories[name], self._before[name] = history, resolve_statements(history.statements)
             for place, each in enumerate(history.statements):
                 # Erasing a correction must not bring the wrong value back.
-                if each.original in self._versions and not (self._is_erased and each.stage >= Stage.FINAL):
+                if each.original in self._versions and not (self._is_erased and each.stage >= StatementStage.FINAL):
                     history.statements[place] = replace(each, is_current=False)
         return self._histories[name]
 
@@ -171,13 +181,13 @@ class ConversionPlanner:
                     names[fact] = same
                     taken.add(same)
                     delivery = self._build_delivery(conversion, fact, names)
-                elif fact.stage >= Stage.CORRECTED and self._fits_other_result(delivery.facts, sender, taken):
+                elif fact.stage >= StatementStage.CORRECTED and self._fits_other_result(delivery.facts, sender, taken):
                     why = "a correction fits an earlier result of its order, but not that result's time; both are shown"
                     conversion.gaps.append(ConversionGap(fact.type, why))
             history = self._open_history(names[fact], sender)
             statement = self._build_statement(conversion, fact, delivery.facts)
-            if fact.stage == Stage.PRELIMINARY and self._is_confirmed(history, statement):
-                fact.resource["status"], fact.stage = "final", Stage.FINAL
+            if fact.stage == StatementStage.PRELIMINARY and self._is_confirmed(history, statement):
+                fact.resource["status"], fact.stage = "final", StatementStage.FINAL
                 delivery = self._build_delivery(conversion, fact, names)
                 statement = self._build_statement(conversion, fact, delivery.facts)
             retired = replace(statement, is_current=False)
@@ -190,7 +200,7 @@ class ConversionPlanner:
         resolution = resolve_statements((*history.statements, statement))
         return resolution.is_confirmed and resolution.current == statement
 
-    def _build_statement(self, conversion: Conversion, fact: Fact, keys: IdentityKeys) -> Statement:
+    def _build_statement(self, conversion: Conversion, fact: Fact, keys: DeduplicationKeys) -> Statement:
         has_value = fact.has_content and fact.type != "DiagnosticReport" and "dataAbsentReason" not in fact.resource
         return Statement(
             original=self._newest,
@@ -203,7 +213,7 @@ class ConversionPlanner:
 
     def _build_delivery(self, conversion: Conversion, fact: Fact, names: dict[Fact, str]) -> DeliveredContent:
         patient, source = self._chart.patient, RECORD_URN + IdKind.RECORD.id(self._newest)
-        results = [{"reference": names[each]} for each in fact.results if each.stage < Stage.WITHDRAWN]
+        results = [{"reference": names[each]} for each in fact.results if each.stage < StatementStage.WITHDRAWN]
         content = encode_resource(
             {
                 "resourceType": fact.type,
@@ -219,14 +229,18 @@ class ConversionPlanner:
         is_free = fact.type == "AllergyIntolerance" and self._plan.converted.frees_allergies
         labels, resource = () if is_free else tuple(sorted(self._labels)), parse_resource(content)
         about = RecordMetadata(
-            patient=patient, categories=(), sensitivities=labels, not_about=self._denied, role=RecordRole.DERIVED
+            patient=patient,
+            categories=(),
+            sensitivities=labels,
+            not_about=self._denied,
+            role=ConversionRoleFlags.DERIVED,
         )
         keys = identity_keys_of(resource, DERIVED_SYSTEM)
         return DeliveredContent(
             content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
         )
 
-    def _find_repeated(self, keys: IdentityKeys, sender: str, taken: set[str]) -> str:
+    def _find_repeated(self, keys: DeduplicationKeys, sender: str, taken: set[str]) -> str:
         """Return the sender's fact with the same content. Many vendors make new ids for each document."""
         if not all(map(self._chart.named, keys.parts)):
             return ""
@@ -234,7 +248,7 @@ class ConversionPlanner:
             self._chart.stored.records(("content", self._chart.digest(keys.content))), sender, taken
         )
 
-    def _fits_other_result(self, keys: IdentityKeys, sender: str, taken: set[str]) -> bool:
+    def _fits_other_result(self, keys: DeduplicationKeys, sender: str, taken: set[str]) -> bool:
         chart, tests = self._chart, {*map(self._chart.digest, keys.codes or keys.words)}
         of_order = (
             chart.document(each) for name in keys.names for each in chart.stored.records(("name", chart.digest(name)))
@@ -245,18 +259,18 @@ class ConversionPlanner:
     def _first_free(self, records: Iterable[str], sender: str, taken: set[str]) -> str:
         """Return the first of some records' facts that is this sender's, and that the original does not state."""
         digests = (each.versions[0].address.name for each in map(self._chart.document, records) if each)
-        histories = (read_or_rebuild(self._table.find_history_by_digest, each) for each in digests)
+        histories = (read_row_unless_damaged(self._table.find_history_by_digest, each) for each in digests)
         return next((each.name for each in histories if each and each.sender == sender and each.name not in taken), "")
 
     # --- Consequences -------------------------------------------------------------------------------------------------
 
-    def _row_of(self, version: bytes) -> ConvertedOriginal:
+    def _row_of(self, version: bytes) -> SourceConversionState:
         first = load_versions(self._state, version)[0]
         if first not in self._rows:
-            self._rows[first] = read_or_rebuild(self._table.find_original, first) or ConvertedOriginal()
+            self._rows[first] = read_row_unless_damaged(self._table.find_original, first) or SourceConversionState()
         return self._rows[first]
 
-    def _mark_originals(self, name: str, now: Resolution) -> None:
+    def _mark_originals(self, name: str, now: WinningStatement) -> None:
         before = self._before[name]
         for each in before.disputed - now.disputed:
             self._row_of(each).disputed.discard(name)
@@ -269,7 +283,7 @@ class ConversionPlanner:
         for each in now.misfiled:
             self._row_of(each).misfiled.add(name)
 
-    def _reconcile(self, history: FactHistory, resolution: Resolution) -> None:
+    def _reconcile(self, history: FactHistory, resolution: WinningStatement) -> None:
         """Plan what makes a fact's record show the statement that counts."""
         record, current, is_erased = self._chart.named(history.name), resolution.current, self._parts.known.is_erased
         document = self._chart.document(record) if record else None
@@ -294,7 +308,7 @@ class ConversionPlanner:
                 self._plan.deliveries.append(replace(delivery, how=how))
             elif has_labels and not has_labels.isdisjoint(self._denied):
                 self._plan.unlabelled.append(record)
-        elif not is_shown or (resolution.is_confirmed and current.stage == Stage.PRELIMINARY):
+        elif not is_shown or (resolution.is_confirmed and current.stage == StatementStage.PRELIMINARY):
             for other in sorted(each for each in stating if not is_erased(each))[:1]:
                 self._row_of(other).is_done = False
                 self._plan.others.add(load_versions(self._state, other)[0])
@@ -303,6 +317,6 @@ class ConversionPlanner:
         """Tell whether the last derived version has this content. A person's later correction does not count."""
         for version, known in reversed(self._chart.versions(record).items()):
             entry = RECORDS.get(self._state, version)
-            if known.facts and (entry is None or RecordRole.DERIVED in self._table.role_of(entry)):
+            if known.facts and (entry is None or ConversionRoleFlags.DERIVED in self._table.role_of(entry)):
                 return known.facts.content == self._chart.digest(content) and self._parts.known.data_keys.has(version)
         return False

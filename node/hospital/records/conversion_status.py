@@ -13,11 +13,16 @@ from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerService
-from node.hospital.records.derivation_table import ConvertedOriginal, DerivationTable, RecordRole, type_of_fact
+from node.hospital.records.derivation_table import (
+    ConversionRoleFlags,
+    DerivationTable,
+    SourceConversionState,
+    type_of_fact,
+)
 from node.hospital.records.release_policy import DAMAGED, SILENT
 from node.hospital.records.search_index import SearchIndexEntry
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import RECORDS, acts_for, member_and_predecessors
+from node.ledger.contracts.entries import RECORDS, is_member_or_successor, member_and_predecessors
 from node.ledger.contracts.record_state import load_versions
 
 log = logging.getLogger("caretrace.custody")
@@ -35,7 +40,7 @@ class ConversionStatusRequest(Value, frozen=True):
     height: Uint
 
 
-class OriginalStatus(Value, frozen=True):
+class SourceDocumentStatus(Value, frozen=True):
     """A readable original, the FHIR types of which it has more than its records, and whether a result was corrected."""
 
     record: Bytes32
@@ -46,7 +51,7 @@ class OriginalStatus(Value, frozen=True):
 class ConversionStatus(Value, frozen=True):
     """The newest converted originals, and the records that the ledger permits but that their custodian refuses."""
 
-    originals: tuple[OriginalStatus, ...] = ()
+    originals: tuple[SourceDocumentStatus, ...] = ()
     withheld: tuple[Bytes32, ...] = ()
 
     @classmethod
@@ -58,7 +63,9 @@ class ConversionStatus(Value, frozen=True):
         """Keep what is about a member's own records. Attack: it keeps another hospital's out of the chart."""
 
         def is_its(record: bytes) -> bool:
-            return (entry := RECORDS.get(state, record)) is not None and acts_for(member, entry.custodian, state)
+            return (entry := RECORDS.get(state, record)) is not None and is_member_or_successor(
+                member, entry.custodian, state
+            )
 
         return ConversionStatus(
             tuple(each for each in self.originals if is_its(each.record)), (*filter(is_its, self.withheld),)
@@ -90,14 +97,14 @@ class ConversionStatusReader:
 
     def is_orphan(self, record: bytes) -> bool:
         """Tell whether a derived record is refused because its rows are lost. A search must not hide that."""
-        is_derived = RecordRole.DERIVED in self._table.role_of(RECORDS.get(self._state, record))
+        is_derived = ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, record))
         return is_derived and self._refusal(record) == DAMAGED
 
     def status_of(self, entries: Sequence[SearchIndexEntry]) -> ConversionStatus:
         """Return the status of this member's originals among a chart's records."""
         names, originals, withheld = (
             member_and_predecessors(self._member, self._state),
-            list[OriginalStatus](),
+            list[SourceDocumentStatus](),
             set[bytes](),
         )
         for each in reversed(entries):
@@ -110,10 +117,10 @@ class ConversionStatusReader:
                     one for one in related if RECORDS.get(self._state, one) and self._refusal(one) in SILENT
                 )
             elif row.is_done and len(originals) < ORIGINALS_MAX:
-                originals.append(OriginalStatus(each.record, self._unconverted_types(row), bool(row.outdated)))
+                originals.append(SourceDocumentStatus(each.record, self._unconverted_types(row), bool(row.outdated)))
         return ConversionStatus(tuple(originals), tuple(sorted(withheld)[:WITHHELD_MAX]))
 
-    def _find(self, record: bytes) -> ConvertedOriginal | None:
+    def _find(self, record: bytes) -> SourceConversionState | None:
         try:
             return self._table.find_original(load_versions(self._state, record)[0])
         except VaultError as error:
@@ -123,7 +130,7 @@ class ConversionStatusReader:
     def _newest(self, record: bytes) -> bytes:
         return load_versions(self._state, record)[-1]
 
-    def _unconverted_types(self, row: ConvertedOriginal, wanted: Container[str] = DERIVED_TYPES) -> tuple[str, ...]:
+    def _unconverted_types(self, row: SourceConversionState, wanted: Container[str] = DERIVED_TYPES) -> tuple[str, ...]:
         """Add the types whose records are closed to the reader, by one record of each type and all labelled ones.
 
         A consent may name the original alone, and a repeated fact keeps the labels of the original that came first.

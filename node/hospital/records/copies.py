@@ -44,7 +44,7 @@ from node.hospital.records.release_policy import DENIED, refusal_message
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
+from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record import must_destroy_copy
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, serving_members
 
@@ -226,7 +226,7 @@ class RecordCopyService:
             await self._gatekeeper.wait_until_ready(request.height)
             held = self._held(request.record, peer, must_be_permitted=request.offset != INTACT_OFFSET)
             # A custodian that has lost its record also gets it from a copy that was taken back.
-            is_rescue = acts_for(peer, held.entry.custodian, self._context.state)
+            is_rescue = is_member_or_successor(peer, held.entry.custodian, self._context.state)
             self._held(request.record, self._context.member, must_be_permitted=not is_rescue)
             location, clearance = await self._gatekeeper.find(request.record)
             if request.offset == DETAILS_OFFSET:
@@ -390,7 +390,7 @@ class RecordCopyService:
         await trio.sleep(BEGIN_EVERY_S)
         details, first = await self._details(record, held)
         await self.wholes.follow(held.entry.patient)
-        if acts_for(self._context.member, held.entry.custodian, self._context.state):
+        if is_member_or_successor(self._context.member, held.entry.custodian, self._context.state):
             await in_thread(self._data_keys.erase_value, ALL_READ)
         while True:
             copied, source = await self._from_any(record, held, CopiedKey, first=first)

@@ -13,12 +13,12 @@ from caretrace.protocol.codes import EMERGENCY_ROLES
 from caretrace.protocol.record import ReleaseRecord, release_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import find_label_key
-from node.hospital.records.label_tags import has_hidden_labels, read_labels
+from node.hospital.records.label_tags import has_unreadable_labels, read_labels
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, acts_for
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import RELEASES, clinician_by_key
 from node.ledger.contracts.record_state import load_versions
@@ -84,7 +84,7 @@ class DelayedReleases:
 
         def is_labelled(tags: tuple[bytes, ...]) -> bool:
             # A member may lack the key of a label. Then assume that the label is TBOO.
-            if key is None or has_hidden_labels(tags, key):
+            if key is None or has_unreadable_labels(tags, key):
                 return bool(tags)
             return any(label.code == WAITING_LABEL for label in read_labels(tags, key).values())
 
@@ -106,7 +106,9 @@ class DelayedReleases:
                 refuses the release.
         """
         entry = RECORDS.get(self._context.state, record)
-        is_own = entry is not None and acts_for(self._context.member, entry.custodian, self._context.state)
+        is_own = entry is not None and is_member_or_successor(
+            self._context.member, entry.custodian, self._context.state
+        )
         if not is_own or (await self.until([record])) == [None]:
             raise DelayedReleaseError(
                 "release.not_waiting", f"{self._context.member} has no such record awaiting release"
@@ -131,7 +133,9 @@ class DelayedReleases:
         (answer,) = await self._context.submit((envelope,))
         if not isinstance(answer, bytes):
             raise DelayedReleaseError(answer.code, answer.detail)
-        refused = await wait_for_refusal(self._context.ledger, self._context.commits, answer, RELEASE_TIMEOUT_S)
+        refused = await await_acceptance_or_refusal(
+            self._context.ledger, self._context.commits, answer, RELEASE_TIMEOUT_S
+        )
         # Another clinician may have released it at the same time.
         if refused and refused[0] != "release.known":
             raise DelayedReleaseError(*refused)

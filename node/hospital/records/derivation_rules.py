@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from node.formats.conversion.facts import Stage
+from node.formats.conversion.facts import StatementStage
 
 
 class Statement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
@@ -20,7 +20,7 @@ class Statement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     original: bytes
     content: str
     value: str
-    stage: Stage
+    stage: StatementStage
     issued_s: int
     sent_s: int
     is_current: bool = True
@@ -31,7 +31,7 @@ class Statement(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
         return self.issued_s, self.stage, self.sent_s
 
 
-class Resolution(NamedTuple):
+class WinningStatement(NamedTuple):
     """The statement that counts, and what follows for the other originals.
 
     Attributes:
@@ -48,25 +48,25 @@ class Resolution(NamedTuple):
     is_confirmed: bool
 
 
-def resolve_statements(statements: Iterable[Statement]) -> Resolution:
+def resolve_statements(statements: Iterable[Statement]) -> WinningStatement:
     """Replay the current statements in the sender's order. Of two with equal rank, the first to arrive stays."""
     ordered = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
     current, disputed, is_confirmed, wrong_count = None, set[bytes](), False, 0
     for count, each in enumerate(ordered, 1):
-        wrong_count = count if each.stage == Stage.WRONG_PATIENT else wrong_count
-        if each.stage == Stage.CONFIRMED:
+        wrong_count = count if each.stage == StatementStage.WRONG_PATIENT else wrong_count
+        if each.stage == StatementStage.CONFIRMED:
             is_confirmed = True
         elif current is None or _replaces(each, current):
-            is_settled = each.stage != Stage.FINAL and not (current and each.rank == current.rank)
+            is_settled = each.stage != StatementStage.FINAL and not (current and each.rank == current.rank)
             current, is_confirmed, disputed = each, False, set() if is_settled else disputed
-        elif each.stage >= min(current.stage, Stage.STATED) and _differ(each, current):
+        elif each.stage >= min(current.stage, StatementStage.STATED) and _differ(each, current):
             disputed.add(each.original)
     if current is None:  # The value that they confirm has not arrived.
         disputed = {each.original for each in ordered}
-    is_result = current is not None and current.stage >= Stage.FINAL
+    is_result = current is not None and current.stage >= StatementStage.FINAL
     outdated = {each.original for each in ordered if current and is_result and each.value not in ("", current.value)}
     misfiled = frozenset(each.original for each in ordered[:wrong_count])
-    return Resolution(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
+    return WinningStatement(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
 
 
 def _differ(one: Statement, other: Statement) -> bool:
@@ -76,11 +76,15 @@ def _differ(one: Statement, other: Statement) -> bool:
 def _replaces(later: Statement, current: Statement) -> bool:
     if later.rank == current.rank:
         return later.content == current.content
-    if later.stage >= Stage.CORRECTED or current.stage >= Stage.WITHDRAWN or current.stage == Stage.PRELIMINARY:
+    if (
+        later.stage >= StatementStage.CORRECTED
+        or current.stage >= StatementStage.WITHDRAWN
+        or current.stage == StatementStage.PRELIMINARY
+    ):
         return True
-    if later.stage == Stage.PRELIMINARY:
+    if later.stage == StatementStage.PRELIMINARY:
         return False
-    if current.stage == Stage.STATED or not current.value:
+    if current.stage == StatementStage.STATED or not current.value:
         return True
     # Only a correction changes a final value.
     return later.stage == current.stage and later.value == current.value

@@ -27,7 +27,7 @@ _HISTORY, _ORIGINAL, _TOMBSTONE = b"statements about ", b"conversion of ", b"era
 _DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 
 
-class RecordRole(IntFlag):
+class ConversionRoleFlags(IntFlag):
     """What a version has to do with conversion. These are bits of ``Location.details`` that earlier releases ignore.
 
     ``LABELLED``: the sender or a person has given the original a sensitive label.
@@ -39,7 +39,7 @@ class RecordRole(IntFlag):
     DERIVED = 1 << 23
 
 
-_ROLE_BITS = int(RecordRole.LABELLED | RecordRole.ORIGINAL | RecordRole.DERIVED)
+_ROLE_BITS = int(ConversionRoleFlags.LABELLED | ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.DERIVED)
 
 
 class FactHistory(msgspec.Struct, array_like=True):
@@ -50,7 +50,7 @@ class FactHistory(msgspec.Struct, array_like=True):
     statements: list[Statement] = []
 
 
-class ConvertedOriginal(msgspec.Struct, omit_defaults=True, kw_only=True):
+class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     """The state of one original's conversion. Facts are named as ``Type/id``. Stored: do not rename fields.
 
     Attributes:
@@ -95,19 +95,21 @@ class DerivationTable:
         """Keep no state beside the store."""
         self._data_keys = data_keys
 
-    def role_of(self, entry: RecordEntry | None) -> RecordRole:
+    def role_of(self, entry: RecordEntry | None) -> ConversionRoleFlags:
         """Return a version's role; none for another member's. This reads no row."""
         if entry is not None:
             with suppress(SealError):
-                return RecordRole(self._data_keys.decrypt_pointer(entry.pointer, entry.commitment).details & _ROLE_BITS)
-        return RecordRole.NONE
+                return ConversionRoleFlags(
+                    self._data_keys.decrypt_pointer(entry.pointer, entry.commitment).details & _ROLE_BITS
+                )
+        return ConversionRoleFlags.NONE
 
-    def find_original(self, first: bytes) -> ConvertedOriginal | None:
+    def find_original(self, first: bytes) -> SourceConversionState | None:
         """Return the conversion of a record, by its first version; None if it was never converted."""
         stored = self._data_keys.get_value(_ORIGINAL + first)
-        return msgspec.msgpack.decode(stored, type=ConvertedOriginal) if stored else None
+        return msgspec.msgpack.decode(stored, type=SourceConversionState) if stored else None
 
-    def store_original(self, first: bytes, converted: ConvertedOriginal) -> None:
+    def store_original(self, first: bytes, converted: SourceConversionState) -> None:
         """Replace the conversion of a record."""
         self._data_keys.put_value(_ORIGINAL + first, msgspec.msgpack.encode(converted))
 
@@ -147,7 +149,7 @@ class DerivationTable:
     def is_destroyed(self, version: bytes, entry: RecordEntry) -> bool:
         """Like ``has_tombstone``, for any record. A damaged tombstone is still one."""
         try:
-            return RecordRole.DERIVED in self.role_of(entry) and self.has_tombstone(version)
+            return ConversionRoleFlags.DERIVED in self.role_of(entry) and self.has_tombstone(version)
         except DataKeyDamagedError:
             return True
 

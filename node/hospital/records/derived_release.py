@@ -8,20 +8,20 @@ from msgspec.structs import replace
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.records.derivation_table import (
+    ConversionRoleFlags,
     DerivationTable,
-    RecordRole,
     is_erasure_requested,
 )
 from node.hospital.records.held_records import AccessFactsReader
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import RECORDS, RecordEntry, acts_for
+from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_state import load_versions, merge_record_facts
 
 ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
 
 
-class DerivationLimits(NamedTuple):
+class DerivedRecordRestrictions(NamedTuple):
     """The limits on one record.
 
     Attributes:
@@ -35,10 +35,10 @@ class DerivationLimits(NamedTuple):
     through_originals: tuple[RecordFacts, ...] = ()
 
 
-NO_LIMITS = DerivationLimits()
+NO_LIMITS = DerivedRecordRestrictions()
 
 
-class DerivationLimitReader:
+class DerivedRestrictionReader:
     """Reads each original's facts once, so use it for one request only. It blocks on the disk."""
 
     def __init__(
@@ -49,12 +49,12 @@ class DerivationLimitReader:
         self._is_misfiled, self._converted = cache(is_misfiled), cache(self._table.find_original)
         self._known = cache(AccessFactsReader(state, data_keys, member).known)
 
-    def limits_of(self, record: bytes, entry: RecordEntry, known: RecordFacts) -> DerivationLimits:
+    def limits_of(self, record: bytes, entry: RecordEntry, known: RecordFacts) -> DerivedRecordRestrictions:
         """Return the limits on a version. Only its custodian knows any."""
-        if not acts_for(self._member, entry.custodian, self._state):
+        if not is_member_or_successor(self._member, entry.custodian, self._state):
             return NO_LIMITS
         role = self._table.role_of(entry)
-        if RecordRole.DERIVED in role:
+        if ConversionRoleFlags.DERIVED in role:
             return self._of_derived(record, known)
         # An original of an earlier release has no role, but is linked to its derived records.
         converted = self._converted(load_versions(self._state, record)[0]) if role or known.together else None
@@ -62,27 +62,27 @@ class DerivationLimitReader:
             return NO_LIMITS
         parts = (each for each in known.together if is_erasure_requested(self._state, each))
         has_erased_fact = any(
-            RecordRole.DERIVED in self._table.role_of(RECORDS.get(self._state, each)) for each in parts
+            ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, each)) for each in parts
         )
-        return DerivationLimits(MISFILED if converted.misfiled else "", has_erased_fact)
+        return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", has_erased_fact)
 
-    def _of_derived(self, record: bytes, known: RecordFacts) -> DerivationLimits:
+    def _of_derived(self, record: bytes, known: RecordFacts) -> DerivedRecordRestrictions:
         if self._table.has_tombstone(record):
-            return DerivationLimits(ERASED)
+            return DerivedRecordRestrictions(ERASED)
         kind, originals = self._table.originals_of(record)
         # The ledger may come from an older backup than the table.
         if not (originals := [each for each in originals if RECORDS.get(self._state, each)]):
-            return DerivationLimits(DAMAGED)
+            return DerivedRecordRestrictions(DAMAGED)
         if not (own := [each for each in originals if not self._is_misfiled(each)]):
-            return DerivationLimits(MISFILED)
+            return DerivedRecordRestrictions(MISFILED)
         kept = [each for each in own if not is_erasure_requested(self._state, each)]
         # The links to the originals are only stored after the registration.
         versions = (version for each in own for version in load_versions(self._state, each))
         linked = replace(known, together=tuple(dict.fromkeys((*known.together, *versions))))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
-            return DerivationLimits(through_originals=(linked,))
+            return DerivedRecordRestrictions(through_originals=(linked,))
         widened = tuple(dict.fromkeys(_widen(linked, facts) for facts in map(self._known, kept or own) if facts))
-        return DerivationLimits("" if widened else DAMAGED, not kept, widened)
+        return DerivedRecordRestrictions("" if widened else DAMAGED, not kept, widened)
 
     def _frees_allergies(self, original: bytes) -> bool:
         versions = load_versions(self._state, original)

@@ -18,7 +18,7 @@ from node.hospital.member.batching import SubmissionBarrier, run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError, to_peer_refusal
 from node.hospital.records.expected_permits import simulate_transaction
-from node.hospital.records.key_release import KeyReleaseService, OpenedRecords
+from node.hospital.records.key_release import KeyReleaseService, PreparedKeyReleases
 from node.hospital.records.read_messages import (
     CONTENTS_BYTES_MAX,
     DISCLOSE_SERVICE,
@@ -27,11 +27,11 @@ from node.hospital.records.read_messages import (
     DisclosureResponse,
     WithheldRecord,
 )
-from node.ledger.contracts.entries import PEOPLE, acts_for
+from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.contracts.signers import load_key_owner
 from node.ledger.execution.includable import AdmissionError, admit_transaction, check_method
-from node.ledger.views.access import find_refused_reads
+from node.ledger.views.access import predict_refused_reads
 from node.ledger.views.disclosure import Disclosure, load_disclosure
 
 log = logging.getLogger("caretrace.custody")
@@ -98,7 +98,7 @@ class DisclosureService:
         # Attack: a peer has this member's service key sign another transaction, such as an enrolment.
         if not isinstance(transaction.arguments, DiscloseRecords):
             raise WithheldError("request.invalid", "the transaction is not a disclosure")
-        if not acts_for(peer, transaction.body.payer, context.state):
+        if not is_member_or_successor(peer, transaction.body.payer, context.state):
             raise WithheldError("access.other_member", "only the reader's member can request a disclosure")
         return transaction
 
@@ -135,13 +135,13 @@ class DisclosureService:
         # With too many provisions, this would be the very work that the ledger has refused to do.
         if not code.startswith("access.") and (reader := load_key_owner(state, transaction.body.signers[0])):
             about = (asked.records, asked.purpose, self._context.wall_ms())
-            refused = find_refused_reads(state, reader[0], *about, lambda _: None, asked.case)
+            refused = predict_refused_reads(state, reader[0], *about, lambda _: None, asked.case)
         if not refused:
             raise WithheldError(code, refusal_of(code).words)
         return _withhold({record: WithheldError(its, refusal_of(its).words) for record, its in refused.items()})
 
     def _release(
-        self, committed: Disclosure, records: Mapping[bytes, bytes], opened: OpenedRecords
+        self, committed: Disclosure, records: Mapping[bytes, bytes], opened: PreparedKeyReleases
     ) -> DisclosureResponse:
         reader = PEOPLE.get(self._context.state, committed.event.requester)
         assert reader is not None, "a disclosure is to a person who is registered"

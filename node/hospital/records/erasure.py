@@ -32,7 +32,13 @@ from node.hospital.records.search_index import erase_search_index
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, DiskMissingError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import CONSENTS, RECORDS, RecordEntry, acts_for, member_and_predecessors
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    RECORDS,
+    RecordEntry,
+    is_member_or_successor,
+    member_and_predecessors,
+)
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import must_destroy_copy
@@ -185,7 +191,9 @@ class ErasureWorker(Worker[bytes]):
     def track_copy(self, record: bytes) -> None:
         """Watch a record from now on, if this member has it as a copy."""
         entry = RECORDS.get(self._ledger.state, record)
-        if entry is not None and not acts_for(self._custodian.member, entry.custodian, self._ledger.state):
+        if entry is not None and not is_member_or_successor(
+            self._custodian.member, entry.custodian, self._ledger.state
+        ):
             self._copies.setdefault(entry.patient, set()).add(record)
 
     @override
@@ -259,7 +267,7 @@ class ErasureWorker(Worker[bytes]):
         if self._retention.years and mine.basis is None and now_s <= until_s:
             await self._submit_answer(RetainRecord(record, self._retention.basis, until_s))
             return True
-        if not acts_for(self._custodian.member, entry.custodian, self._ledger.state):
+        if not is_member_or_successor(self._custodian.member, entry.custodian, self._ledger.state):
             await self._held_copies.abandon(record)
             is_erased = load_holders(self._ledger.state, record, entry).requested_ms is not None
             if not is_erased and await self._held_copies.may_be_last(record, self._silent):

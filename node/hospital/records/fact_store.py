@@ -31,10 +31,10 @@ from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import security_labels
 from node.formats.analysis.identity_keys import (
     RECORD_URN,
-    IdentityKeys,
-    blind_identity_keys,
+    DeduplicationKeys,
     cda_id_queries,
     encounter_identifier_queries,
+    hash_identifying_texts,
     identity_keys_of_content,
     new_content_hasher,
     resolve_references,
@@ -49,7 +49,14 @@ from node.hospital.records.record_identity import VersionedRecord
 from node.hospital.records.uploads import UploadService, is_withdrawal
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for, member_and_predecessors
+from node.ledger.contracts.entries import (
+    PEOPLE,
+    RECORDS,
+    Patient,
+    RecordEntry,
+    is_member_or_successor,
+    member_and_predecessors,
+)
 from node.ledger.contracts.record_state import load_holders, load_versions
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
@@ -169,14 +176,14 @@ class RecordFactStore:
                 self.data_keys.put_value(name, IdKind.RECORD.parse(known.first))
 
     def keep_content(
-        self, version: bytes, patient: bytes, first: str, facts: IdentityKeys, resource: Any = None
+        self, version: bytes, patient: bytes, first: str, facts: DeduplicationKeys, resource: Any = None
     ) -> VersionFacts:
         """Store the facts of a content whose references already name records."""
         records = {name: record for name in facts.references if (record := self.record_named(name, patient))}
         known = VersionFacts(
             patient,
             first,
-            blind_identity_keys(resolve_references(facts, records), self.data_keys.digest),
+            hash_identifying_texts(resolve_references(facts, records), self.data_keys.digest),
             self.lifted_in(resource),
         )
         self.keep_new(version, known)
@@ -197,11 +204,11 @@ class RecordFactStore:
             return frozenset()
         return frozenset(map(self.data_keys.digest, SENSITIVITIES.keys() - {*security_labels(resource)}))
 
-    def find_in_all_charts(self, facts: IdentityKeys) -> set[bytes]:
+    def find_in_all_charts(self, facts: DeduplicationKeys) -> set[bytes]:
         """Return the records of any patient that were last delivered under a name of this resource."""
         return {found for name in _pointers(facts) if (found := self.data_keys.get_value(name))}
 
-    def with_lost_address(self, document: VersionedRecord, new: IdentityKeys) -> VersionedRecord:
+    def with_lost_address(self, document: VersionedRecord, new: DeduplicationKeys) -> VersionedRecord:
         """Give a record a resource's address if it came under that before.
 
         Damaged facts are read from the content again, which has the id but not the sender.
@@ -332,7 +339,7 @@ class RecordFactStore:
         A large picture is only added to ``unopened``, if that is given.
         """
         entry = RECORDS.get(self.ledger.state, record)
-        if entry is None or not acts_for(self.member, entry.custodian, self.ledger.state):
+        if entry is None or not is_member_or_successor(self.member, entry.custodian, self.ledger.state):
             return None
         known = self.find(record)
         if known is None:
@@ -354,7 +361,7 @@ class RecordFactStore:
                 resource = read_file_as_resource(content)
             facts = identity_keys_of_content(content, resource)
         elif unopened is None:
-            facts = IdentityKeys(content=_digest_of(beginning, pieces))
+            facts = DeduplicationKeys(content=_digest_of(beginning, pieces))
         else:
             unopened.setdefault(size_bytes, []).append(record)
             return None
@@ -369,7 +376,7 @@ def _digest_of(beginning: bytes, rest: Iterable[bytes]) -> str:
     return digest.hexdigest()
 
 
-def _pointers(facts: IdentityKeys) -> list[bytes]:
+def _pointers(facts: DeduplicationKeys) -> list[bytes]:
     """Return the names under which a resource is found among all patients. Each name costs a file."""
     name, server, system = facts.address.name, facts.address.server, facts.address.system
     names = [f"{name} {server or system}"] if name and not facts.has_position else []

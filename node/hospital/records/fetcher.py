@@ -18,7 +18,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, WithheldError
 from node.hospital.member.peer_service import PeerService
 from node.hospital.records.disclosures import DisclosureService
-from node.hospital.records.key_release import KeyReleaseService, view_only_error
+from node.hospital.records.key_release import KeyReleaseService, deidentified_only_error
 from node.hospital.records.read_messages import (
     ANNOUNCE_GROUP_SERVICE,
     ANNOUNCE_SERVICE,
@@ -29,10 +29,10 @@ from node.hospital.records.read_messages import (
     GROUPED_READS_MAX,
     KEY_SERVICE,
     KEYS_SERVICE,
-    AnnouncedRead,
     ContentRequest,
     DisclosureRequest,
     DisclosureResponse,
+    ForwardedReadRequest,
     KeyRequest,
     KeysRequest,
     ReleasedKey,
@@ -40,7 +40,7 @@ from node.hospital.records.read_messages import (
 )
 from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.access_decisions import releasing_members
-from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, acts_for, current_member_name
+from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, current_member_name, is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.views.disclosure import Disclosure, StateWithDisclosures, load_disclosure
 
@@ -149,7 +149,7 @@ class RecordFetcher:
         Submit a single request afterwards, because it can share a block with its serving. Submit a group before.
         """
         context, service = self._context, ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
-        announced = AnnouncedRead(envelope, context.ledger.head.height)
+        announced = ForwardedReadRequest(envelope, context.ledger.head.height)
         member = current_member_name(custodian, context.state)
         if member == context.member:
             with trio.move_on_after(service.timeout_s):
@@ -178,7 +178,7 @@ class RecordFetcher:
     def _refuse_study(self, access: AccessEntry) -> None:
         # From that version on, no custodian runs 0.5.0, and each decides itself which study gets names.
         if access.study is not None and version_in_force(self._context.state) < EXPORT_SINCE:
-            raise view_only_error()
+            raise deidentified_only_error()
 
     async def fetch_served(
         self,
@@ -351,7 +351,7 @@ class RecordFetcher:
         access = ACCESSES.get(self._with_disclosures, access_id)
         if access is None:
             raise WithheldError("access.not_found", "the ledger of this node has no such permit")
-        if not acts_for(self._context.member, access.member, self._context.state):
+        if not is_member_or_successor(self._context.member, access.member, self._context.state):
             member = current_member_name(access.member, self._context.state)
             raise WithheldError("access.other_member", f"ask the node of {member}, the reader's member")
         record = RECORDS.get(self._context.state, access.record)

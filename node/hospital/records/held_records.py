@@ -37,10 +37,14 @@ from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
-from node.hospital.records.derivation_table import DerivationTable, RecordRole
-from node.hospital.records.label_tags import group_tags, marks_to_cover, suspected_tags
+from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable
+from node.hospital.records.label_tags import (
+    key_markers_denial_must_cover,
+    possible_narrower_label_tags,
+    rule_tags_by_sensitivity,
+)
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.lost_exclusions import LostExclusions, RecordOutline, is_recovered
+from node.hospital.records.lost_exclusions import LostDeniedRecords, RecordOutline, is_recovered
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
@@ -53,18 +57,18 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Patient,
     RecordEntry,
-    acts_for,
+    is_member_or_successor,
 )
 from node.ledger.contracts.policy import DAY_MAX, UNDATED, RecordFacts, day_range
 from node.ledger.contracts.record import must_destroy_copy
 from node.ledger.contracts.record_state import (
     KINDS,
     VERSIONS_MAX,
-    facts_from_kinds,
+    facts_from_classification,
     holder_entries_of,
     is_erasure_pending,
     load_holders,
-    load_kinds,
+    load_record_classification,
     load_record_facts,
     load_versions,
     merge_record_facts,
@@ -204,13 +208,13 @@ class AccessFactsReader:
         self._data_keys = data_keys
         self._links = cache(partial(load_part_links, data_keys))
         self._label_key = cache(partial(find_label_key, data_keys))
-        self._lost: dict[bytes, LostExclusions] = {}
+        self._lost: dict[bytes, LostDeniedRecords] = {}
 
-    def lost_exclusions(self, patient: bytes) -> LostExclusions:
+    def lost_exclusions(self, patient: bytes) -> LostDeniedRecords:
         """Return the records that a patient has denied, and this member has lost."""
         if patient not in self._lost:
             denied, has_links = denied_records(self._state, patient), self._links(patient).is_complete
-            self._lost[patient] = LostExclusions(
+            self._lost[patient] = LostDeniedRecords(
                 self._state, self._data_keys, denied, self.outline, has_links=has_links
             )
         return self._lost[patient]
@@ -233,7 +237,11 @@ class AccessFactsReader:
         """
         entry = RECORDS.get(self._state, record)
         assert entry is not None, "the caller has found the record"
-        if not self._member or acts_for(self._member, entry.custodian, self._state) or self._has_copy(record, entry):
+        if (
+            not self._member
+            or is_member_or_successor(self._member, entry.custodian, self._state)
+            or self._has_copy(record, entry)
+        ):
             with suppress(SealError):
                 return self._facts(record, entry, self._data_keys.describe(record, entry.pointer, entry.commitment))
         together = self._links(entry.patient).together(self._state, record)
@@ -274,7 +282,7 @@ class AccessFactsReader:
         labels = dict.fromkeys(label for labels in stated for label in labels)
         key = self._label_key(entry.patient) if tags else None
         if tags:
-            labels |= dict.fromkeys(group_tags(tags, key, labels))
+            labels |= dict.fromkeys(rule_tags_by_sensitivity(tags, key, labels))
         linked = self._links(entry.patient).together(state, record)
         doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
         return replace(
@@ -282,8 +290,8 @@ class AccessFactsReader:
             labels=tuple(labels),
             together=(*linked, *doubtful),
             doubtful=doubtful,
-            suspected=suspected_tags(tags, key),
-            marks=marks_to_cover(tags, key),
+            suspected=possible_narrower_label_tags(tags, key),
+            marks=key_markers_denial_must_cover(tags, key),
         )
 
 
@@ -297,7 +305,7 @@ def _known_of_correction(state: StateReader, data_keys: DataKeyStore, record: by
         return _known(entry, data_keys.locate(record, entry.pointer, entry.commitment))
     except SealError:
         # Another member has made this correction.
-        return facts_from_kinds(load_kinds(state, record, entry))
+        return facts_from_classification(load_record_classification(state, record, entry))
 
 
 def find_label_key(data_keys: DataKeyStore, patient: bytes) -> bytes | None:
@@ -321,7 +329,7 @@ _DAY_MASK = (1 << _DAY_BITS) - 1
 # Days are counted from 1850-01-01, which is day 1. 0 is an open end.
 _BEFORE_FIRST = date(1850, 1, 1).toordinal() - 1
 _CATEGORY_NAMES = tuple(CATEGORIES)
-assert len(_CATEGORY_NAMES) < min(RecordRole).bit_length(), "each category has a bit below those of the role"
+assert len(_CATEGORY_NAMES) < min(ConversionRoleFlags).bit_length(), "each category has a bit below those of the role"
 
 
 class RecordDetails(NamedTuple):
@@ -592,7 +600,10 @@ class PartLinkService(PatientWorker):
 
         def is_its(record: bytes) -> bool:
             entries = (RECORDS.get(state, version) for version in load_versions(state, record))
-            return any(each and each.patient == patient and acts_for(member, each.custodian, state) for each in entries)
+            return any(
+                each and each.patient == patient and is_member_or_successor(member, each.custodian, state)
+                for each in entries
+            )
 
         return [link for link in links if all(map(is_its, link))]
 

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 from typing_extensions import override
 
-from node.formats.analysis.identity_keys import IdentityKeys
+from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.record_identity import index_keys
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
@@ -50,7 +50,7 @@ class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
 
     patient: bytes
     first: str
-    facts: IdentityKeys | None
+    facts: DeduplicationKeys | None
     lifted: frozenset[str] = frozenset()
     is_joined: bool = False
 

@@ -21,7 +21,7 @@ from node.formats.analysis.contents import embedded_documents_in
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
     NOT_STRICT,
-    IdentityKeys,
+    DeduplicationKeys,
     ResourceOrigin,
     identity_keys_of,
     identity_keys_of_content,
@@ -43,20 +43,20 @@ from node.formats.fhir.patient_matching import (
     traits_of,
 )
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import ReviewedRecord, classify_with_metadata
-from node.hospital.records.derivation_table import RecordRole
+from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.ingest_executor import IngestExecutor
 from node.hospital.records.ingest_planner import (
     ADDING,
     CORRECTING,
     DeliveredContent,
-    DuplicateRecords,
     IngestError,
     IngestErrorKind,
     IngestPlan,
     IngestPlanner,
     IngestStep,
+    InheritedFromDuplicates,
     find_duplicates,
     plan_label_propagation,
     with_labels,
@@ -73,7 +73,7 @@ from node.hospital.records.ingest_request import (
 from node.hospital.records.lost_records import matching_lost_versions
 from node.hospital.records.medicines import find_referenced_medication, read_record_json, with_inlined_medication
 from node.hospital.records.patient_check import find_patient_mismatch, has_unverifiable_patient
-from node.hospital.records.record_identity import SEVERAL, DeliveryOptions, lasting_id
+from node.hospital.records.record_identity import SEVERAL, DeliveryOptions, stable_resource_id
 from node.hospital.records.uploads import RecordMetadata, UploadedRecord
 from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.protocol import version_in_force
@@ -170,7 +170,7 @@ class IngestService:
                 await self._deny(record, reviewed, not_about)
             log_reclassification(by, IdKind.RECORD.id(record), not_about, ["category"] if unstated else [])
             if reviewed and reviewed.wrong:
-                file = await in_thread(ChartView, self._parts.known, entry.patient)
+                file = await in_thread(IngestRecordLookup, self._parts.known, entry.patient)
                 # A version that is still pending may have another content. Then the review is outdated.
                 if file.ids(first)[-1] == record:
                     done = await self._storing.register_again(file, first, reviewed.corrected(record))
@@ -239,7 +239,7 @@ class IngestService:
     ) -> list[DeliveredContent]:
         """Insert the Medications that came before into the resources that refer to them."""
         parts, found = self._parts, list[DeliveredContent]()
-        file = ChartView(parts.known, deliveries[0].about.patient)
+        file = IngestRecordLookup(parts.known, deliveries[0].about.patient)
         for entry, each in zip(entries, deliveries, strict=True):
             content = with_inlined_medication(parts.ledger, parts.held, file, each.content, each.facts)
             found.append(_parsed(entry._replace(delivery=changed(each, content=content))) if content else each)
@@ -247,7 +247,7 @@ class IngestService:
 
     async def _name_in_prescriptions(self, patient: bytes, medicine: str) -> None:
         """Insert a new Medication into the records that came before it."""
-        file = await in_thread(ChartView, self._parts.known, patient)
+        file = await in_thread(IngestRecordLookup, self._parts.known, patient)
         for record in await in_thread(
             lambda: [each for each in file.followers(medicine) if find_referenced_medication(file, each)]
         ):
@@ -257,7 +257,7 @@ class IngestService:
 
     async def inline_medication(self, patient: bytes, record: str) -> bool:
         """Correct a record by inserting the Medication that it refers to. The caller must hold the patient's lock."""
-        file = await in_thread(ChartView, self._parts.known, patient)
+        file = await in_thread(IngestRecordLookup, self._parts.known, patient)
         content = await in_thread(self.content_with_medicine, file, record)
         if content:
             await self.reingest(
@@ -265,7 +265,7 @@ class IngestService:
             )
         return bool(content)
 
-    def content_with_medicine(self, file: ChartView, record: str) -> bytes | None:
+    def content_with_medicine(self, file: IngestRecordLookup, record: str) -> bytes | None:
         """Return a record with the Medication that it only refers to; None if there is none. This blocks."""
         parts = self._parts
         if not find_referenced_medication(file, record):
@@ -295,12 +295,16 @@ class IngestService:
         facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
         return (await self._storing.execute(await self._plan([changed(read, facts=facts)], NO_WISHES)))[0]
 
-    def _role_after_move(self, version: bytes, entry: RecordEntry) -> RecordRole:
+    def _role_after_move(self, version: bytes, entry: RecordEntry) -> ConversionRoleFlags:
         """A converted original is converted again in its new chart, as strictly as before. This blocks."""
         table = self._parts.held.derivations
         if (converted := table.find_original(IdKind.RECORD.parse(self._parts.known.first_of(version)))) is None:
             return table.role_of(entry)
-        return RecordRole.ORIGINAL if converted.frees_allergies else RecordRole.ORIGINAL | RecordRole.LABELLED
+        return (
+            ConversionRoleFlags.ORIGINAL
+            if converted.frees_allergies
+            else ConversionRoleFlags.ORIGINAL | ConversionRoleFlags.LABELLED
+        )
 
     async def _plan(
         self, deliveries: Sequence[DeliveredContent], wishes: IngestOptions, size_bytes: int = 0
@@ -308,7 +312,7 @@ class IngestService:
         known, patient = self._parts.known, deliveries[0].about.patient
 
         def make() -> IngestPlan:
-            file = ChartView(known, patient, size_bytes or max(len(each.content) for each in deliveries))
+            file = IngestRecordLookup(known, patient, size_bytes or max(len(each.content) for each in deliveries))
             return IngestPlanner(known, file, self._parts.wall_ms(), wishes.again).plan(
                 [*map(self.classify, deliveries)]
             )
@@ -356,7 +360,7 @@ class IngestService:
         return await self._added(made, about, guesses)
 
     def _filling(
-        self, delivery: DeliveredContent, about: RecordMetadata, twins: DuplicateRecords, size_bytes: int
+        self, delivery: DeliveredContent, about: RecordMetadata, twins: InheritedFromDuplicates, size_bytes: int
     ) -> tuple[DeliveredContent, RecordMetadata]:
         """Make a new content the next version of the lost record that it is, if there is one. This blocks.
 
@@ -371,7 +375,7 @@ class IngestService:
             | known.lost.for_patient(about.patient, known.index_of(about.patient))
         ):
             return delivery, about
-        file = ChartView(known, about.patient)
+        file = IngestRecordLookup(known, about.patient)
         found = matching_lost_versions(
             lost, self._parts.deposits.complete_metadata(about), {size_bytes}, delivery.facts.moment
         )
@@ -385,7 +389,7 @@ class IngestService:
             return delivery, about
         return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(about, amends=found[0])
 
-    async def _twins(self, delivery: DeliveredContent, size_bytes: int) -> DuplicateRecords:
+    async def _twins(self, delivery: DeliveredContent, size_bytes: int) -> InheritedFromDuplicates:
         """Find the records that a new one repeats.
 
         Raises:
@@ -393,13 +397,15 @@ class IngestService:
         """
         known, about = self._parts.known, delivery.about
         if about.amends:
-            return DuplicateRecords()
-        twins = await in_thread(lambda: find_duplicates(ChartView(known, about.patient, size_bytes), delivery.facts))
+            return InheritedFromDuplicates()
+        twins = await in_thread(
+            lambda: find_duplicates(IngestRecordLookup(known, about.patient, size_bytes), delivery.facts)
+        )
         if twins.erased:
             raise _error_of_erasure(twins.erased, f"the patient has erased this content ({twins.erased})")
         return twins
 
-    async def _remember(self, delivery: DeliveredContent, twins: DuplicateRecords, record: bytes) -> None:
+    async def _remember(self, delivery: DeliveredContent, twins: InheritedFromDuplicates, record: bytes) -> None:
         """Store the facts and the links of a content under the id that it gets."""
         known, about = self._parts.known, delivery.about
         first = known.first_of(about.amends or record)
@@ -416,7 +422,7 @@ class IngestService:
             await in_thread(self._parts.misfiled.denied.keep, about.amends, denied)
             async with self._turns.wait(about.patient):
                 await self._storing.execute(
-                    await in_thread(lambda: plan_label_propagation(ChartView(known, about.patient), first))
+                    await in_thread(lambda: plan_label_propagation(IngestRecordLookup(known, about.patient), first))
                 )
         answer = "different" if about.amends is None else "withdrawn" if about.withdraws else "corrected"
         return IngestResult(
@@ -426,7 +432,7 @@ class IngestService:
             version=self._storing.version_number(first, made.record),
             amends=about.amends,
             guesses=guesses,
-            converts=RecordRole.ORIGINAL in about.role,
+            converts=ConversionRoleFlags.ORIGINAL in about.role,
         )
 
     async def _take_stream(
@@ -440,7 +446,7 @@ class IngestService:
     ) -> IngestResult:
         """Store a streamed content. A huge resource is classified without its attachments."""
         delivery, about, guesses = entry.delivery, entry.delivery.about, tuple[str, ...]()
-        plans, twins, turn = list[IngestPlan](), DuplicateRecords(), AsyncExitStack()
+        plans, twins, turn = list[IngestPlan](), InheritedFromDuplicates(), AsyncExitStack()
 
         async def listen() -> AsyncGenerator[bytes, None]:
             async for piece in content:
@@ -479,7 +485,7 @@ class IngestService:
     async def _outlined(self, entry: IngestEntry, outline: LargeFileOutline | None, digest: str) -> DeliveredContent:
         async with self._outlines:
             resource = await in_thread(outline.resource) if outline else None
-        facts = IdentityKeys(content=digest, address=ResourceOrigin(system=entry.system))
+        facts = DeduplicationKeys(content=digest, address=ResourceOrigin(system=entry.system))
         warnings = await self._require_own(entry.delivery.about.patient, resource)
         if resource is not None and not isinstance(resource.get("data"), bytes):
             # The outline lacks the attachments, so only the digest of all bytes can tell two contents apart.
@@ -489,7 +495,7 @@ class IngestService:
         return changed(entry.delivery, resource=resource, facts=_with_source(facts, entry.delivery), warnings=warnings)
 
     async def _filed(
-        self, delivery: DeliveredContent, twins: DuplicateRecords
+        self, delivery: DeliveredContent, twins: InheritedFromDuplicates
     ) -> tuple[RecordMetadata, tuple[str, ...]]:
         """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
         resource, about = delivery.resource, delivery.about
@@ -509,7 +515,7 @@ class IngestService:
             raise _error_of_withdrawal()
         _require_few_labels(filed)
         _require_guessed(denied, filed, found.guessed_labels)
-        filed = replace(filed, withdraws=found.is_withdrawn, resource_id=lasting_id(delivery.facts))
+        filed = replace(filed, withdraws=found.is_withdrawn, resource_id=stable_resource_id(delivery.facts))
         return filed, (*found.guesses, *delivery.warnings)
 
 
@@ -534,11 +540,15 @@ def _parsed(entry: IngestEntry) -> DeliveredContent:
     about = delivery.about
     if entry.converts and is_convertible(delivery.content, resource):
         is_labelled = {*about.sensitivities} - {*about.guessed} - NOT_STRICT
-        about = replace(about, role=RecordRole.ORIGINAL | (RecordRole.LABELLED if is_labelled else RecordRole.NONE))
+        about = replace(
+            about,
+            role=ConversionRoleFlags.ORIGINAL
+            | (ConversionRoleFlags.LABELLED if is_labelled else ConversionRoleFlags.NONE),
+        )
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=about)
 
 
-def _with_source(facts: IdentityKeys, delivery: DeliveredContent) -> IdentityKeys:
+def _with_source(facts: DeduplicationKeys, delivery: DeliveredContent) -> DeduplicationKeys:
     return changed(facts, names=facts.names | {delivery.source}) if delivery.source else facts
 
 

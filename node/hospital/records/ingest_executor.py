@@ -11,15 +11,19 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RegisterRecords
 from caretrace.protocol.refusals import refusal_of
-from node.formats.analysis.identity_keys import IdentityKeys, blind_identity_keys, replace_references_with_records
+from node.formats.analysis.identity_keys import (
+    DeduplicationKeys,
+    hash_identifying_texts,
+    replace_references_with_records,
+)
 from node.formats.analysis.search_fields import search_fields_of
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
-from node.hospital.records.chart_view import PLANNED, ChartView
+from node.hospital.records.chart_view import PLANNED, IngestRecordLookup
 from node.hospital.records.classification import UNRECOGNISED
-from node.hospital.records.derivation_table import RecordRole
+from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import record_reference
 from node.hospital.records.identity_index import VersionFacts
 from node.hospital.records.ingest_planner import (
@@ -138,7 +142,7 @@ class IngestExecutor:
 
     async def register_again(
         self,
-        file: ChartView,
+        file: IngestRecordLookup,
         record: str,
         about: RecordMetadata,
         *,
@@ -298,7 +302,9 @@ class IngestExecutor:
             versions = [*plan.file.versions(ids.get(step.record, step.record)).items()]
             if versions and step.decision.version < len(versions):
                 version, known = versions[step.decision.version]
-                facts = facts_with_names(known, blind_identity_keys(step.delivery.facts, plan.file.digest))
+                facts = with_identifiers_of_duplicate(
+                    known, hash_identifying_texts(step.delivery.facts, plan.file.digest)
+                )
                 # Its source confirms the correction. But the review must still find resources that were merged.
                 document = plan.file.document(ids.get(step.record, step.record)) if len(versions) > 1 else None
                 if facts and step.decision.answer == "same" and document and not find_merged_versions(document):
@@ -313,7 +319,7 @@ class IngestExecutor:
             return
         entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(record))
         if entry and entry.patient != plan.file.patient:
-            file = await in_thread(ChartView, self._known, entry.patient)
+            file = await in_thread(IngestRecordLookup, self._known, entry.patient)
             first = self._known.first_of(IdKind.RECORD.parse(record))
             # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
             await self._require_registered(added)
@@ -321,7 +327,7 @@ class IngestExecutor:
                 await self._require_registered(done)
 
     async def withdraw_misfiled(
-        self, file: ChartView, record: str, right_patient: bytes | None
+        self, file: IngestRecordLookup, record: str, right_patient: bytes | None
     ) -> UploadedRecord | None:
         """Block all versions of another patient's record, and withdraw it. Return the withdrawal, if it is new."""
         document = await in_thread(file.document, record)
@@ -340,14 +346,16 @@ class IngestExecutor:
             IngestError: the ledger has refused it, or has not decided in time.
         """
         ledger, commits = self._parts.ledger, self._parts.commits
-        refused = await wait_for_refusal(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
+        refused = (
+            await await_acceptance_or_refusal(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
+        )
         if RECORDS.get(ledger.state, made.record) is None:
             code, detail = refused or ("tx.not_committed", "the record is not registered yet")
             if code == "tx.not_committed":
                 raise IngestError(IngestErrorKind.TIMED_OUT, code, detail)
             raise IngestError(IngestErrorKind.CONFLICT, code, detail, hint=refusal_of(code).hint)
 
-    async def newest(self, file: ChartView, record: str) -> bytes:
+    async def newest(self, file: IngestRecordLookup, record: str) -> bytes:
         """Return the newest version of a record, once the ledger has decided about all pending ones."""
         state, first = self._parts.ledger.state, IdKind.RECORD.parse(record)
         for version in file.ids(record):
@@ -386,7 +394,8 @@ class IngestExecutor:
             amends=amends,
             guesses=(*step.guesses, *step.delivery.warnings),
             why=decision.why,
-            converts=RecordRole.ORIGINAL in step.about.role and decision.answer in ADDING | CORRECTING | REPEATING,
+            converts=ConversionRoleFlags.ORIGINAL in step.about.role
+            and decision.answer in ADDING | CORRECTING | REPEATING,
         )
         moved_from = decision.record if decision.answer == "moved" else ""
         return changed(
@@ -394,7 +403,7 @@ class IngestExecutor:
         )
 
 
-def facts_with_names(known: VersionFacts, copy: IdentityKeys) -> IdentityKeys | None:
+def with_identifiers_of_duplicate(known: VersionFacts, copy: DeduplicationKeys) -> DeduplicationKeys | None:
     """Add the names of a copy to the facts of a version. Ids that are only positions in a file are left out."""
     facts = known.facts
     if facts is None or len(facts.names) > NAMES_MAX or copy.has_position:

@@ -17,14 +17,19 @@ from caretrace.protocol.codes import SENSITIVITIES
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import Classification, security_labels, sort_strictest_first
 from node.formats.analysis.identity_keys import (
-    IdentityKeys,
-    blind_identity_keys,
+    DeduplicationKeys,
+    hash_identifying_texts,
     replace_references_with_records,
     resolve_references,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.hospital.records.chart_view import PLANNED, ChartView
-from node.hospital.records.classification import DeniedTopics, RecordLabels, classify_with_metadata, propagate_labels
+from node.hospital.records.chart_view import PLANNED, IngestRecordLookup
+from node.hospital.records.classification import (
+    RecordLabels,
+    RuledOutTopicStore,
+    classify_with_metadata,
+    propagate_labels,
+)
 from node.hospital.records.fact_store import RecordFactStore, record_reference
 from node.hospital.records.lost_records import matching_lost_versions, similar_lost_versions
 from node.hospital.records.record_identity import (
@@ -35,9 +40,9 @@ from node.hospital.records.record_identity import (
     decide_record_identity,
     find_repeated_records,
     find_similar_records,
-    has_lasting_id,
-    lasting_id,
+    has_stable_resource_id,
     pair_resources,
+    stable_resource_id,
 )
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
@@ -91,7 +96,7 @@ class IngestError(Exception):
         self.facts = facts
 
 
-class DeliveryError(Exception):
+class IngestEntryError(Exception):
     """An entry of a request cannot be carried out.
 
     Attributes:
@@ -116,7 +121,7 @@ class DeliveredContent(msgspec.Struct, frozen=True, kw_only=True):
 
     content: bytes
     resource: dict[str, Any] | None
-    facts: IdentityKeys
+    facts: DeduplicationKeys
     about: RecordMetadata
     how: DeliveryOptions = DeliveryOptions()
     pairing: Pairing | None = None
@@ -161,16 +166,16 @@ class IngestPlan:
     exclusion of one covers together. ``named_by`` are the MRNs by which the sender has named the patient.
     """
 
-    file: ChartView
+    file: IngestRecordLookup
     steps: list[IngestStep] = field(default_factory=list)
     topics: dict[str, RecordLabels] = field(default_factory=dict)
     together: set[tuple[str, str]] = field(default_factory=set)
     named_by: Sequence[str] = ()
 
-    def facts(self, step: IngestStep, ids: Mapping[str, str]) -> IdentityKeys:
+    def facts(self, step: IngestStep, ids: Mapping[str, str]) -> DeduplicationKeys:
         """Return the facts to store for a step. ``ids`` has the records that were added for planned ones."""
         plain = resolve_references(step.delivery.facts, self.links(step, ids), has_own_names=step.has_own_names)
-        return blind_identity_keys(structs.replace(plain, arrival="delivery"), self.file.digest)
+        return hash_identifying_texts(structs.replace(plain, arrival="delivery"), self.file.digest)
 
     def links(self, step: IngestStep, ids: Mapping[str, str]) -> dict[str, str]:
         """Return the records that the references of a step name, as far as they have ids yet."""
@@ -181,19 +186,21 @@ class IngestPlan:
 # --- Planning ---------------------------------------------------------------------------------------------------------
 
 
-def pair_resources_with_records(known: RecordFactStore, patient: bytes, file: Sequence[IdentityKeys]) -> list[Pairing]:
+def pair_resources_with_records(
+    known: RecordFactStore, patient: bytes, file: Sequence[DeduplicationKeys]
+) -> list[Pairing]:
     """Pair the resources of a whole file with a patient's records, so that it can be sent in several requests."""
-    return _paired(ChartView(known, patient), file)
+    return _paired(IngestRecordLookup(known, patient), file)
 
 
-def _paired(records: ChartView, file: Sequence[IdentityKeys]) -> list[Pairing]:
+def _paired(records: IngestRecordLookup, file: Sequence[DeduplicationKeys]) -> list[Pairing]:
     if records.stored.is_empty and not any(each.numbers for each in file):
         return [Pairing()] * len(file)
-    facts = [blind_identity_keys(each, records.digest) for each in file]
+    facts = [hash_identifying_texts(each, records.digest) for each in file]
     return pair_resources(facts, [records.near_delivery(each) for each in facts])
 
 
-class DuplicateRecords(NamedTuple):
+class InheritedFromDuplicates(NamedTuple):
     """What a new record takes over from the records that it repeats.
 
     Attributes:
@@ -209,27 +216,27 @@ class DuplicateRecords(NamedTuple):
     equal: tuple[bytes, ...] = ()
 
 
-def find_duplicates(file: ChartView, facts: IdentityKeys) -> DuplicateRecords:
+def find_duplicates(file: IngestRecordLookup, facts: DeduplicationKeys) -> InheritedFromDuplicates:
     """Find the records that a content repeats."""
     if file.stored.is_empty:
-        return DuplicateRecords()
-    new = blind_identity_keys(facts, file.digest)
+        return InheritedFromDuplicates()
+    new = hash_identifying_texts(facts, file.digest)
     twins = find_repeated_records(file.near(new), new)
     topics = frozenset[str]().union(*(file.topics(each.record).all for each in twins))
     erased = twins[-1].record if twins and all(each.is_erased for each in twins) else ""
     equal = [each.record for each in twins if each.newest.content == new.content]
     versions = tuple(version for record in equal[-_TWINS_OPENED_MAX:] for version in file.current(record))
-    return DuplicateRecords(topics, tuple(each.record for each in twins if each.is_shut), erased, versions)
+    return InheritedFromDuplicates(topics, tuple(each.record for each in twins if each.is_shut), erased, versions)
 
 
-def plan_label_propagation(file: ChartView, record: str) -> IngestPlan:
+def plan_label_propagation(file: IngestRecordLookup, record: str) -> IngestPlan:
     """Plan which labels pass between a stored record and its parts and wholes."""
     return IngestPlan(
         file, topics=propagate_labels({record: file.topics(record)}, file), together=plan_part_links(file, [record])
     )
 
 
-def plan_part_links(file: ChartView, records: Iterable[str]) -> set[tuple[str, str]]:
+def plan_part_links(file: IngestRecordLookup, records: Iterable[str]) -> set[tuple[str, str]]:
     """Return the wholes and parts that records belong to or have."""
     found = set[tuple[str, str]]()
     for record in records:
@@ -242,13 +249,15 @@ def plan_part_links(file: ChartView, records: Iterable[str]) -> set[tuple[str, s
 class IngestPlanner:
     """Decides about the deliveries of one request, in their order."""
 
-    def __init__(self, known: RecordFactStore, file: ChartView, now_ms: int, again: Iterable[str] = ()) -> None:
+    def __init__(
+        self, known: RecordFactStore, file: IngestRecordLookup, now_ms: int, again: Iterable[str] = ()
+    ) -> None:
         """Plan for a patient's chart. ``again`` are the erased records that a person wants added again."""
         self._known = known
         self._file = file
         self._now_ms = now_ms
         self._again = frozenset(again)
-        self._denied = DeniedTopics(known.ledger, known.data_keys)
+        self._denied = RuledOutTopicStore(known.ledger, known.data_keys)
         self._called: dict[str, str] = {}
         """The records of this request by the names of their entries; empty for an entry without a record."""
         self._lost = known.lost.for_patient(file.patient, file.stored)
@@ -259,7 +268,7 @@ class IngestPlanner:
         """Return the steps for deliveries.
 
         Raises:
-            DeliveryError: a named record does not exist, or has another version than the sender expects.
+            IngestEntryError: a named record does not exist, or has another version than the sender expects.
         """
         plan, own_names = IngestPlan(self._file), {each.name for each in deliveries}
         self._coming = {name for each in deliveries for name in _names_of(each)}
@@ -292,12 +301,12 @@ class IngestPlanner:
             found[name] = self._file.named(name, facts.address.system) if record is None else record
         return {name: record for name, record in found.items() if record}
 
-    def _keyed(self, step: IngestStep) -> IdentityKeys:
-        return blind_identity_keys(
+    def _keyed(self, step: IngestStep) -> DeduplicationKeys:
+        return hash_identifying_texts(
             resolve_references(step.delivery.facts, step.records, has_own_names=step.has_own_names), self._file.digest
         )
 
-    def _suppose(self, step: IngestStep, facts: IdentityKeys) -> None:
+    def _suppose(self, step: IngestStep, facts: DeduplicationKeys) -> None:
         names = facts.names | {self._file.digest(record_reference(step.record))}
         self._file.plan(step.record, structs.replace(facts, names=names, arrival="delivery"))
 
@@ -392,11 +401,13 @@ class IngestPlanner:
     def _has_other_id(self, record: str, step: IngestStep) -> bool:
         """Tell whether the versions that are left of a record show that it is another resource than a new one."""
         document, new = self._file.document(record), self._keyed(step)
-        if document is None or not (has_lasting_id(new) and has_lasting_id(document.newest)):
+        if document is None or not (has_stable_resource_id(new) and has_stable_resource_id(document.newest)):
             return False
         return document.newest.address.name != new.address.name
 
-    def _how(self, delivery: DeliveredContent, facts: IdentityKeys, pairing: Pairing, place: int) -> DeliveryOptions:
+    def _how(
+        self, delivery: DeliveredContent, facts: DeduplicationKeys, pairing: Pairing, place: int
+    ) -> DeliveryOptions:
         how = delivery.how
         if not pairing.erased:
             pairing = structs.replace(pairing, erased=self._file.erased_whole(facts))
@@ -404,14 +415,14 @@ class IngestPlanner:
         if record:
             version = IdKind.RECORD.parse(record)
             if RECORDS.get(self._known.ledger.state, version) is None:
-                raise DeliveryError("record.not_found", f"there is no record {record}", place)
+                raise IngestEntryError("record.not_found", f"there is no record {record}", place)
             record = self._known.first_of(version)
         target = self._file.digest(f"{facts.type}?identifier={how.target}") if how.target else ""
         how = structs.replace(how, is_live=how.is_checked)
         return structs.replace(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
 
     def _elsewhere(
-        self, known: list[VersionedRecord], facts: IdentityKeys, how: DeliveryOptions, place: int
+        self, known: list[VersionedRecord], facts: DeduplicationKeys, how: DeliveryOptions, place: int
     ) -> list[VersionedRecord]:
         """Return the records of other patients that matter for a decision. A named record is added to ``known``."""
         if not how.record:
@@ -432,7 +443,7 @@ class IngestPlanner:
         ):
             named = VersionedRecord(how.record, (facts,), is_erased=True)
         if named is None or named.described.type not in ("", facts.type):
-            raise DeliveryError("record.not_found", f"this member has no {facts.type} {how.record}", place)
+            raise IngestEntryError("record.not_found", f"this member has no {facts.type} {how.record}", place)
         if other is None and named not in known:
             known.append(named)
         return [other] if other else []
@@ -447,7 +458,7 @@ class IngestPlanner:
         listed = self._file.stored.records(("name", self._file.digest(delivery.source)))
         if not record and {IdKind.RECORD.parse(each) for each in listed} & {*self._known.deposits.undecided()}:
             detail = f"{delivery.source}: it was sent before this node started, and the ledger may still register it"
-            raise DeliveryError("tx.not_committed", detail, place)
+            raise IngestEntryError("tx.not_committed", detail, place)
         return None
 
     def _erased_earlier(self, delivery: DeliveredContent) -> IdentityDecision | None:
@@ -472,12 +483,12 @@ class IngestPlanner:
         return decision.answer == "ask" and self._known.is_erased(IdKind.RECORD.parse(decision.record))
 
     def _added_again(
-        self, known: list[VersionedRecord], facts: IdentityKeys, how: DeliveryOptions, record: str
+        self, known: list[VersionedRecord], facts: DeduplicationKeys, how: DeliveryOptions, record: str
     ) -> IdentityDecision:
         erased = self._file.document(record) or VersionedRecord(record, (facts,), is_erased=True)
         return decide_record_identity([erased, *known], facts, structs.replace(how, record=record, is_again=True))
 
-    def _repeats_lost(self, facts: IdentityKeys, decision: IdentityDecision) -> bool:
+    def _repeats_lost(self, facts: DeduplicationKeys, decision: IdentityDecision) -> bool:
         """Tell whether a content equals the current version of a record, and that version does not open."""
         document = self._file.document(decision.record) if decision.answer == "same" else None
         if document is None or document.newest.content != facts.content:
@@ -492,7 +503,7 @@ class IngestPlanner:
             detail = (
                 f"the record has version {count}, not {delivery.if_version}" if count else "there is no such record"
             )
-            raise DeliveryError("record.outdated", detail, place)
+            raise IngestEntryError("record.outdated", detail, place)
 
     def _file_version(self, step: IngestStep) -> None:
         """Combine the statements of the sender with what the content says."""
@@ -508,7 +519,7 @@ class IngestPlanner:
             about, step.guesses = replace(about, withdraws=decision.answer == "withdrawn"), found.guesses
         if decision.answer == "different" and decision.record:
             about = replace(about, repeats=self._file.ids(decision.record)[-1])
-        about = replace(about, resource_id=lasting_id(step.delivery.facts))
+        about = replace(about, resource_id=stable_resource_id(step.delivery.facts))
         step.about, step.topics = about, frozenset({*about.sensitivities, *{GENETICS} & {*about.categories}})
 
     def _stated_topics(self, step: IngestStep) -> frozenset[str]:
@@ -546,7 +557,7 @@ class IngestPlanner:
     def _topics_of(self, record: str) -> frozenset[str]:
         entry = RECORDS.get(self._known.ledger.state, IdKind.RECORD.parse(record))
         assert entry is not None, "a moved or erased record is registered"
-        return ChartView(self._known, entry.patient).topics(record).all
+        return IngestRecordLookup(self._known, entry.patient).topics(record).all
 
 
 def _names_of(delivery: DeliveredContent) -> Iterator[str]:

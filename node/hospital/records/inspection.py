@@ -18,7 +18,7 @@ from node.hospital.vault.errors import (
 )
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.inventory import LOST_RECORDS, read_record_ids
-from node.hospital.vault.marked_bucket import MarkedBucket
+from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.rows import DATABASE, SCHEMA, SEGMENTS, unpack_rows
 from node.hospital.vault.store_files import STORE
 from node.hospital.vault.vault import Vault
@@ -131,7 +131,7 @@ class VaultVerifier:
             _rows_in(backup, self._vault.store.place.database, tell)
         ):
             self._held.mark_recovered()
-        if isinstance(self._vault.files, MarkedBucket):
+        if isinstance(self._vault.files, OwnershipCheckedBucket):
             self._vault.files.mark()
 
     def _put_back(self, record: bytes, entry: RecordEntry, source: Vault) -> bool:

@@ -62,26 +62,26 @@ from node.hospital.records.read_messages import (
     GROUPED_READS_MAX,
     KEY_SERVICE,
     KEYS_SERVICE,
-    AnnouncedRead,
     ContentRequest,
+    ForwardedReadRequest,
     KeyRequest,
     KeysRequest,
-    OpenedRead,
     ReleasedKey,
     ReleasedKeys,
+    ReleasedKeyWithContent,
     WithheldRead,
 )
-from node.hospital.records.release_classes import refusal_by_class
-from node.hospital.records.release_policy import DENIED, RecordReleasePolicy, ReleasePolicy, refusal_message
+from node.hospital.records.release_classes import cached_release_refusal_code
+from node.hospital.records.release_policy import DENIED, RecordReleasePolicy, ReleasePolicyFactory, refusal_message
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.access import max_permits_per_transaction
 from node.ledger.contracts.access_decisions import permit_refusal_code
-from node.ledger.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, RecordEntry, acts_for
+from node.ledger.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record import must_destroy_copy
-from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import load_holders, serving_members
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.study_export import may_get_identified_record
@@ -162,7 +162,7 @@ class _OpenedEarly(NamedTuple):
     writes: int
 
 
-class OpenedRecords(NamedTuple):
+class PreparedKeyReleases(NamedTuple):
     """By permit: what this member would release, and why not the rest. ``writes`` is the store's count before."""
 
     ready: dict[bytes, _OpenedRecord]
@@ -170,7 +170,7 @@ class OpenedRecords(NamedTuple):
     writes: int
 
 
-_Classes = dict[tuple[bytes, bytes], DecisionsByClass[str]]
+_Classes = dict[tuple[bytes, bytes], AccessDecisionCache[str]]
 """The refusal codes of one request on one state, by reader and patient."""
 
 
@@ -182,7 +182,7 @@ class KeyReleaseService:
         context: MemberContext,
         vault: Vault,
         data_keys: DataKeyStore,
-        clearance: ReleasePolicy,
+        clearance: ReleasePolicyFactory,
         foreseen: Callable[[], StateReader],
         checked: trio.Event,
         note_repeats: Callable[[Sequence[RepeatedRead], int], None],
@@ -238,18 +238,18 @@ class KeyReleaseService:
         return tuple(await run_concurrently([partial(self._answer_peer, peer, each, give) for each in requests]))
 
     @ANNOUNCE_SERVICE.handler
-    async def on_announcement(self, peer: str, request: AnnouncedRead) -> bytes:
+    async def on_announcement(self, peer: str, request: ForwardedReadRequest) -> bytes:
         """Answer a peer that announces a read."""
         await self.serve_with_request(peer, request)
         return b""
 
     @ANNOUNCE_GROUP_SERVICE.handler
-    async def on_group_announcement(self, peer: str, request: AnnouncedRead) -> bytes:
+    async def on_group_announcement(self, peer: str, request: ForwardedReadRequest) -> bytes:
         """Answer a peer that announces a read of several records."""
         await self.serve_with_request(peer, request)
         return b""
 
-    async def serve_with_request(self, peer: str, announced: AnnouncedRead) -> None:
+    async def serve_with_request(self, peer: str, announced: ForwardedReadRequest) -> None:
         """Open the records of a request before its block is there, and submit their serving as early as possible.
 
         A single record is served in the block of its request, and a group in the next one. Serve only what this member
@@ -412,14 +412,14 @@ class KeyReleaseService:
 
     async def open_records(
         self, peer: str, accesses: Iterable[bytes], draft: StateReader, room_bytes: int
-    ) -> OpenedRecords:
+    ) -> PreparedKeyReleases:
         """Check and open the records of the permits that a disclosure would give, which ``draft`` has."""
         writes = self._data_keys.store.writes
         records, withheld = await self._wanted_records(peer, accesses, draft)
         ready, failed = _fitting(await self._open_all(peer, records, draft, {}, with_titles=False), room_bytes)
-        return OpenedRecords(ready, withheld | failed, writes)
+        return PreparedKeyReleases(ready, withheld | failed, writes)
 
-    async def check_again(self, peer: str, opened: OpenedRecords, permits: Writes) -> OpenedRecords:
+    async def check_again(self, peer: str, opened: PreparedKeyReleases, permits: Writes) -> PreparedKeyReleases:
         """Return what may still be released under the committed ``permits``. Release it without another wait."""
 
         def foreseen() -> StateReader:
@@ -432,7 +432,7 @@ class KeyReleaseService:
         if (writes := self._data_keys.store.writes) != opened.writes:
             records = {access: each.held.access.record for access, each in opened.ready.items()}
             found = await self._open_all(peer, records, foreseen(), opened.ready)
-        checked, state, classes = OpenedRecords({}, {}, writes), foreseen(), _classes_for(found)
+        checked, state, classes = PreparedKeyReleases({}, {}, writes), foreseen(), _classes_for(found)
         for access, each in found.items():
             if isinstance(each, WithheldError):
                 checked.withheld[access] = each
@@ -587,7 +587,13 @@ class KeyReleaseService:
         self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, WithheldError], seals: _Seals
     ) -> ReleasedKeys:
         """Wrap the keys of all records that were served and are still permitted."""
-        state, reads, descriptions, height, reader = self._foreseen(), list[OpenedRead](), list[Description](), 0, b""
+        state, reads, descriptions, height, reader = (
+            self._foreseen(),
+            list[ReleasedKeyWithContent](),
+            list[Description](),
+            0,
+            b"",
+        )
         classes = _classes_for(opened)
         for access, each in opened.items():
             try:
@@ -601,7 +607,7 @@ class KeyReleaseService:
                 )
                 continue
             key = self._release(access, held, each.data_key, seals)
-            reads.append(OpenedRead(access, key.sealed_key, key.served, key.size_bytes, each.data))
+            reads.append(ReleasedKeyWithContent(access, key.sealed_key, key.served, key.size_bytes, each.data))
             location = each.place.location
             descriptions.append(
                 Description(access, each.kind.content_type, location.size_bytes, location.date, each.kind.title)
@@ -663,7 +669,7 @@ class KeyReleaseService:
     def _found(self, peer: str, access_id: bytes, state: StateReader) -> tuple[AccessEntry, RecordEntry]:
         access = ACCESSES.get(state, access_id) or ACCESSES.get(self._with_disclosures, access_id)
         # Answer the same for missing permits and for those of other members, so that nobody can find out about them.
-        if access is None or not acts_for(peer, access.member, state):
+        if access is None or not is_member_or_successor(peer, access.member, state):
             raise WithheldError("access.not_found", "the ledger has no such permit for a reader of this member")
         record = RECORDS.get(state, access.record)
         assert record is not None, "a permit is for a registered record"
@@ -671,7 +677,7 @@ class KeyReleaseService:
             raise WithheldError("access.not_custodian", "this member does not hold the record")
         time_s = self._context.ledger.head.header.time_ms // 1000
         if access.consent == BY_CLAIM:
-            if not acts_for(self._context.member, access.member, state):
+            if not is_member_or_successor(self._context.member, access.member, state):
                 raise WithheldError("access.not_custodian", "for a legal claim, a hospital only opens its own copy")
         elif must_destroy_copy(state, self._context.member, access.record, record, time_s):
             raise WithheldError("record.not_held", "the patient has revoked this member's copy")
@@ -699,15 +705,17 @@ class KeyReleaseService:
             code = refusal()
         else:
             if (pair := (access.requester, record.patient)) not in classes:
-                classes[pair] = DecisionsByClass(state, *pair, now_ms // 1000, is_holder=True)
-            code = refusal_by_class(classes[pair], place.clearance, refusal, replace_fields(access, record=b""))
+                classes[pair] = AccessDecisionCache(state, *pair, now_ms // 1000, is_holder=True)
+            code = cached_release_refusal_code(
+                classes[pair], place.clearance, refusal, replace_fields(access, record=b"")
+            )
         if code and permit_refusal_code(state, access, record, now_ms):
             raise WithheldError(code, "the permit is no longer valid")
         if code:
             raise WithheldError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
         known = place.clearance.known
         if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, known):
-            raise view_only_error()
+            raise deidentified_only_error()
         return _HeldRecord(access, record, place.location)
 
     def _open_key(self, held: _HeldRecord) -> DataKey:
@@ -863,7 +871,7 @@ def _not_logged() -> WithheldError:
     return WithheldError(NOT_LOGGED, "the custodian cannot write its access log; request the record with a new permit")
 
 
-def view_only_error() -> WithheldError:
+def deidentified_only_error() -> WithheldError:
     """Return the refusal for a study that requests a record instead of its de-identified view."""
     return WithheldError(VIEW_ONLY, "a study gets a record only without names, which needs CareTrace 0.6.0 or newer")
 

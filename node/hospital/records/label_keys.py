@@ -19,7 +19,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.label_rules import rules_cover_key
-from node.hospital.records.label_tags import LABEL_KEY_BYTES, is_hospital_key, key_mark, tags_in_use
+from node.hospital.records.label_tags import LABEL_KEY_BYTES, hospital_key_marker, is_hospital_key, tags_showing_key_use
 from node.hospital.records.label_usage import (
     LabelUsage,
     find_label_rules,
@@ -116,7 +116,7 @@ class LabelKeyStore(Worker[bytes]):
         # Only the patient's hospital gives a hospital its own key, and a rule may leave that key out on purpose.
         is_trusted = key is not None and is_hospital_key(key)
         return await find_label_usage(
-            self._context.state, patient, self._context.now_s(), tags_in_use(key), is_trusted=is_trusted
+            self._context.state, patient, self._context.now_s(), tags_showing_key_use(key), is_trusted=is_trusted
         )
 
     @override
@@ -156,7 +156,7 @@ class LabelKeyStore(Worker[bytes]):
             return True
         async with self._using:
             use, state = self._uses.get(patient, self._start), self._context.state
-            has_landed = is_labelled_since(state, patient, use.height, tags_in_use(key))
+            has_landed = is_labelled_since(state, patient, use.height, tags_showing_key_use(key))
             # Check this last, so that it finds labels that were committed since the first check.
             if await self.usage(patient, key) == "known":
                 return True
@@ -170,7 +170,7 @@ class LabelKeyStore(Worker[bytes]):
         state = self._context.state
         if key is not None and is_hospital_key(key) and self.is_key_creator(patient):
             rules = [rule async for rule in find_label_rules(state, patient, self._context.now_s())]
-            if not rules_cover_key(state, rules, key_mark(key)):
+            if not rules_cover_key(state, rules, hospital_key_marker(key)):
                 self.outdated_rules.add(patient)
                 return
         self.outdated_rules.discard(patient)

@@ -27,13 +27,13 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.members import Admit, Remove, Succeed
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.records.label_tags import (
+    deny_only_label_code,
     derive_hospital_key,
-    exact_label_code,
+    hospital_key_marker,
     is_hospital_key,
-    key_family,
-    key_mark,
     label_tag,
     label_tags,
+    patient_key_public_id,
 )
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX, members_with_key
 from node.ledger.contracts.consent import CARE_TEAMS
@@ -46,7 +46,7 @@ from node.ledger.contracts.entries import (
     STUDIES,
     current_member_name,
 )
-from node.ledger.contracts.policy import names_nobody
+from node.ledger.contracts.policy import applies_to_every_actor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.views.rendering import walk_linked_list
 
@@ -93,7 +93,7 @@ def rules_cover_key(state: StateReader, rules: Iterable[Provision], mark: bytes)
 
 
 def _members_named(state: StateReader, provision: Provision, above: frozenset[str]) -> frozenset[str]:
-    if names_nobody(provision):
+    if applies_to_every_actor(provision):
         return above
     teams = (entry.practitioners for team in provision.care_teams if (entry := CARE_TEAMS.get(state, team)))
     people = (PEOPLE.get(state, did) for dids in (provision.practitioners, *teams) for did in dids)
@@ -165,14 +165,14 @@ class LabelRuleWriter:
         # A holder of a copy may be unable to read a general label, and so to suspect the topic behind it.
         suspects = (each for each in GENERAL_LABELS if {*labels} & {*labels_within(each)})
         general = [each for each in suspects if may_widen and each not in labels]
-        fillers = (*(label_tag(self._key, exact_label_code(each)) for each in general), *fillers)[: len(fillers)]
+        fillers = (*(label_tag(self._key, deny_only_label_code(each)) for each in general), *fillers)[: len(fillers)]
         # From version 1 on, a record also states the labels that include its own. So the widest labels are enough.
         widest: list[str] = []
         for label in labels:
             if not any(label in labels_meant(other, "deny") for other in widest):
                 widest.append(label)
         # Each key gets one more tag, so that their number does not tell whether a general label includes the topic.
-        more = exact_label_code(general[0]) if general else f"{'+'.join(labels)}/rule"
+        more = deny_only_label_code(general[0]) if general else f"{'+'.join(labels)}/rule"
         numbers = [number for number in self._order if number not in blind]
         return (*fillers, *spares, *self._under(numbers, (*widest, more), room - padded))
 
@@ -180,10 +180,12 @@ class LabelRuleWriter:
         """Return the provision's mark, and the tags of labels under as many of the numbered keys as fit."""
         if is_hospital_key(self._key):
             # The patient's hospital has left with the patient's key. The rule has the tags under this hospital's key.
-            return (rule_mark(*read_mark(key_mark(self._key))),)
+            return (rule_mark(*read_mark(hospital_key_marker(self._key))),)
         fitting = tuple(dict.fromkeys(numbers))[: (room - 1) // len(labels)]
         keys = (derive_hospital_key(self._key, number) for number in fitting)
-        return rule_mark(key_family(self._key), fitting), *(label_tag(key, label) for key in keys for label in labels)
+        return rule_mark(patient_key_public_id(self._key), fitting), *(
+            label_tag(key, label) for key in keys for label in labels
+        )
 
     def _numbers_of(self, members: Iterable[str]) -> Iterator[int]:
         return (self._numbers[member] for member in members if member != self._maker and member in self._numbers)

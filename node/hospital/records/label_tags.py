@@ -46,7 +46,7 @@ def label_tag(key: bytes, sensitivity: str) -> bytes:
 def derive_hospital_key(key: bytes, number: int) -> bytes:
     """Derive a hospital's own key from the patient's key. It ends with its mark."""
     secret = hmac.digest(key, b"CARETRACE/hospital-label-key/1" + bytes([number]), "sha256")
-    return secret + record_mark(key_family(key), number)
+    return secret + record_mark(patient_key_public_id(key), number)
 
 
 def is_hospital_key(key: bytes) -> bool:
@@ -54,15 +54,15 @@ def is_hospital_key(key: bytes) -> bool:
     return len(key) == LABEL_KEY_BYTES + TAG_BYTES
 
 
-def key_mark(key: bytes) -> bytes:
+def hospital_key_marker(key: bytes) -> bytes:
     """Return the mark of a hospital's own key."""
     return key[LABEL_KEY_BYTES:]
 
 
-def key_family(key: bytes) -> bytes:
+def patient_key_public_id(key: bytes) -> bytes:
     """Return the public name of a patient's key, which the keys that are derived from it share."""
     if is_hospital_key(key):
-        return read_mark(key_mark(key))[0]
+        return read_mark(hospital_key_marker(key))[0]
     return hmac.digest(key, b"CARETRACE/label-family/1", "sha256")[:FAMILY_BYTES]
 
 
@@ -72,7 +72,7 @@ def read_labels(tags: Collection[bytes], key: bytes | None) -> dict[bytes, Decod
         return {}
     keys = [key]
     if not is_hospital_key(key):
-        marks = [numbers for family, numbers in map(read_mark, marks_in(tags)) if family == key_family(key)]
+        marks = [numbers for family, numbers in map(read_mark, marks_in(tags)) if family == patient_key_public_id(key)]
         keys += [derive_hospital_key(key, number) for numbers in marks for number in numbers]
     return {tag: DecodedLabel(code, each) for each in keys for code, tag in label_tags(each).items() if tag in tags}
 
@@ -82,7 +82,7 @@ def unreadable_tags(tags: Collection[bytes], key: bytes | None) -> set[bytes]:
     return {*tags} - read_labels(tags, key).keys() - ({*marks_in(tags)} - {HIDDEN_MARK})
 
 
-def marks_to_cover(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
+def key_markers_denial_must_cover(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
     """Return the marks that a denial must cover, or else it applies to the record whatever the labels are.
 
     Many hospitals label every document ``N``. A denial of a topic must not exclude all of these.
@@ -93,7 +93,7 @@ def marks_to_cover(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, .
     return (ORDINARY_MARK,) if all(each.code in NOT_STRICT for each in read_labels(tags, key).values()) else marks
 
 
-def has_hidden_labels(tags: Collection[bytes], key: bytes | None) -> bool:
+def has_unreadable_labels(tags: Collection[bytes], key: bytes | None) -> bool:
     """Tell whether a record has a label that this member cannot read, because hospitals have different keys."""
     return _has_several_keys(tags, key) and bool(unreadable_tags(tags, key))
 
@@ -108,7 +108,9 @@ def without_labels(tags: Collection[bytes], key: bytes | None, codes: Container[
     return left if left - {*marks_in(left)} else left & {HIDDEN_MARK}
 
 
-def group_tags(tags: Collection[bytes], key: bytes | None, stated: Iterable[Group] = ()) -> tuple[Group, ...]:
+def rule_tags_by_sensitivity(
+    tags: Collection[bytes], key: bytes | None, stated: Iterable[Group] = ()
+) -> tuple[Group, ...]:
     """Return, for each sensitivity of a record, the tags with which a rule may name it.
 
     Each group also has the tags of the record's confidentiality. So a consent for psychiatry permits a restricted
@@ -127,13 +129,13 @@ def group_tags(tags: Collection[bytes], key: bytes | None, stated: Iterable[Grou
     return (*sorted(tuple(sorted(group)) for group in groups or [shared] if group), *foreign)
 
 
-def suspected_tags(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
+def possible_narrower_label_tags(tags: Collection[bytes], key: bytes | None) -> tuple[bytes, ...]:
     """Return the tags of the narrower labels that a record with these tags may deserve."""
     known = read_labels(tags, key).values()
     return tuple({label_tag(label.key, code) for label in known for code in labels_within(label.code)})
 
 
-def exact_label_code(code: str) -> str:
+def deny_only_label_code(code: str) -> str:
     """Return the code of a general label's last filler. No permit names it, so it only lets a denial apply.
 
     Under the patient's key, only records with exactly this label state it. Under a hospital's key, records with a more
@@ -150,14 +152,14 @@ def _tags_naming(key: bytes, code: str) -> set[bytes]:
     """
     names = [*labels_including(code)]
     if is_hospital_key(key):
-        names += [exact_label_code(label) for label in labels_within(code) if label in GENERAL_LABELS]
+        names += [deny_only_label_code(label) for label in labels_within(code) if label in GENERAL_LABELS]
     fillers = (f"{code}/{number}" for number in range(len(names), TAGS_PER_LABEL))
     return {label_tag(key, name) for name in (*names, *fillers)}
 
 
-def tags_in_use(key: bytes | None) -> set[bytes]:
+def tags_showing_key_use(key: bytes | None) -> set[bytes]:
     """Return the tags that show that a key is in use. The patient's key is also in use while a derived one is."""
     if key is None:
         return set()
-    family, numbers = key_family(key), () if is_hospital_key(key) else range(KEYS_MAX)
+    family, numbers = patient_key_public_id(key), () if is_hospital_key(key) else range(KEYS_MAX)
     return {*label_tags(key).values(), *(record_mark(family, number) for number in numbers)}

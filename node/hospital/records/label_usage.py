@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import applicable_consents
-from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for
+from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.policy import PolicyRequest, first_mismatch
 from node.ledger.contracts.record_state import load_holders
 from node.ledger.contracts.signers import DELEGATES, active_member_names, may_act_for_patient
@@ -131,7 +131,7 @@ def has_delegate_at(state: StateReader, patient: bytes, member: str, time_s: int
 
 def _grants_from(state: StateReader, patient: bytes, delegate: bytes, member: str, time_s: int) -> bool:
     person = PEOPLE.get(state, delegate)
-    is_there = person is not None and acts_for(member, person.member, state)
+    is_there = person is not None and is_member_or_successor(member, person.member, state)
     return is_there and may_act_for_patient(state, patient, delegate, "consent", time_s)
 
 

@@ -58,11 +58,11 @@ from node.hospital.records.label_rules import (
 from node.hospital.records.label_tags import (
     LABEL_KEY_BYTES,
     derive_hospital_key,
+    hospital_key_marker,
     is_hospital_key,
-    key_mark,
+    key_markers_denial_must_cover,
     label_tag,
     label_tags,
-    marks_to_cover,
     unreadable_tags,
 )
 from node.hospital.records.label_usage import (
@@ -101,7 +101,7 @@ class HospitalKeyRequest(Value, frozen=True, tag="own"):
     height: Uint
 
 
-class RuleRequest(Value, frozen=True, tag="rule"):
+class RuleTagsPeerRequest(Value, frozen=True, tag="rule"):
     """Forwards a request for the tags of a label rule. It is encrypted to the patient's hospital."""
 
     patient: Bytes32
@@ -115,19 +115,19 @@ class LabelKeyResponse(Value, frozen=True, tag="label"):
     sealed_key: Annotated[bytes, msgspec.Meta(min_length=80, max_length=96)]
 
 
-class RuleResponse(Value, frozen=True, tag="rule"):
-    """The response to a ``RuleRequest``. Only the person who asked can decrypt it."""
+class RuleTagsPeerResponse(Value, frozen=True, tag="rule"):
+    """The response to a ``RuleTagsPeerRequest``. Only the person who asked can decrypt it."""
 
     sealed: _SealedRule
 
 
 SEALED_RULE: Form[bytes] = Form(_SealedRule, SEALED_RULE_BYTES_MAX + 8)
 LABEL_REQUEST: Form[LabelKeyRequest] = Form(LabelKeyRequest, 64)
-NEWER_LABEL_REQUEST: Form[HospitalKeyRequest | RuleRequest] = Form(
-    HospitalKeyRequest | RuleRequest, SEALED_RULE_BYTES_MAX + 64
+NEWER_LABEL_REQUEST: Form[HospitalKeyRequest | RuleTagsPeerRequest] = Form(
+    HospitalKeyRequest | RuleTagsPeerRequest, SEALED_RULE_BYTES_MAX + 64
 )
-LABEL_ANSWER: Form[LabelKeyResponse | RuleResponse | PeerRefusal] = Form(
-    LabelKeyResponse | RuleResponse | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
+LABEL_ANSWER: Form[LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal] = Form(
+    LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
 )
 
 
@@ -138,7 +138,7 @@ ONE_RELEASE_S = 600
 """A hospital asks again until its first record is committed. Repeats within this time are one trail entry."""
 
 
-def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalKeyRequest | RuleRequest:
+def _decode_request(payload: bytes) -> LabelKeyRequest | HospitalKeyRequest | RuleTagsPeerRequest:
     try:
         return LABEL_REQUEST.decode(payload)
     except DecodeError:
@@ -212,7 +212,7 @@ class LabelService:
             key = await self._key(patient, is_for_record=True)
             tags |= {label_tag(key, label) for label in labels}
             if is_hospital_key(key):
-                tags.add(key_mark(key))
+                tags.add(hospital_key_marker(key))
         return tuple(sorted(tags))
 
     async def for_rule(self, patient: bytes, sensitivity: str) -> LabelTag:
@@ -278,10 +278,12 @@ class LabelService:
         if keeper == self._context.member:
             return await self._answer_question(patient, sealed, needs_signature=False)
         try:
-            answer = await self._request(keeper, RuleRequest(patient, self._context.ledger.head.header.height, sealed))
+            answer = await self._request(
+                keeper, RuleTagsPeerRequest(patient, self._context.ledger.head.header.height, sealed)
+            )
         except PeerUnreachableError:
             raise LabelKeyError("labels.unreachable", f"no answer from {keeper}") from None
-        if isinstance(answer, RuleResponse):
+        if isinstance(answer, RuleTagsPeerResponse):
             return answer.sealed
         if isinstance(answer, PeerRefusal) and answer.code.startswith("bytes."):
             raise LabelKeyError("labels.old_release", f"{keeper} runs a release without encrypted rule requests")
@@ -334,7 +336,7 @@ class LabelService:
             if bearer.custodian is None:
                 continue
             marks = marks_in(bearer.tags)
-            if bearer.custodian not in all_shut and misses("deny", marks_to_cover(bearer.tags, key)):
+            if bearer.custodian not in all_shut and misses("deny", key_markers_denial_must_cover(bearer.tags, key)):
                 all_shut.add(bearer.custodian)
             if bearer.custodian not in missed and (
                 misses("permit", marks) if marks else unreadable_tags(bearer.tags, key)
@@ -358,14 +360,16 @@ class LabelService:
 
     @LABEL_SERVICE.handler
     async def on_request(
-        self, peer: str, request: LabelKeyRequest | HospitalKeyRequest | RuleRequest
-    ) -> LabelKeyResponse | RuleResponse | PeerRefusal:
+        self, peer: str, request: LabelKeyRequest | HospitalKeyRequest | RuleTagsPeerRequest
+    ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal:
         """Handle a peer's request for a patient's label key, or an encrypted rule request that it forwards."""
         try:
             await self._context.catch_up(request.height)
-            if isinstance(request, RuleRequest):
+            if isinstance(request, RuleTagsPeerRequest):
                 self.key_owner(request.patient)
-                return RuleResponse(await self._answer_question(request.patient, request.sealed, needs_signature=True))
+                return RuleTagsPeerResponse(
+                    await self._answer_question(request.patient, request.sealed, needs_signature=True)
+                )
             key = await self._key_for(peer, request)
             await self._note_release(peer, request.patient, key)
             return LabelKeyResponse(self._sealed(peer, request.patient, key))
@@ -397,7 +401,7 @@ class LabelService:
             peer in excluded_hospitals(state, rules),
         )
         # The patient's key is for hospitals whose records an earlier rule could not tell apart otherwise.
-        if not is_hidden and not rules_cover_key(state, rules, key_mark(own)):
+        if not is_hidden and not rules_cover_key(state, rules, hospital_key_marker(own)):
             return key
         if takes_own:
             if not is_maker:
@@ -550,10 +554,10 @@ class LabelService:
             return None
 
     async def _request(
-        self, member: str, request: LabelKeyRequest | HospitalKeyRequest | RuleRequest
-    ) -> LabelKeyResponse | RuleResponse | PeerRefusal | None:
+        self, member: str, request: LabelKeyRequest | HospitalKeyRequest | RuleTagsPeerRequest
+    ) -> LabelKeyResponse | RuleTagsPeerResponse | PeerRefusal | None:
         """Return a member's response; None if it is malformed."""
-        waits_for_line = version_in_force(self._context.state) >= 3 and not isinstance(request, RuleRequest)
+        waits_for_line = version_in_force(self._context.state) >= 3 and not isinstance(request, RuleTagsPeerRequest)
         timeout_s = LABEL_SERVICE.timeout_s + (SERVED_TIMEOUT_S if waits_for_line else 0)
         try:
             return await LABEL_SERVICE.request(self._context.peers, member, request, timeout_s)

@@ -61,7 +61,7 @@ class _DeniedVersion(NamedTuple):
     has_links: bool
 
 
-class LostExclusions:
+class LostDeniedRecords:
     """The denied records of one patient that this member has lost."""
 
     def __init__(

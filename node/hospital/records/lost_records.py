@@ -11,14 +11,14 @@ from functools import partial
 from threading import Lock
 from weakref import WeakKeyDictionary
 
-from node.formats.analysis.identity_keys import IdentityKeys
+from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.held_records import HeldRecords
-from node.hospital.records.id_checks import is_of_other_resource
+from node.hospital.records.id_checks import is_blob_id_of_other_resource
 from node.hospital.records.identity_index import StoredFactIndex
 from node.hospital.records.inspection import find_damage
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.lost_exclusions import RecordOutline, is_lost
-from node.hospital.records.record_identity import lasting_id
+from node.hospital.records.record_identity import stable_resource_id
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
@@ -71,9 +71,9 @@ class LostRecords:
         unreadable = filter(self.is_unreadable, versions)
         return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
 
-    def had_other_id(self, lost: RecordOutline, new: IdentityKeys) -> bool:
+    def had_other_id(self, lost: RecordOutline, new: DeduplicationKeys) -> bool:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
-        return is_of_other_resource(self._data_keys.digest, lost.blob, lasting_id(new))
+        return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
     def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, RecordOutline]]:
         state, knowledge = self._ledger.state, self._held.knowledge()

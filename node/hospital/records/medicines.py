@@ -6,9 +6,9 @@ release 0.5.0. All functions block on the disk.
 
 from caretrace.keys.encryption import BlobError, SealError
 from node.formats.analysis.bundles import BundleEntry, find_inlined_medication, inline_binaries_and_medications
-from node.formats.analysis.identity_keys import RECORD_URN, IdentityKeys, may_be_positional_id
+from node.formats.analysis.identity_keys import RECORD_URN, DeduplicationKeys, may_be_positional_id
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.record_identity import VersionedRecord
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
@@ -17,7 +17,7 @@ from storage.ledger import Ledger
 
 
 def with_inlined_medication(
-    ledger: Ledger, held: HeldRecords, file: ChartView, content: bytes, facts: IdentityKeys
+    ledger: Ledger, held: HeldRecords, file: IngestRecordLookup, content: bytes, facts: DeduplicationKeys
 ) -> bytes | None:
     """Return a content with the stored Medication that it refers to; None if the patient has no such record."""
     stored = _stored_medicine(ledger, held, file, facts) if facts.medicine and may_be_json(content[:64]) else None
@@ -27,7 +27,7 @@ def with_inlined_medication(
     return inline_binaries_and_medications(entries).contents.get(0)
 
 
-def find_referenced_medication(file: ChartView, record: str) -> str:
+def find_referenced_medication(file: IngestRecordLookup, record: str) -> str:
     """Return the Medication record that a current record only refers to; empty if there is none."""
     document = file.document(record)
     if document is None or document.is_erased or document.newest.withdrawn or document.newest.inserted:
@@ -47,7 +47,9 @@ def read_record_json(ledger: Ledger, held: HeldRecords, version: bytes) -> bytes
     return content if may_be_json(content[:64]) else None
 
 
-def _stored_medicine(ledger: Ledger, held: HeldRecords, file: ChartView, facts: IdentityKeys) -> bytes | None:
+def _stored_medicine(
+    ledger: Ledger, held: HeldRecords, file: IngestRecordLookup, facts: DeduplicationKeys
+) -> bytes | None:
     """Return the Medication that a reference names: a record of its own, or the copy within another prescription."""
 
     def content_of(document: VersionedRecord) -> bytes | None:
@@ -63,7 +65,7 @@ def _stored_medicine(ledger: Ledger, held: HeldRecords, file: ChartView, facts: 
     return content and find_inlined_medication(content, facts.medicine)
 
 
-def _is_meant(medicine: VersionedRecord, facts: IdentityKeys) -> bool:
+def _is_meant(medicine: VersionedRecord, facts: DeduplicationKeys) -> bool:
     """Tell whether a reference surely names this record. ``Medication/1`` of another file may be another medicine."""
     stored = medicine.newest
     if stored.type != "Medication" or medicine.is_erased or stored.withdrawn:

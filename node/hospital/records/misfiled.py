@@ -19,7 +19,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import DIGIT, IdKind
-from node.formats.analysis.identity_keys import RECORD_URN, IdentityKeys, identity_keys_of_content
+from node.formats.analysis.identity_keys import RECORD_URN, DeduplicationKeys, identity_keys_of_content
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, read_file_as_resource
@@ -27,14 +27,14 @@ from node.formats.fhir.patient_matching import patient_identifiers_in
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore, has_exclusion
 from node.hospital.people.mrn_index import ChangeCause, RecordMove
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.classification import RecordLabels, propagate_labels
 from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.derivation_table import RecordRole
+from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.held_records import Link, PartLinkService, denied_records
 from node.hospital.records.ingest import IngestService, format_operator_name
-from node.hospital.records.ingest_executor import IngestExecutor, facts_with_names
+from node.hospital.records.ingest_executor import IngestExecutor, with_identifiers_of_duplicate
 from node.hospital.records.ingest_planner import IngestError, IngestErrorKind, IngestPlan, plan_part_links, with_labels
 from node.hospital.records.ingest_request import IngestComponents
 from node.hospital.records.medicines import find_referenced_medication, read_record_json
@@ -44,13 +44,13 @@ from node.hospital.records.record_identity import (
     VersionedRecord,
     decide_record_identity,
     find_merged_versions,
-    has_lasting_id,
-    may_be_outdated,
+    has_stable_resource_id,
+    may_have_dropped_last_update,
     pair_resources,
 )
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.rendering import walk_linked_list
 
@@ -89,7 +89,7 @@ class RecordMixup(msgspec.Struct, frozen=True, kw_only=True):
     labels: tuple[str, ...] = ()
 
 
-def _find_mixups(file: ChartView) -> list[RecordMixup]:
+def _find_mixups(file: IngestRecordLookup) -> list[RecordMixup]:
     """Return what is wrong with a patient's records, in the order in which it must be corrected."""
     replaced = [found for each in file.documents() if (found := _wrongly_replaced(file, each))]
     doubles = [each for each in _find_duplicates(file) if {each.record, each.other}.isdisjoint(_records(replaced))]
@@ -103,7 +103,7 @@ def _find_mixups(file: ChartView) -> list[RecordMixup]:
     return [*replaced, *doubles, *labels]
 
 
-def _find_duplicates(file: ChartView) -> Iterator[RecordMixup]:
+def _find_duplicates(file: IngestRecordLookup) -> Iterator[RecordMixup]:
     """Yield the records that an import of today would not have added beside an earlier one."""
     earlier = set[str]()
     for document in file.documents():
@@ -139,7 +139,7 @@ def _find_duplicates(file: ChartView) -> Iterator[RecordMixup]:
             )
 
 
-def _find_merged(parts: IngestComponents, file: ChartView) -> Iterator[RecordMixup]:
+def _find_merged(parts: IngestComponents, file: IngestRecordLookup) -> Iterator[RecordMixup]:
     """Yield the records in which one resource has replaced another, because the two share an identifier."""
     for document in file.documents():
         if not document.is_erased and (merges := find_merged_versions(document)):
@@ -149,7 +149,7 @@ def _find_merged(parts: IngestComponents, file: ChartView) -> Iterator[RecordMix
             yield RecordMixup(kind="merged", record=document.record, other="", why=why, is_sure=is_sure)
 
 
-def _are_two(parts: IngestComponents, *versions: tuple[bytes, IdentityKeys]) -> bool:
+def _are_two(parts: IngestComponents, *versions: tuple[bytes, DeduplicationKeys]) -> bool:
     """Tell whether two versions cannot be messages about one thing. Their stored facts do not say enough."""
     read = []
     for version, facts in versions:
@@ -159,10 +159,10 @@ def _are_two(parts: IngestComponents, *versions: tuple[bytes, IdentityKeys]) -> 
         read.append(changed(facts, details=now.details, is_served=now.is_served))
     before, after = read
     is_other = before.details != after.details or before.stage == after.stage
-    return has_lasting_id(before) and has_lasting_id(after) and is_other and not after.corrects
+    return has_stable_resource_id(before) and has_stable_resource_id(after) and is_other and not after.corrects
 
 
-def _find_doubtful(known: RecordFactStore, file: ChartView) -> Iterator[RecordMixup]:
+def _find_doubtful(known: RecordFactStore, file: IngestRecordLookup) -> Iterator[RecordMixup]:
     """Yield the records that only their source can settle: another patient has them too, or they may be outdated."""
     for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
         # Release 0.5.0 did not store the day of writing. Equal contents have the same one.
@@ -171,12 +171,12 @@ def _find_doubtful(known: RecordFactStore, file: ChartView) -> Iterator[RecordMi
         if elsewhere and (moved := decide_record_identity([], new, DeliveryOptions(), elsewhere)).record:
             why = "it came later for another patient"
             yield RecordMixup(kind="moved", record=document.record, other=moved.record, why=why, is_sure=False)
-        elif may_be_outdated(document) and not find_merged_versions(document):
+        elif may_have_dropped_last_update(document) and not find_merged_versions(document):
             why = "release 0.5.0 dropped a later delivery if it equalled an earlier version"
             yield RecordMixup(kind="outdated", record=document.record, other="", why=why, is_sure=False)
 
 
-def _right_topics(file: ChartView) -> dict[str, RecordLabels]:
+def _right_topics(file: IngestRecordLookup) -> dict[str, RecordLabels]:
     """Return the labels that each record must have. Earlier releases dropped ``genetics`` in corrections."""
     own = {}
     for document in file.documents():
@@ -187,7 +187,7 @@ def _right_topics(file: ChartView) -> dict[str, RecordLabels]:
     return propagate_labels(own, file)
 
 
-def _wrongly_replaced(file: ChartView, document: VersionedRecord) -> RecordMixup | None:
+def _wrongly_replaced(file: IngestRecordLookup, document: VersionedRecord) -> RecordMixup | None:
     """Tell whether the newest version belongs to another result of the same order."""
     new = document.newest
     if new.address.system or document.is_erased:
@@ -215,7 +215,7 @@ def _wrongly_replaced(file: ChartView, document: VersionedRecord) -> RecordMixup
     return None
 
 
-def _decided(known: list[VersionedRecord], new: IdentityKeys) -> IdentityDecision:
+def _decided(known: list[VersionedRecord], new: DeduplicationKeys) -> IdentityDecision:
     (pairing,) = pair_resources([new], [known])
     return decide_record_identity(known, new, DeliveryOptions(pairing=pairing))
 
@@ -237,7 +237,7 @@ class MixupReviewer:
         """Return a patient's mixups."""
         return await in_thread(self._find, await self._file(patient))
 
-    def _find(self, file: ChartView) -> list[RecordMixup]:
+    def _find(self, file: IngestRecordLookup) -> list[RecordMixup]:
         why = "it only refers to its medicine"
         bare = [
             RecordMixup(
@@ -253,7 +253,7 @@ class MixupReviewer:
         doubtful = _find_doubtful(self._parts.known, file)
         return [*_find_merged(self._parts, file), *_find_mixups(file), *bare, *doubtful, *self._by_void_number(file)]
 
-    def _by_void_number(self, file: ChartView) -> Iterator[RecordMixup]:
+    def _by_void_number(self, file: IngestRecordLookup) -> Iterator[RecordMixup]:
         """Yield the records that named their patient only by MRNs which others may have too."""
         numbers, why = self._parts.patient_numbers, "it came with an MRN that does not identify a patient"
         if not (void := numbers.digests(numbers.void_mrns(file.patient))):
@@ -289,10 +289,10 @@ class MixupReviewer:
                     found = await self.find(patient)
         return results
 
-    async def _file(self, patient: bytes) -> ChartView:
-        return await in_thread(ChartView, self._parts.known, patient)
+    async def _file(self, patient: bytes) -> IngestRecordLookup:
+        return await in_thread(IngestRecordLookup, self._parts.known, patient)
 
-    async def _correct(self, file: ChartView, mixup: RecordMixup) -> bool:
+    async def _correct(self, file: IngestRecordLookup, mixup: RecordMixup) -> bool:
         """Return whether the ledger has registered the correction. The last step is the one that ends the mixup."""
         count = len(file.ids(mixup.record))
         if mixup.kind == "merged":
@@ -324,7 +324,7 @@ class MixupReviewer:
         await self._storing.newest(file, mixup.record)
         return len(file.ids(mixup.record)) > count
 
-    async def _split(self, file: ChartView, record: str) -> bool:
+    async def _split(self, file: IngestRecordLookup, record: str) -> bool:
         """Give each resource of a record its own record. The first one keeps the old record.
 
         The record loses the facts of the others last, so it is found again after an interruption.
@@ -362,7 +362,7 @@ class MixupReviewer:
             await in_thread(known.keep, version, changed(versions[version], facts=None))
         return True
 
-    async def _withdraw(self, file: ChartView, moved: RecordMixup) -> None:
+    async def _withdraw(self, file: IngestRecordLookup, moved: RecordMixup) -> None:
         """Withdraw a record that belongs to another patient, whose copy gets its labels."""
         entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(moved.other))
         assert entry is not None, "the mixup names a registered record"
@@ -371,7 +371,7 @@ class MixupReviewer:
         await self._storing.execute(IngestPlan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
         await self._storing.withdraw_misfiled(file, moved.record, entry.patient)
 
-    async def _pass_on(self, file: ChartView, mixup: RecordMixup, version: bytes) -> bool:
+    async def _pass_on(self, file: IngestRecordLookup, mixup: RecordMixup, version: bytes) -> bool:
         """Give the other record what it lacks of a version: its content if newer, its metadata, and its names."""
         count, known = len(file.ids(mixup.other)), self._parts.known
         own, other = [await in_thread(file.topics, each) for each in (mixup.record, mixup.other)]
@@ -392,10 +392,10 @@ class MixupReviewer:
         *_, (newest, kept) = file.versions(mixup.other).items()
         copy = file.versions(mixup.record)[version].facts
         if copy and mixup.kind == "double":
-            await in_thread(known.keep, newest, changed(kept, facts=facts_with_names(kept, copy)))
+            await in_thread(known.keep, newest, changed(kept, facts=with_identifiers_of_duplicate(kept, copy)))
         return True
 
-    async def _link(self, file: ChartView, double: RecordMixup) -> None:
+    async def _link(self, file: IngestRecordLookup, double: RecordMixup) -> None:
         first, second = (IdKind.RECORD.parse(each) for each in (double.other, double.record))
         await self._parts.wholes.link(file.patient, {first: [second]})
 
@@ -409,7 +409,7 @@ async def link_related_records(known: RecordFactStore, wholes: PartLinkService, 
     """Store the links between a patient's wholes and parts, and between duplicates, as their facts show them."""
 
     def find_links() -> set[Link]:
-        file = ChartView(known, patient)
+        file = IngestRecordLookup(known, patient)
         links = plan_part_links(file, [each.record for each in file.documents()])
         links |= {(each.other, each.record) for each in _find_duplicates(file) if each.is_sure}
         return {(IdKind.RECORD.parse(whole), IdKind.RECORD.parse(part)) for whole, part in links}
@@ -595,9 +595,11 @@ class MrnMover:
         deliveries, records = self._numbers.deliveries(listed), {}
         for record in reversed(listed):
             versions = load_versions(state, record)
-            is_own = any(acts_for(known.member, self._entry(each).custodian, state) for each in versions)
+            is_own = any(is_member_or_successor(known.member, self._entry(each).custodian, state) for each in versions)
             # A derived record is withdrawn when its original leaves, and derived again in the other chart.
-            is_own = is_own and RecordRole.DERIVED not in self._parts.held.derivations.role_of(self._entry(record))
+            is_own = is_own and ConversionRoleFlags.DERIVED not in self._parts.held.derivations.role_of(
+                self._entry(record)
+            )
             if record == versions[0] and is_own and not (self._has_ended(record) and self._is_closed(versions)):
                 noted = frozenset[str]().union(*(deliveries.get(each, ()) for each in versions))
                 records[record] = noted or self._numbers.digests(self._numbers_in(versions[-1]))

@@ -8,7 +8,7 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.held_records import PartLinkService, load_part_links
-from node.hospital.records.uploads import copy_withdrawal
+from node.hospital.records.uploads import copy_entered_in_error_mark
 
 
 async def copy_metadata_to_new_ids(
@@ -22,7 +22,7 @@ async def copy_metadata_to_new_ids(
 
 def _copy_facts(known: RecordFactStore, new_ids: Mapping[bytes, bytes]) -> None:
     for old, new in new_ids.items():
-        copy_withdrawal(known.data_keys, old, new)
+        copy_entered_in_error_mark(known.data_keys, old, new)
         if facts := known.find(old):
             is_first = facts.first == IdKind.RECORD.id(old)
             known.keep_new(new, replace(facts, first=IdKind.RECORD.id(new)) if is_first else facts)

@@ -61,7 +61,7 @@ class ReleasedKey(Value, frozen=True, tag="key"):
     size_bytes: Uint
 
 
-class OpenedRead(Value, frozen=True):
+class ReleasedKeyWithContent(Value, frozen=True):
     """One data key, as in ``ReleasedKey``, and the whole ciphertext if there was room for it."""
 
     access: Bytes32
@@ -83,7 +83,7 @@ class ReleasedKeys(Value, frozen=True, tag="keys"):
     """The keys of several records. All were served by ``height``; ``descriptions`` are encrypted to the reader."""
 
     height: Uint
-    reads: Annotated[tuple[OpenedRead, ...], msgspec.Meta(max_length=READS_MAX)]
+    reads: Annotated[tuple[ReleasedKeyWithContent, ...], msgspec.Meta(max_length=READS_MAX)]
     withheld: Annotated[tuple[WithheldRead, ...], msgspec.Meta(max_length=READS_MAX)]
     descriptions: Annotated[bytes, msgspec.Meta(max_length=DESCRIPTIONS_BYTES_MAX)]
 
@@ -162,18 +162,18 @@ DISCLOSE_SERVICE: PeerService[tuple[DisclosureRequest, ...], tuple[DisclosureRes
 """Takes one full page, or the small requests of several readers."""
 
 
-class AnnouncedRead(Value, frozen=True):
+class ForwardedReadRequest(Value, frozen=True):
     """A signed request to read records. The reader's node has ``height``."""
 
     envelope: Annotated[bytes, msgspec.Meta(max_length=1024 + READS_MAX * 34)]
     height: Uint
 
 
-ANNOUNCE_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
-    "custody.announce", Form(AnnouncedRead, 1100 + READS_MAX * 34), RAW, 0.5
+ANNOUNCE_SERVICE: PeerService[ForwardedReadRequest, bytes] = PeerService(
+    "custody.announce", Form(ForwardedReadRequest, 1100 + READS_MAX * 34), RAW, 0.5
 )
 """The response is empty, whatever the custodian has done."""
-ANNOUNCE_GROUP_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
+ANNOUNCE_GROUP_SERVICE: PeerService[ForwardedReadRequest, bytes] = PeerService(
     "custody.announce_group", ANNOUNCE_SERVICE.request_form, RAW, 2.0
 )
 """The same for several records. Its response waits for a block, and release 0.6.0 takes only shorter requests."""

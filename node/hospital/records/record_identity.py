@@ -13,7 +13,14 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from node.formats.analysis.identity_keys import EVERYWHERE, FINAL, IdentityKeys, Order, ResourceOrigin, compare_versions
+from node.formats.analysis.identity_keys import (
+    EVERYWHERE,
+    FINAL,
+    DeduplicationKeys,
+    Order,
+    ResourceOrigin,
+    compare_versions,
+)
 
 IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "different", "nothing", "erased", "ask"]
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
@@ -41,17 +48,17 @@ class VersionedRecord:
     """
 
     record: str
-    versions: tuple[IdentityKeys, ...]
+    versions: tuple[DeduplicationKeys, ...]
     is_erased: bool = False
     is_shut: bool = False
 
     @property
-    def newest(self) -> IdentityKeys:
+    def newest(self) -> DeduplicationKeys:
         """The current version."""
         return self.versions[-1]
 
     @cached_property
-    def described(self) -> IdentityKeys:
+    def described(self) -> DeduplicationKeys:
         """The newest version that says what the record is about. A withdrawal or a scan does not."""
         return max(reversed(self.versions), key=lambda each: (bool(each.type), not each.withdrawn))
 
@@ -139,12 +146,15 @@ _Found = VersionedRecord | IdentityDecision | None
 
 
 def decide_record_identity(
-    known: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions, elsewhere: Sequence[VersionedRecord] = ()
+    known: Sequence[VersionedRecord],
+    new: DeduplicationKeys,
+    how: DeliveryOptions,
+    elsewhere: Sequence[VersionedRecord] = (),
 ) -> IdentityDecision:
     """Decide how a delivered resource relates to a patient's records.
 
-    ``known`` must contain all records of the patient that have one of ``search_keys``, and those that ``how`` names.
-    ``elsewhere`` are records of other patients with one of its names.
+    ``known`` must contain all records of the patient that have one of ``duplicate_lookup_keys``, and those that ``how``
+    names. ``elsewhere`` are records of other patients with one of its names.
     """
     of_any_type, known = known, known if how.record else _of_its_type(known, new)
     if how.record:
@@ -167,12 +177,12 @@ def decide_record_identity(
     return decision
 
 
-def find_similar_records(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
+def find_similar_records(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that say the same about the same time or hold the same, whatever their names are."""
     return [each for each in known if _is_alike(each, new) or _is_rewrapped(each, new)]
 
 
-def find_repeated_records(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
+def find_repeated_records(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that a content repeats, although its sender adds it as a new record."""
 
     def is_twin(each: VersionedRecord) -> bool:
@@ -183,8 +193,8 @@ def find_repeated_records(known: Iterable[VersionedRecord], new: IdentityKeys) -
     return [each for each in known if is_twin(each) or _is_rewrapped(each, new)]
 
 
-def index_keys(facts: IdentityKeys) -> Iterator[tuple[str, ...]]:
-    """Yield the keys under which a version must be listed, so that ``search_keys`` finds it."""
+def index_keys(facts: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
+    """Yield the keys under which a version must be listed, so that ``duplicate_lookup_keys`` finds it."""
     yield from (("name", name) for name in facts.names)
     yield from (("replaces", name) for name in facts.replaces)
     yield from (("content", each) for each in (facts.content, *facts.holds))
@@ -194,7 +204,7 @@ def index_keys(facts: IdentityKeys) -> Iterator[tuple[str, ...]]:
         yield term, "on", facts.day
 
 
-def is_unchanged(known: Iterable[VersionedRecord], new: IdentityKeys) -> bool:
+def is_unchanged(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> bool:
     """Tell whether a current record has this id and content. Then records that only look alike do not matter."""
     return any(
         _is_current(each) and _has_id(each, new) and _version_with(each, new) == len(each.versions) - 1
@@ -202,21 +212,21 @@ def is_unchanged(known: Iterable[VersionedRecord], new: IdentityKeys) -> bool:
     )
 
 
-def is_lookalike(document: VersionedRecord, new: IdentityKeys) -> bool:
+def is_lookalike(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a record with another id equals a resource only because neither has a code or a date."""
     return document.newest.content == new.content and _is_apart(document, new)
 
 
-def name_keys(new: IdentityKeys) -> Iterator[tuple[str, ...]]:
+def identifier_lookup_keys(new: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys of the records that share a name, a file or a result with a resource."""
     yield from (("name", name) for name in (new.address.name, *new.numbers, *new.claims, *new.replaces))
     yield from (("replaces", name) for name in new.names)
     yield from (("content", each) for each in new.holds)
 
 
-def search_keys(new: IdentityKeys) -> Iterator[tuple[str, ...]]:
+def duplicate_lookup_keys(new: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys of all records that a resource may belong to."""
-    yield from name_keys(new)
+    yield from identifier_lookup_keys(new)
     yield "content", new.content
     for term in (*_terms(new), *([f"{new.type} {new.inserted}"] if new.inserted else ())):
         yield (term, "on", "") if new.day else (term, "any day")
@@ -224,7 +234,7 @@ def search_keys(new: IdentityKeys) -> Iterator[tuple[str, ...]]:
         yield from ((term, "on", new.day),) if new.day and not new.moment else ()
 
 
-def _of_its_type(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
+def _of_its_type(known: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Return the records that a resource of this type may be a version of.
 
     Attack: a client that may only send results names a diagnosis as its record, and so withdraws it.
@@ -234,7 +244,7 @@ def _of_its_type(known: Iterable[VersionedRecord], new: IdentityKeys) -> list[Ve
     return [each for each in known if any(version.type in types | files for version in each.versions)]
 
 
-def _terms(facts: IdentityKeys) -> list[str]:
+def _terms(facts: DeduplicationKeys) -> list[str]:
     terms = [*facts.codes, *facts.words]
     # A diagnosis may get another code, and an encounter has none. So they are also found by their time alone.
     by_time = [""] if facts.day and (facts.type in _ONE_PER_NUMBER or not terms) else []
@@ -242,7 +252,7 @@ def _terms(facts: IdentityKeys) -> list[str]:
 
 
 def _chosen(
-    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions
+    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys, how: DeliveryOptions
 ) -> _Found:
     """Follow a sender who has named the record."""
     document = next((each for each in known if each.record == how.record), None)
@@ -263,7 +273,7 @@ def _chosen(
 
 
 def _put(
-    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions
+    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys, how: DeliveryOptions
 ) -> _Found:
     """Find the record that an update names. Without one, the update creates a record, as FHIR allows."""
     if how.put == "id":
@@ -284,7 +294,7 @@ def _put(
 
 
 def _unaddressed(
-    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: IdentityKeys, how: DeliveryOptions
+    known: Sequence[VersionedRecord], elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys, how: DeliveryOptions
 ) -> IdentityDecision | None:
     """Decide about a resource whose sender has not named an existing record. The sender's ids win."""
     pairing, free, apart = how.pairing, list[VersionedRecord](), list[VersionedRecord]()
@@ -301,12 +311,12 @@ def _unaddressed(
     return decision
 
 
-def _is_another(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, *, is_put: bool = False) -> bool:
+def _is_another(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing, *, is_put: bool = False) -> bool:
     """Tell whether the sender keeps a resource apart from a record: by a lasting id, or side by side in its file."""
     # A derived record follows its originals, so it can neither stand for another sender's record nor correct one.
     if DERIVED_SYSTEM in (new.address.system, document.newest.address.system):
         return not _is_related(document, new)
-    is_lasting = is_put or (has_lasting_id(new) and not pairing.is_renumbered)
+    is_lasting = is_put or (has_stable_resource_id(new) and not pairing.is_renumbered)
     if not (is_lasting or pairing.has_sibling) or _is_related(document, new):
         return False
     if _has_id(document, new):
@@ -321,19 +331,19 @@ def _is_another(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, 
 def find_merged_versions(document: VersionedRecord) -> list[tuple[int, int]]:
     """Return the positions of neighbouring versions that may be two resources which release 0.5.0 has merged."""
 
-    def may_be_two(before: IdentityKeys, after: IdentityKeys) -> bool:
+    def may_be_two(before: DeduplicationKeys, after: DeduplicationKeys) -> bool:
         one, other = before.address, after.address
         if after.arrival or not (one.name and other.name) or one.name == other.name or not _is_one_source(one, other):
             return False
         if not before.numbers & after.numbers or after.claims or after.replaces:
             return False
         is_next_message = after.corrects or (after.type in _RESULTS and (after.stage or 0) > (before.stage or 0))
-        return has_lasting_id(after) or not is_next_message
+        return has_stable_resource_id(after) or not is_next_message
 
     return [(place, place + 1) for place, pair in enumerate(pairwise(document.versions)) if may_be_two(*pair)]
 
 
-def may_be_outdated(document: VersionedRecord) -> bool:
+def may_have_dropped_last_update(document: VersionedRecord) -> bool:
     """Tell whether release 0.5.0 may have dropped the latest delivery, because it equalled an earlier version."""
     newest = document.newest
     if newest.arrival or not newest.address.system or newest.type in ("", *_RESULTS) or not _is_current(document):
@@ -341,7 +351,7 @@ def may_be_outdated(document: VersionedRecord) -> bool:
     return any(each.content != newest.content and not compare_versions(each, newest) for each in document.versions)
 
 
-def _doubt(apart: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> IdentityDecision | None:
+def _doubt(apart: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> IdentityDecision | None:
     """Ask before a new id brings back what the patient has excluded or erased, or leaves a wrong record uncorrected."""
     may_correct = new.corrects and not pairing.has_sibling
     similar = [each for each in apart if may_correct or each.is_shut or each.is_erased]
@@ -362,7 +372,7 @@ def _doubt(apart: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing
     return _ask("it is a correction, but the record that it fits has another id", similar) if similar else None
 
 
-def _is_version(document: VersionedRecord, new: IdentityKeys, pairing: Pairing) -> bool:
+def _is_version(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing) -> bool:
     """Tell whether a resource may replace the record that it fits, although its id may be another one."""
     if _is_related(document, new) or (new.address.name and any(e.name == new.address.name for e in document.addresses)):
         return True
@@ -379,21 +389,21 @@ def _is_version(document: VersionedRecord, new: IdentityKeys, pairing: Pairing) 
     return new.corrects or (is_next_stage and document.newest.details == new.details)
 
 
-def _is_related(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_related(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether one of the two says that it copies or replaces the other."""
     is_replaced = any(new.names & each.replaces for each in document.versions)
     return is_replaced or not document.names.isdisjoint((*new.claims, *new.replaces))
 
 
-def has_lasting_id(facts: IdentityKeys) -> bool:
+def has_stable_resource_id(facts: DeduplicationKeys) -> bool:
     """Tell whether an id names one resource for good. A UUID may be made for one message, and a number may count."""
     address = facts.address
     return bool(address.name) and not facts.has_position and (address.server != EVERYWHERE or facts.is_served)
 
 
-def lasting_id(facts: IdentityKeys) -> str:
+def stable_resource_id(facts: DeduplicationKeys) -> str:
     """Return a resource's type and id; empty unless they name it for good."""
-    return facts.address.name if has_lasting_id(facts) else ""
+    return facts.address.name if has_stable_resource_id(facts) else ""
 
 
 def _is_one_source(one: ResourceOrigin, other: ResourceOrigin) -> bool:
@@ -402,7 +412,7 @@ def _is_one_source(one: ResourceOrigin, other: ResourceOrigin) -> bool:
     return bool(one.system) and one.system == other.system
 
 
-def _named(known: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> _Found:
+def _named(known: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
     """Find the record by what the resource calls itself, or says that it replaces."""
     if claimed := [each for each in known if new.claims & each.names]:
         return claimed[0]
@@ -428,23 +438,23 @@ def _named(known: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing
     return found
 
 
-def _repeated(known: Sequence[VersionedRecord], new: IdentityKeys) -> VersionedRecord | None:
+def _repeated(known: Sequence[VersionedRecord], new: DeduplicationKeys) -> VersionedRecord | None:
     """Return the record that came with the same id and the same content before."""
     found = [each for each in known if _has_id(each, new) and _version_with(each, new) is not None]
     return next(iter(_best_first(found, new)), None)
 
 
-def _has_later_version(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _has_later_version(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return _version_with(document, new) not in (None, len(document.versions) - 1)
 
 
-def _copied(known: Sequence[VersionedRecord], new: IdentityKeys) -> VersionedRecord | None:
+def _copied(known: Sequence[VersionedRecord], new: DeduplicationKeys) -> VersionedRecord | None:
     """Return the record that an earlier attempt has made of a resource, which may have no id."""
     equal = (each for each in known if _version_with(each, new) is not None and each.identifiers == new.numbers)
     return _repeated(known, new) or next((each for each in equal if not _has_other_id(each, new)), None)
 
 
-def _by_number(found: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> _Found:
+def _by_number(found: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
     """Choose among records with the same identifier, which may be that of their order."""
     if len(found) == 1 and new.type in _ONE_PER_NUMBER and not pairing.shares_number:
         is_sure = not _differences(found[0], new) or bool(new.corrects or _order(found[0], new))
@@ -473,7 +483,7 @@ def _is_alone(found: Sequence[VersionedRecord], pairing: Pairing) -> bool:
     return len(found) == 1 and not pairing.shares_number
 
 
-def _by_foreign_id(known: Sequence[VersionedRecord], new: IdentityKeys) -> _Found:
+def _by_foreign_id(known: Sequence[VersionedRecord], new: DeduplicationKeys) -> _Found:
     """Find a record that came with the same id from another client, or before the node knew its senders."""
     for document in _best_first(known, new):
         for address in document.addresses:
@@ -488,7 +498,7 @@ def _by_foreign_id(known: Sequence[VersionedRecord], new: IdentityKeys) -> _Foun
     return None
 
 
-def _is_sure(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_sure(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a resource belongs to the record with its name, although it may be about something else now."""
     count = _differences(document, new)
     if not count or (document.identifiers & new.numbers and _has_id(document, new)):
@@ -503,7 +513,7 @@ def _is_sure(document: VersionedRecord, new: IdentityKeys) -> bool:
     return count == 1 and (new.corrects or bool(_order(document, new)) or is_recoded)
 
 
-def _moved(elsewhere: Sequence[VersionedRecord], new: IdentityKeys) -> IdentityDecision | None:
+def _moved(elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys) -> IdentityDecision | None:
     found = [
         each
         for each in find_similar_records(elsewhere, new)
@@ -514,7 +524,7 @@ def _moved(elsewhere: Sequence[VersionedRecord], new: IdentityKeys) -> IdentityD
     return _ask(f"{_ELSEWHERE}: was it moved?", found) if found and not new.withdrawn else None
 
 
-def _is_same_event(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_same_event(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Compare the times of two resources with one name. Without a clinical time, the day of writing counts."""
     before = document.described
     if (is_same := _same_time(before, new)) is not None:
@@ -524,7 +534,7 @@ def _is_same_event(document: VersionedRecord, new: IdentityKeys) -> bool:
     return is_written_alike or is_next_version or bool(new.address.server and _has_id(document, new))
 
 
-def _nameless(known: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pairing) -> _Found:
+def _nameless(known: Sequence[VersionedRecord], new: DeduplicationKeys, pairing: Pairing) -> _Found:
     """Decide about a resource whose names are not known here."""
     partner = next((each for each in known if each.record == pairing.record), None)
     if partner and (_version_with(partner, new) is not None or (pairing.is_renumbered and _fits(partner, new))):
@@ -548,7 +558,7 @@ def _nameless(known: Sequence[VersionedRecord], new: IdentityKeys, pairing: Pair
 
 
 def _revealing(
-    known: Sequence[VersionedRecord], new: IdentityKeys, decision: IdentityDecision
+    known: Sequence[VersionedRecord], new: DeduplicationKeys, decision: IdentityDecision
 ) -> IdentityDecision | None:
     """Ask before a file or a result comes back in another wrapping, such as a letter with a new id and date."""
     own = [each for each in known if each.record == decision.record]
@@ -563,7 +573,7 @@ def _revealing(
     return None
 
 
-def _shared(document: VersionedRecord, new: IdentityKeys) -> set[str]:
+def _shared(document: VersionedRecord, new: DeduplicationKeys) -> set[str]:
     """Return the files and results that one of the two holds, and that the other holds too or is."""
     return {
         shared
@@ -572,13 +582,13 @@ def _shared(document: VersionedRecord, new: IdentityKeys) -> set[str]:
     }
 
 
-def _is_rewrapped(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_rewrapped(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether one of the two has all files and results of the other. A shared logo is not enough."""
     shared, both = _shared(document, new), (new, *document.versions)
     return any(each.content in shared or (each.holds and each.holds <= shared) for each in both)
 
 
-def _compared(document: VersionedRecord, new: IdentityKeys, how: DeliveryOptions) -> IdentityDecision:
+def _compared(document: VersionedRecord, new: DeduplicationKeys, how: DeliveryOptions) -> IdentityDecision:
     """Decide how a resource relates to its own record."""
     record, before, order = document.record, document.newest, _order(document, new)
     if document.is_erased:
@@ -587,7 +597,7 @@ def _compared(document: VersionedRecord, new: IdentityKeys, how: DeliveryOptions
     version = _version_with(document, new, ignores_links=how.pairing.is_renumbered)
     if version == len(document.versions) - 1 or (new.withdrawn and before.withdrawn):
         return IdentityDecision("same", record)
-    if not how.record and (has_lasting_id(new) or how.pairing.has_sibling) and _was_replaced(document, new):
+    if not how.record and (has_stable_resource_id(new) or how.pairing.has_sibling) and _was_replaced(document, new):
         return _ask("an earlier release let another resource replace it; see: caretrace record review", [document])
     if new.is_subset:
         if order == "newer" or is_told:
@@ -611,7 +621,7 @@ def _compared(document: VersionedRecord, new: IdentityKeys, how: DeliveryOptions
     return IdentityDecision("corrected", record) if is_certain else _changed(document, new, how.pairing)
 
 
-def _goes_back(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _goes_back(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a result's ``issued`` or status is behind its record's, as in a resent old message."""
     before = document.newest
     if new.type not in _RESULTS or new.withdrawn:
@@ -627,19 +637,19 @@ def _goes_back(document: VersionedRecord, new: IdentityKeys) -> bool:
     return is_earlier_stage or (before.corrects and before.value != new.value)
 
 
-def _is_issued_earlier(before: IdentityKeys, new: IdentityKeys) -> bool:
+def _is_issued_earlier(before: DeduplicationKeys, new: DeduplicationKeys) -> bool:
     """Compare ``issued``. A first correction or a later stage is newer, whatever its time says."""
     is_ahead = (new.stage or 0, new.corrects) > (before.stage or 0, before.corrects)
     return "" < new.issued < before.issued and not (is_ahead or new.withdrawn)
 
 
-def _was_replaced(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _was_replaced(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a resource is one of several that share a record, and not the one that the record shows."""
     names = {document.versions[place].address.name for pair in find_merged_versions(document) for place in pair}
     return new.address.name in names - {document.newest.address.name}
 
 
-def _returned(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, version: int) -> IdentityDecision:
+def _returned(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing, version: int) -> IdentityDecision:
     """Decide about an earlier content that comes again without a version or a time, such as a resumed medicine."""
     before = document.newest
     # A result only moves from preliminary to final to corrected. So a message without an id shows its own age.
@@ -656,7 +666,7 @@ def _returned(document: VersionedRecord, new: IdentityKeys, pairing: Pairing, ve
     return _changed(document, new, pairing)
 
 
-def _of_another_system(document: VersionedRecord, new: IdentityKeys) -> IdentityDecision:
+def _of_another_system(document: VersionedRecord, new: DeduplicationKeys) -> IdentityDecision:
     """Compare values, because the clocks and version numbers of two systems cannot be compared."""
     values = [each.value for each in document.versions]
     if _advances(document, new) and not document.newest.withdrawn:
@@ -670,7 +680,7 @@ def _of_another_system(document: VersionedRecord, new: IdentityKeys) -> Identity
     return _ask("two systems have different values", [document])
 
 
-def _changed(document: VersionedRecord, new: IdentityKeys, pairing: Pairing) -> IdentityDecision:
+def _changed(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing) -> IdentityDecision:
     """Decide about a change that does not say that it is a correction."""
     before = document.newest
     is_new_value = bool(new.value) and all(each.value != new.value for each in document.versions)
@@ -687,7 +697,7 @@ def _changed(document: VersionedRecord, new: IdentityKeys, pairing: Pairing) -> 
     return IdentityDecision("corrected", document.record, "taken as the newer version, because it came later")
 
 
-def pair_resources(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
+def pair_resources(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
     """Pair the resources of one file with a patient's records. ``near`` has the ``known`` records for each resource.
 
     Resources that lie side by side are different things. So each record gets at most one resource whose names are
@@ -743,7 +753,7 @@ def pair_resources(file: Sequence[IdentityKeys], near: Sequence[Sequence[Version
     return _with_erased_wholes(file, near, pairings)
 
 
-def _unpaired(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
+def _unpaired(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]]) -> list[Pairing]:
     """Return what the ids and identifiers of a file tell about each resource, before any gets a record."""
     is_renumbered = _is_renumbered(file, near)
     numbers = Counter(
@@ -762,14 +772,14 @@ def _unpaired(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRec
     ]
 
 
-def _siblings(file: Sequence[IdentityKeys]) -> set[tuple[ResourceOrigin, str]]:
+def _siblings(file: Sequence[DeduplicationKeys]) -> set[tuple[ResourceOrigin, str]]:
     """Return address and content of the resources that only their ids or details tell from another of their file."""
-    by_term = defaultdict[tuple[str, str], list[IdentityKeys]](list)
+    by_term = defaultdict[tuple[str, str], list[DeduplicationKeys]](list)
     for new in file:
         for key in product(new.numbers, (*new.codes, *new.words) or ("",)):
             by_term[key].append(new)
 
-    def is_sibling(one: IdentityKeys, other: IdentityKeys) -> bool:
+    def is_sibling(one: DeduplicationKeys, other: DeduplicationKeys) -> bool:
         names = one.address.name, other.address.name
         is_apart = names[0] != names[1] if all(names) else one.details != other.details
         return is_apart and not (
@@ -785,7 +795,7 @@ def _siblings(file: Sequence[IdentityKeys]) -> set[tuple[ResourceOrigin, str]]:
 
 
 def _with_erased_wholes(
-    file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]], pairings: Sequence[Pairing]
+    file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]], pairings: Sequence[Pairing]
 ) -> list[Pairing]:
     erased = dict[str, str]()
     for known, new, pairing in zip(near, file, pairings, strict=True):
@@ -796,7 +806,7 @@ def _with_erased_wholes(
     return [msgspec.structs.replace(each, erased=whole) for each, whole in zip(pairings, wholes, strict=True)]
 
 
-def _is_renumbered(file: Sequence[IdentityKeys], near: Sequence[Sequence[VersionedRecord]]) -> bool:
+def _is_renumbered(file: Sequence[DeduplicationKeys], near: Sequence[Sequence[VersionedRecord]]) -> bool:
     """Tell whether the ids of a file are new each time, as from converters, or only count its entries.
 
     Then no id is known although contents are, or known ids stand for other things.
@@ -818,13 +828,13 @@ def _is_renumbered(file: Sequence[IdentityKeys], near: Sequence[Sequence[Version
     return count > 1 and 4 * equal >= count
 
 
-def _fits(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _fits(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a resource of a file without lasting ids may be a later version of a record."""
     is_equal = any(each.content == new.content for each in document.versions) and not _differences(document, new)
     return is_equal or (_is_alike(document, new) and _is_same_system(document.newest, new))
 
 
-def _may_be_renumbered(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _may_be_renumbered(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether to ask about a record. An excluded diagnosis must not come back under another code."""
     is_recoded = new.type in _ONE_PER_NUMBER and document.described.type == new.type
     is_recoded = is_recoded and _same_time(document.described, new) is True
@@ -832,20 +842,20 @@ def _may_be_renumbered(document: VersionedRecord, new: IdentityKeys) -> bool:
     return _may_be(document, new) and (_fits(document, new) or (is_recoded and is_named))
 
 
-def _may_be(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _may_be(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether nothing in their names says that they are two things."""
     return not (document.identifiers and new.numbers) and not _is_apart(document, new)
 
 
-def _is_apart(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_apart(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return _says_nothing(new) and _has_other_id(document, new) and not (document.is_erased or document.is_shut)
 
 
-def _says_nothing(new: IdentityKeys) -> bool:
+def _says_nothing(new: DeduplicationKeys) -> bool:
     return new.type not in ("", "Binary") and not (new.codes or new.words or new.day)
 
 
-def _may_open(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _may_open(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a similar resource may reveal an excluded record. A dated result reveals no undated one."""
     return new.type in _ONE_PER_NUMBER or bool(document.described.day) == bool(new.day)
 
@@ -858,7 +868,7 @@ def _ids(documents: Sequence[VersionedRecord]) -> tuple[str, ...]:
     return tuple(each.record for each in documents[:OPTIONS_MAX])
 
 
-def _best_first(documents: Sequence[VersionedRecord], new: IdentityKeys) -> list[VersionedRecord]:
+def _best_first(documents: Sequence[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:
     """Sort records that a resource may be. One that was added again comes before the erased one."""
 
     def rank(each: VersionedRecord) -> tuple[int, bool, bool, bool]:
@@ -876,7 +886,7 @@ def _is_current(document: VersionedRecord) -> bool:
     return not document.is_erased and not document.newest.withdrawn
 
 
-def _version_with(document: VersionedRecord, new: IdentityKeys, *, ignores_links: bool = False) -> int | None:
+def _version_with(document: VersionedRecord, new: DeduplicationKeys, *, ignores_links: bool = False) -> int | None:
     """Return the position of the newest version with the same content; None if there is none."""
     for place, each in reversed([*enumerate(document.versions)]):
         is_linked_alike = each.links == new.links or each.links & new.links
@@ -885,7 +895,7 @@ def _version_with(document: VersionedRecord, new: IdentityKeys, *, ignores_links
     return None
 
 
-def _has_id(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _has_id(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether a version had the same id on the same server, or from the same system."""
     own = new.address
     return bool(own.name) and any(
@@ -895,16 +905,16 @@ def _has_id(document: VersionedRecord, new: IdentityKeys) -> bool:
     )
 
 
-def _has_other_id(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _has_other_id(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     return bool(new.address.name) and any(each.name for each in document.addresses)
 
 
-def _is_same_system(before: IdentityKeys, new: IdentityKeys) -> bool:
+def _is_same_system(before: DeduplicationKeys, new: DeduplicationKeys) -> bool:
     one, other = before.address, new.address
     return not one.system or one.system == other.system or (bool(one.name) and one.name == other.name)
 
 
-def _order(document: VersionedRecord, new: IdentityKeys) -> Order:
+def _order(document: VersionedRecord, new: DeduplicationKeys) -> Order:
     """Compare by ``meta``. That says nothing between two systems, or between a document and its replacement."""
     before = document.newest
     is_replacement = new.replaces & document.names and new.replaces != before.replaces
@@ -914,17 +924,17 @@ def _order(document: VersionedRecord, new: IdentityKeys) -> Order:
     return compare_versions(before, new) or ("older" if _is_issued_earlier(before, new) else "")
 
 
-def _differences(document: VersionedRecord, new: IdentityKeys) -> int:
+def _differences(document: VersionedRecord, new: DeduplicationKeys) -> int:
     """Count in how many respects a resource is about something else than a record: what, when and where."""
     return _differences_of(document.described, new)
 
 
-def _differences_of(before: IdentityKeys, new: IdentityKeys) -> int:
+def _differences_of(before: DeduplicationKeys, new: DeduplicationKeys) -> int:
     is_same_place = all(one == other for one, other in zip(before.where, new.where, strict=True) if one and other)
     return [_same_matter(before, new), _same_time(before, new), is_same_place].count(False)
 
 
-def _same_matter(before: IdentityKeys, new: IdentityKeys) -> bool | None:
+def _same_matter(before: DeduplicationKeys, new: DeduplicationKeys) -> bool | None:
     """Compare what two versions are about. Codes of one system decide, then words. None if one does not say."""
     if not (before.codes or before.words) or not (new.codes or new.words):
         return None
@@ -933,14 +943,14 @@ def _same_matter(before: IdentityKeys, new: IdentityKeys) -> bool | None:
     return not before.systems & new.systems and bool(before.words & new.words)
 
 
-def _same_time(before: IdentityKeys, new: IdentityKeys) -> bool | None:
+def _same_time(before: DeduplicationKeys, new: DeduplicationKeys) -> bool | None:
     """Compare moments if both have one, else days. None if one has no time."""
     if not before.day or not new.day:
         return None
     return before.moment == new.moment if before.moment and new.moment else before.day == new.day
 
 
-def _is_alike(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_alike(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     before = document.described
     if before.type != new.type or _differences(document, new):
         return False
@@ -948,18 +958,18 @@ def _is_alike(document: VersionedRecord, new: IdentityKeys) -> bool:
     return _same_matter(before, new) or (bool(new.moment) and new.moment == before.moment and new.type == "Encounter")
 
 
-def _is_copy(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_copy(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether another system sends the same value of the same moment."""
     before = document.described
     is_same = bool(new.value and new.moment) and (before.value, before.moment) == (new.value, new.moment)
     return is_same and before.address.system != new.address.system and not new.corrects and new.type == "Observation"
 
 
-def _is_named_alike(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _is_named_alike(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether one has all identifiers of the other. Tests of one order share its number, and each has its own."""
     return document.identifiers <= new.numbers or new.numbers <= document.identifiers
 
 
-def _advances(document: VersionedRecord, new: IdentityKeys) -> bool:
+def _advances(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     before = document.newest.stage
     return before is not None and new.stage is not None and new.stage > before

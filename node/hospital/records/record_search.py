@@ -45,8 +45,8 @@ from node.hospital.records.conversion_status import (
     ConversionStatusRequest,
 )
 from node.hospital.records.held_records import HeldRecords
-from node.hospital.records.release_classes import refusal_by_class
-from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, ReleasePolicy
+from node.hospital.records.release_classes import cached_release_refusal_code
+from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory
 from node.hospital.records.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
@@ -59,13 +59,13 @@ from node.ledger.contracts.entries import (
     Patient,
     Practitioner,
     RecordEntry,
-    acts_for,
     current_member_name,
+    is_member_or_successor,
     member_and_predecessors,
 )
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
 from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.views.access import PractitionerAccess
@@ -179,7 +179,7 @@ class RecordSearchService:
         index: the types and dates of the records. A node runs it as a follower.
     """
 
-    def __init__(self, context: MemberContext, held: HeldRecords, clearance: ReleasePolicy) -> None:
+    def __init__(self, context: MemberContext, held: HeldRecords, clearance: ReleasePolicyFactory) -> None:
         """Search the records in ``held``."""
         self._context = context
         self._held = held
@@ -348,7 +348,7 @@ class RecordSearchService:
     async def _is_readers_member(self, peer: str, request: _ReadersRequest) -> bool:
         is_ready = await self._context.catch_up(request.height)
         reader = PEOPLE.get(self._context.state, request.reader)
-        return is_ready and reader is not None and acts_for(peer, reader.member, self._context.state)
+        return is_ready and reader is not None and is_member_or_successor(peer, reader.member, self._context.state)
 
     async def _is_noted(self, request: _ReadersRequest) -> bool:
         """Wait until the ledger says that the reader has listed the patient's records today."""
@@ -488,7 +488,7 @@ class RecordSearchService:
         reader = PEOPLE.get(state, request.reader)
         if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
             return lambda _record, _known: DENIED
-        classes = DecisionsByClass[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
+        classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
         treatment, clear = (
             PractitionerAccess(state, request.reader, reader, request.patient, now_ms),
             self._clearance.for_request(),
@@ -502,7 +502,7 @@ class RecordSearchService:
                 return DENIED
             policy = clear(record, known(record))
             decide_alone = partial(policy.for_search, state, request.reader, treatment, now_ms // 1000)
-            code = refusal_by_class(classes, policy, decide_alone)
+            code = cached_release_refusal_code(classes, policy, decide_alone)
             # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
             return "" if code == MISFILED and has_all_versions else code
 

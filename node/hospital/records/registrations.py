@@ -29,7 +29,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
 from node.hospital.vault.store import deferred_sync
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, acts_for
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.execution.includable import TransactionRejection
 from node.ledger.views.rendering import walk_linked_list
 from storage.database import HistoryIncompleteError
@@ -328,7 +328,7 @@ class RegistrationWorker(Worker[bytes]):
             entry.commitment: record
             for record, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
             # Attack: another member copies the commitment from the pending transaction.
-            if entry.commitment in commitments and acts_for(self._context.member, entry.custodian, state)
+            if entry.commitment in commitments and is_member_or_successor(self._context.member, entry.custodian, state)
         }
         return tuple(ids[each] for each in commitments) if len(ids) == len(commitments) else ()
 

@@ -5,7 +5,7 @@ from dataclasses import fields
 from operator import attrgetter
 
 from node.hospital.records.release_policy import RecordReleasePolicy
-from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_classes import AccessDecisionCache
 
 # Taken from the declaration, so that a new fact of the policy tells classes apart without a change here.
 _holders_facts = attrgetter(
@@ -13,8 +13,8 @@ _holders_facts = attrgetter(
 )
 
 
-def refusal_by_class(
-    decisions: DecisionsByClass[str],
+def cached_release_refusal_code(
+    decisions: AccessDecisionCache[str],
     policy: RecordReleasePolicy,
     decide_alone: Callable[[], str],
     ground: Hashable = None,

@@ -29,9 +29,9 @@ from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
 from node.hospital.people.lost_mrns import LostMrnStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import PROTECTED, PatientProtections
-from node.hospital.people.unclaimed import OBJECTED, ObjectionStore
+from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.derived_release import ERASED, NO_LIMITS, DerivationLimitReader
+from node.hospital.records.derived_release import ERASED, NO_LIMITS, DerivedRestrictionReader
 from node.hospital.records.held_records import find_label_key
 from node.hospital.records.label_tags import read_labels, unreadable_tags
 from node.hospital.vault.data_keys import DataKeyStore
@@ -45,7 +45,15 @@ from node.ledger.contracts.access_decisions import (
     is_denied_by_holder,
     with_record_facts,
 )
-from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, AccessEntry, Practitioner, RecordEntry, acts_for
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    PEOPLE,
+    RECORDS,
+    AccessEntry,
+    Practitioner,
+    RecordEntry,
+    is_member_or_successor,
+)
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
 from node.ledger.contracts.record import may_have_copy
 from node.ledger.contracts.record_state import load_record_facts, load_versions
@@ -89,7 +97,7 @@ class RecordReleasePolicy:
         objected_ms: when the patient has objected to the chart, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
-        is_for_patient_only, through_originals: as in ``DerivationLimits``.
+        is_for_patient_only, through_originals: as in ``DerivedRecordRestrictions``.
     """
 
     record: bytes
@@ -165,7 +173,7 @@ class RecordReleasePolicy:
 
     def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
         """Decide whether a member may have a copy. The custodian always gets its own record back."""
-        if acts_for(member, self.entry.custodian, state):
+        if is_member_or_successor(member, self.entry.custodian, state):
             return ""
         if self.through_originals or self.is_for_patient_only:
             return DERIVED if self.through_originals else ERASED
@@ -295,7 +303,7 @@ class _ChartFacts(NamedTuple):
 _OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
 
 
-class ReleasePolicy:
+class ReleasePolicyFactory:
     """Builds each record's ``RecordReleasePolicy`` from what this member knows.
 
     Attributes:
@@ -315,7 +323,7 @@ class ReleasePolicy:
         """Use a node's components."""
         self._context = context
         self._data_keys = data_keys
-        self._numbers, self._objections = MrnIndex(data_keys), ObjectionStore(data_keys)
+        self._numbers, self._objections = MrnIndex(data_keys), ChartOptOutStore(data_keys)
         self._lost_mrns = LostMrnStore(data_keys)
         self.closures = closures
         self.other_files = files
@@ -327,7 +335,7 @@ class ReleasePolicy:
 
         It reads each chart's facts once, so use it for one request only.
         """
-        limits = DerivationLimitReader(self._context.state, self._context.member, self._data_keys, self._is_misfiled)
+        limits = DerivedRestrictionReader(self._context.state, self._context.member, self._data_keys, self._is_misfiled)
         return partial(self._of_record, cache(self._of_chart), limits)
 
     def is_restricted(self, patient: bytes) -> bool:
@@ -368,7 +376,7 @@ class ReleasePolicy:
     def _of_record(
         self,
         of_file: Callable[[bytes], _ChartFacts],
-        derivations: DerivationLimitReader,
+        derivations: DerivedRestrictionReader,
         record: bytes,
         known: RecordFacts | None,
     ) -> RecordReleasePolicy:

@@ -27,7 +27,7 @@ from node.hospital.records.inspection import find_damage
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError
 from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, read_record_ids
-from node.hospital.vault.marked_bucket import MarkedBucket
+from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
 from node.ledger.contracts.entries import RECORDS
 
@@ -221,7 +221,7 @@ class Scrubber(Worker[bytes]):
     def _judge_bucket(self, sample: Sequence[bytes]) -> None:
         """Mark an unmarked bucket, unless it has none of the sampled ciphertexts that should be there."""
         bucket = self._vault.files
-        if isinstance(bucket, MarkedBucket) and bucket.state == "unmarked":
+        if isinstance(bucket, OwnershipCheckedBucket) and bucket.state == "unmarked":
             found = set[bool]()
             for record in sample:
                 with suppress(BlobNotFoundError, DataKeyDamagedError):

@@ -37,7 +37,7 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, Vau
 from node.hospital.vault.rows import INDEX
 from node.hospital.vault.store import ErasableRows, deferred_sync
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, member_and_predecessors
-from node.ledger.contracts.record_state import load_holders, load_kinds, possible_day_range
+from node.ledger.contracts.record_state import load_holders, load_record_classification, possible_day_range
 from node.ledger.views.people import all_patients
 from node.ledger.views.rendering import walk_linked_list
 
@@ -209,7 +209,7 @@ class SearchIndex(Worker[bytes]):
         for record, entry in walk_linked_list(newest, lambda each: RECORDS.get(state, each), 1 << 40):
             if record in listed:
                 break
-            kinds = load_kinds(state, record, entry)
+            kinds = load_record_classification(state, record, entry)
             line = SearchIndexEntry(
                 record=record,
                 name=IdKind.RECORD.id(record),

@@ -7,7 +7,7 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
-from node.ledger.contracts.policy import RecordAspects, RecordFacts
+from node.ledger.contracts.policy import CategoryLabelMask, RecordFacts
 from node.ledger.contracts.record_state import load_holders, load_record_facts, load_versions
 from node.ledger.views.rendering import walk_linked_list
 
@@ -37,7 +37,7 @@ def find_sensitive_topics(
     found = {}
     for record, entry in records:
         facts = (known(record) if entry.tags else None) or load_record_facts(state, record, entry)
-        aspects = RecordAspects(facts, entry.category, (*entry.tags, *facts.suspected))
+        aspects = CategoryLabelMask(facts, entry.category, (*entry.tags, *facts.suspected))
         topics = [label for label, denial in denials.items() if aspects.named_by(denial)]
         topics += [GENETICS] if GENETICS in facts.categories else []
         if topics:

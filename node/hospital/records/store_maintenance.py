@@ -19,7 +19,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.migration import FileToRowMigration
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import RECORDS, acts_for
+from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.record_state import holder_entries_of, load_holders
 
 log = logging.getLogger("caretrace.custody")
@@ -155,7 +155,7 @@ class StaleKeyCleaner(Worker[bytes]):
                 log.warning("%s has a previously destroyed key again, for record %s", member, record.hex())
                 erase_search_index(self._data_keys, entry.patient)
                 destroy_record(self._vault, self._data_keys, record)
-            elif not acts_for(member, entry.custodian, state):
+            elif not is_member_or_successor(member, entry.custodian, state):
                 self._data_keys.mark_as_copy(record)
 
 

@@ -39,7 +39,7 @@ from node.formats.fhir.file_formats import as_utf8
 from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.records.derivation_table import RecordRole
+from node.hospital.records.derivation_table import ConversionRoleFlags
 from node.hospital.records.held_records import (
     RecordDetails,
     find_label_key,
@@ -48,18 +48,18 @@ from node.hospital.records.held_records import (
     read_record_details,
 )
 from node.hospital.records.id_checks import new_blob_id
-from node.hospital.records.label_tags import group_tags, without_labels
+from node.hospital.records.label_tags import rule_tags_by_sensitivity, without_labels
 from node.hospital.records.labels import LabelService
 from node.hospital.records.registrations import PendingRegistration, RegistrationWorker, current_record_id
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
 from node.hospital.vault.store import deferred_sync
 from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobWriter, Vault
-from node.ledger.contracts.entries import RECORDS, acts_for
+from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.policy import DAY_MAX, UNDATED
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import max_records_per_transaction
-from node.ledger.contracts.record_state import load_kinds, possible_day_range
+from node.ledger.contracts.record_state import load_record_classification, possible_day_range
 
 # --- Uploads ----------------------------------------------------------------------------------------------------------
 
@@ -115,7 +115,7 @@ class RecordMetadata:
     is_written_date: bool = False
     repeats: bytes | None = None
     resource_id: str = ""
-    role: RecordRole = RecordRole.NONE
+    role: ConversionRoleFlags = ConversionRoleFlags.NONE
 
     @property
     def year(self) -> int:
@@ -363,7 +363,7 @@ class UploadService:
             tags = tuple(sorted({*tags, *without_labels(before.tags, key, about.not_about)}))
         content = tags, commitment, pointer
         if version_in_force(state):
-            labels = load_kinds(state, about.amends, before).labels if about.amends and before else ()
+            labels = load_record_classification(state, about.amends, before).labels if about.amends and before else ()
             kinds = self._kinds(about, tags, labels)
             if about.amends and before:
                 return AmendRecordOfKinds(about.amends, kinds, *content)
@@ -384,7 +384,7 @@ class UploadService:
         if not tags:
             labels = ()
         elif (key := find_label_key(self._data_keys, about.patient)) or marks_in(tags):
-            labels = group_tags(tags, key, labels)
+            labels = rule_tags_by_sensitivity(tags, key, labels)
         first, last = (0 if day in UNDATED else day // 10_000 for day in about.days)
         return Kinds(about.categories, labels, first, last)
 
@@ -399,9 +399,9 @@ class UploadService:
         before = RECORDS.get(self._ledger.state, about.amends) if about.amends else None
         if about.amends is None or before is None:
             return about
-        kinds = load_kinds(self._ledger.state, about.amends, before)
+        kinds = load_record_classification(self._ledger.state, about.amends, before)
         known = RecordDetails(kinds.categories, possible_day_range(kinds))
-        if acts_for(self._custodian.member, before.custodian, self._ledger.state):
+        if is_member_or_successor(self._custodian.member, before.custodian, self._ledger.state):
             # The key of a predecessor may be missing.
             with suppress(SealError):
                 known = read_record_details(
@@ -527,13 +527,13 @@ def is_withdrawal(data_keys: DataKeyStore, record: bytes, corrected: bytes) -> b
     return (data_keys.get_value(_BY_NEXT + corrected) if noted is None else noted) == b"\x01"
 
 
-def copy_withdrawal(data_keys: DataKeyStore, old: bytes, new: bytes, to: DataKeyStore | None = None) -> None:
+def copy_entered_in_error_mark(data_keys: DataKeyStore, old: bytes, new: bytes, to: DataKeyStore | None = None) -> None:
     """Copy a correction's withdrawal mark to its new id, or ``to`` the store of a successor."""
     if noted := data_keys.get_value(_WITHDRAWS + old):
         (to or data_keys).put_value(_WITHDRAWS + new, noted)
 
 
-def copy_predecessor_withdrawal(
+def inherit_entered_in_error_mark(
     own: DataKeyStore, old: DataKeyStore, versions: tuple[bytes, ...], record: bytes
 ) -> None:
     """Copy a predecessor's mark that one of a record's ``versions`` withdraws the one before."""

@@ -35,13 +35,15 @@ class RecordExtract(Value, frozen=True, tag="view"):
     content: bytes
 
 
-def sign_and_encrypt(reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value) -> bytes:
+def sign_and_encrypt_study_message(
+    reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value
+) -> bytes:
     """Sign a message about a study or a permit, and encrypt it to a researcher's X25519 key."""
     body = encode(message)
     return seal_research(reader, sign(service_seed, _preimage(chain_id, subject, body)) + body, b"data" + subject)
 
 
-def decrypt_and_verify(
+def decrypt_signed_study_message(
     key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, sealed: bytes, form: type[T]
 ) -> T:
     """Decrypt and verify a message that one of some members has signed.

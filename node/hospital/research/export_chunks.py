@@ -24,7 +24,14 @@ from node.hospital.research.encrypted_extracts import (
     encrypt_extracts,
 )
 from node.hospital.research.study_records import StudyRecordReader, utc_date
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, StudyEntry, acts_for, current_member_name
+from node.ledger.contracts.entries import (
+    PEOPLE,
+    RECORDS,
+    Patient,
+    StudyEntry,
+    current_member_name,
+    is_member_or_successor,
+)
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.contracts.signers import is_removed
 from node.ledger.contracts.study import hospital_of, plan_of
@@ -133,7 +140,7 @@ class ExportChunkBuilder:
         person, member, views = PEOPLE.get(state, patient.did), self._context.member, list[Resource]()
         assert isinstance(person, Patient), "only patients take part"
         for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
-            is_own = acts_for(member, entry.custodian, state)
+            is_own = is_member_or_successor(member, entry.custodian, state)
             is_orphan = member == patient.hospital and is_removed(current_member_name(entry.custodian, state), state)
             if not (is_own or is_orphan) or entry.category not in study.terms.categories:
                 continue

@@ -12,7 +12,7 @@ from caretrace.protocol.codec import Value, encode
 from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED, StateReader
 from caretrace.protocol.study import PORTION, AdmitToExport, Applicant, PullCohort
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, WithheldError, wait_for_refusal
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, WithheldError, await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.research.deidentify import pseudonym_of
 from node.hospital.research.encrypted_extracts import ExportAuditProgress, ParticipantRoster, RosterEntry
@@ -137,7 +137,7 @@ class ExportParticipants:
         for answer in await context.submit(envelopes) if envelopes else ():
             if not isinstance(answer, bytes):
                 raise WithheldError(answer.code, answer.detail)
-            refused = await wait_for_refusal(context.ledger, context.commits, answer)
+            refused = await await_acceptance_or_refusal(context.ledger, context.commits, answer)
             # A patient who has just withdrawn is left out. After any other refusal, participants would be missing.
             if refused and refused[0] != "study.not_participant":
                 raise WithheldError(*refused)

@@ -22,11 +22,11 @@ from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.research.deidentify import pseudonym_of
-from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, ExportChunk, sign_and_encrypt
+from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, ExportChunk, sign_and_encrypt_study_message
 from node.hospital.research.export_chunks import ExportChunkBuilder, ExportedPatient
 from node.hospital.research.export_participants import PLACES_TOGETHER, ExportParticipants, participating_hospitals
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, STUDIES, StudyEntry, acts_for
+from node.ledger.contracts.entries import PEOPLE, STUDIES, StudyEntry, is_member_or_successor
 from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.contracts.study import hospital_of
 from node.ledger.contracts.study_export import EXPORT_LENGTHS, researcher_of, study_refusal_code
@@ -132,13 +132,15 @@ class StudyExportService:
             log.error("cannot serve a study export: %s", error)
             raise WithheldError(error.code, "the vault cannot be read; its operator was notified") from None
         custodian, reader = self._context.custodian, researcher_of(self._context.state, study).sealing_key
-        return sign_and_encrypt(reader, custodian.service_seed, custodian.chain_id, request.study, message)
+        return sign_and_encrypt_study_message(
+            reader, custodian.service_seed, custodian.chain_id, request.study, message
+        )
 
     def _permitted(self, peer: str, request: ExportRequest, state: StateReader) -> StudyEntry:
         study, now_s = STUDIES.get(state, request.study), self._context.now_s()
         if study is None:
             code = "study.not_found"
-        elif request.step != "secrets" and not acts_for(peer, study.member, state):
+        elif request.step != "secrets" and not is_member_or_successor(peer, study.member, state):
             code = "access.other_member"
         elif request.step == "roll":
             # Withdrawals must reach a study after its end too.

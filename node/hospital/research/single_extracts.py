@@ -13,7 +13,7 @@ from node.hospital.member.peer_service import PeerService
 from node.hospital.records.fetcher import RecordFetcher
 from node.hospital.records.key_release import KeyReleaseService
 from node.hospital.records.read_messages import KEY_REQUEST, KEY_TIMEOUT_S, KeyRequest
-from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, RecordExtract, sign_and_encrypt
+from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, RecordExtract, sign_and_encrypt_study_message
 from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.entries import PEOPLE, STUDIES, AccessEntry, RecordEntry
@@ -66,7 +66,7 @@ class RecordExtractService:
             reader, custodian = PEOPLE.get(self._context.state, permit.requester), self._context.custodian
             assert reader is not None, "a permit is for a person who is registered"
             view = RecordExtract(record.commitment, self._view(request.access, permit, record))
-            return sign_and_encrypt(
+            return sign_and_encrypt_study_message(
                 reader.sealing_key, custodian.service_seed, custodian.chain_id, request.access, view
             )
 

@@ -22,7 +22,7 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import PORTION, WITHDRAWALS_MAX, CountParticipants, Ticket, ticket_preimage
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import COMMIT_TIMEOUT_S, wait_for_refusal
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, await_acceptance_or_refusal
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
@@ -46,7 +46,7 @@ from node.ledger.contracts.entries import (
     Patient,
     Practitioner,
     StudyEntry,
-    acts_for,
+    is_member_or_successor,
     member_and_predecessors,
 )
 from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, may_act_for_patient, reads_as_patient
@@ -252,7 +252,7 @@ class StudyMatcher:
             )
         # Attack: a member keeps asking for the number of participants, and compares it with who has just set a rule.
         pull = PULLS.get(state, question.study)
-        if not acts_for(peer, study.member, state) or pull is None or pull.version != study.version:
+        if not is_member_or_successor(peer, study.member, state) or pull is None or pull.version != study.version:
             return None
         if time_ms > pull.time_ms + self._parameters.permit_s * 1000:
             return None
@@ -389,7 +389,7 @@ class ParticipantCountWorker(SingleJobWorker):
         not_after_s = self._context.wall_ms() // 1000 + int(COMMIT_TIMEOUT_S)
         answers = [await self._context.send(call, not_after_s) for call in due]
         refusals = [
-            await wait_for_refusal(self._context.ledger, self._context.commits, each)
+            await await_acceptance_or_refusal(self._context.ledger, self._context.commits, each)
             if isinstance(each, bytes)
             else (each.code, each.detail)
             for each in answers

@@ -13,7 +13,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import WithheldError
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.records.held_records import HeldRecords, StoredRecordInfo
-from node.hospital.records.release_policy import DENIED, FROZEN, ReleasePolicy
+from node.hospital.records.release_policy import DENIED, FROZEN, ReleasePolicyFactory
 from node.hospital.research.deidentify import (
     RECORD_BYTES_MAX,
     Deidentifier,
@@ -43,7 +43,7 @@ class StudyRecordReader:
         self,
         context: MemberContext,
         held: HeldRecords,
-        clearance: ReleasePolicy,
+        clearance: ReleasePolicyFactory,
         names: DemographicsStore,
         loinc_map: LoincMap,
     ) -> None:

@@ -28,7 +28,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.search import DATES, DOCUMENT
-from node.hospital.ehr.gap_messages import FRESH_KINDS, CoverageQuery
+from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.ehr.unserved import gaps_of_departed_members
@@ -37,7 +37,7 @@ from node.hospital.member.custodian import WithheldError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.records.key_release import NOT_LOGGED
-from node.hospital.records.read_messages import OpenedRead
+from node.hospital.records.read_messages import ReleasedKeyWithContent
 from node.hospital.records.record_search import RecordMatch, SearchRequest, SearchSelection
 from node.hospital.services import NodeServices, add_custodian_fields
 from node.hospital.sso.disclosures import DisclosedRecord, DisclosureRead, ReadError
@@ -81,9 +81,9 @@ from node.ledger.contracts.entries import (
     current_member_name,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_state import load_kinds, load_versions
-from node.ledger.execution.quotas import RecordRequester, room_for_refusals
-from node.ledger.views.access import PractitionerAccess, find_refused_reads
+from node.ledger.contracts.record_state import load_record_classification, load_versions
+from node.ledger.execution.quotas import RecordRequester, remaining_denial_quota
+from node.ledger.views.access import PractitionerAccess, predict_refused_reads
 from node.ledger.views.disclosure import StateWithDisclosures
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import format_time_ms
@@ -335,7 +335,7 @@ class PermitService:
             permit = self._to_permit(result.access, result.permit, self._record(result.permit))
             return replace(permit, is_new=True), ReleasedRecord(result.key.hex(), result.data)
         if result is not None:
-            return not_served_error(result)
+            return record_unavailable_error(result)
         if reasons := "; ".join(self._services.why_not_ready()):
             return SsoRequestError(FailureKind.UNAVAILABLE, "node.not_ready", reasons, retry_after_s=SOON_S)
         return _slow_custodian_error(began_s)
@@ -399,7 +399,7 @@ class PermitService:
         records, now_ms = [each.record for each in wanted], self._services.wall_ms()
         about = (purpose if case is None else EMERGENCY_PURPOSE, now_ms, self._services.held.knowledge().known, case)
         return await in_thread(
-            lambda: find_refused_reads(self._ledger.state, who.did, records, *about), reads_only=True
+            lambda: predict_refused_reads(self._ledger.state, who.did, records, *about), reads_only=True
         )
 
     def _room(self, who: UserWithKeys, common: _BatchKey) -> int:
@@ -410,7 +410,7 @@ class PermitService:
             return READS_MAX
         asker = RecordRequester(common.patient, who.did, who.person.member, in_emergency=common.case is not None)
         pending = sum(len(each.wanted) for each in self._pending_refusals if each.common.patient == common.patient)
-        return room_for_refusals(state, self._services.genesis.parameters, self._now_s, asker) - pending
+        return remaining_denial_quota(state, self._services.genesis.parameters, self._now_s, asker) - pending
 
     async def _send(
         self,
@@ -543,7 +543,7 @@ class PermitService:
         of_others = defaultdict[tuple[str, bytes | None, bool], dict[bytes, str]](dict)
         for access, permit in permits.items():
             if code := permit_refusal_code(self._ledger.state, permit, self._record(permit), self._services.wall_ms()):
-                found[access] = not_served_error(WithheldError(code, "the permit is no longer valid"))
+                found[access] = record_unavailable_error(WithheldError(code, "the permit is no longer valid"))
             elif usable := self._of_logins.get((token, access)):
                 found[access] = IdKind.ACCESS.id(usable.access)
             else:
@@ -594,14 +594,14 @@ class PermitService:
                 answers = await self._services.reader.fetch_keys(tuple(some), with_contents=with_contents)
             except (WithheldError, CustodianUnreachableError) as error:
                 for access in some:
-                    found[access] = not_served_error(error)
+                    found[access] = record_unavailable_error(error)
                 return
             for answer in answers:
                 for refused in answer.withheld:
                     if refused.code == NOT_LOGGED:  # The next request then gets a new permit.
                         self._forget(refused.access)
                     if refused.access in some:
-                        found[refused.access] = not_served_error(WithheldError(refused.code, refused.detail))
+                        found[refused.access] = record_unavailable_error(WithheldError(refused.code, refused.detail))
                 for read in answer.reads:
                     found[read.access] = self._unwrap_key(who, read, some[read.access])
 
@@ -646,7 +646,9 @@ class PermitService:
         assert record is not None, "a permitted record is in the state"
         return record
 
-    def _unwrap_key(self, who: UserWithKeys, read: OpenedRead, permit: AccessEntry) -> ReleasedRecord | SsoRequestError:
+    def _unwrap_key(
+        self, who: UserWithKeys, read: ReleasedKeyWithContent, permit: AccessEntry
+    ) -> ReleasedRecord | SsoRequestError:
         """Unwrap a data key that a custodian has wrapped for the reader."""
         release = Release(
             chain_id=self._services.custodian.chain_id,
@@ -752,7 +754,7 @@ def _refused(record: str, code: str, transaction: bytes | None = None) -> Failed
     return FailedRead(record, error, None if transaction is None else transaction.hex())
 
 
-def not_served_error(error: WithheldError | CustodianUnreachableError) -> SsoRequestError:
+def record_unavailable_error(error: WithheldError | CustodianUnreachableError) -> SsoRequestError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
         detail, hint = f"{error}; unreachable since {format_time_ms(error.since_ms)}", "retry before the permit expires"
@@ -855,11 +857,11 @@ class BatchReader:
             with suppress(SsoRequestError):
                 if entry := RECORDS.get(state, record := parse_id_field(IdKind.RECORD, text, "record")):
                     kinds[entry.patient].update(
-                        types_in_categories(load_kinds(state, record, entry).categories, FRESH_KINDS)
+                        types_in_categories(load_record_classification(state, record, entry).categories, FRESH_KINDS)
                     )
         for patient, fresh in kinds.items():
             if fresh and PractitionerAccess(state, who.did, who.person, patient, services.wall_ms()).is_under_way:
-                await services.gaps.find(patient, CoverageQuery(fresh=tuple(sorted(fresh))))
+                await services.gaps.find(patient, SyncCoverageQuery(fresh=tuple(sorted(fresh))))
 
     async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
         known = [await self._services.patient_numbers.find_patient(did=patient) for patient in patients]
@@ -954,7 +956,7 @@ class BatchReader:
 # --- The records that a search has to decrypt -------------------------------------------------------------------------
 
 
-async def find_search_candidates(services: NodeServices, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+async def list_candidate_records(services: NodeServices, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
     """List the next records of a search without decrypting them. The listing appears in the patient's trail.
 
     Raises:
@@ -1018,7 +1020,9 @@ async def _select_with_gaps(
 
     is_whole_chart = request.kind == DOCUMENT and not request.records
     completeness, selection = await run_both(
-        partial(services.gaps.find, patient, CoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,))),
+        partial(
+            services.gaps.find, patient, SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,))
+        ),
         select,
     )
     return completeness, selection if PEOPLE.get(ledger.state, patient) == before else await select()

@@ -13,7 +13,7 @@ from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 
 
-class ConfirmationOutbox(TransactionOutbox):
+class ReadConfirmationBatcher(TransactionOutbox):
     """Batches received permits for a second, then signs one transaction for each reader and patient.
 
     The folder's path is the job for the permits that are not signed yet. Only a crash of the node loses these.

@@ -9,12 +9,14 @@ from caretrace.keys.did import encode_did
 from node.hospital.ehr.discovery import hospital_of_chart
 from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.services import NodeServices
-from node.hospital.sso.access import find_search_candidates
+from node.hospital.sso.access import list_candidate_records
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
 from node.hospital.sso.users import LoggedInPerson
 
 
-async def find_person_candidates(services: NodeServices, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+async def list_records_of_matched_charts(
+    services: NodeServices, who: LoggedInPerson, asked: CandidateRequest
+) -> Candidates:
     """List the next records of a search. A matched chart that the caller may not read is a gap.
 
     Raises:
@@ -23,14 +25,14 @@ async def find_person_candidates(services: NodeServices, who: LoggedInPerson, as
     finder, named = services.source.matches, parse_did_field(asked.patient, "patient")
     found = dict[bytes, Candidates]()
     if finder.may_read(who.did, named):
-        found[named] = await find_search_candidates(services, who, asked)
+        found[named] = await list_candidate_records(services, who, asked)
     matches = {named: await finder.find(named, who.did, found[named].gaps if found else ())}
     charts = [*dict.fromkeys((named, *(each for some in matches[named].values() for each in some)))]
     for chart in (each for each in charts[1:] if finder.may_read(who.did, each)):
-        found[chart] = await find_search_candidates(services, who, replace(asked, patient=encode_did(chart)))
+        found[chart] = await list_candidate_records(services, who, replace(asked, patient=encode_did(chart)))
         matches[chart] = await finder.find(chart, who.did, found[chart].gaps)
     if not found:
-        return await find_search_candidates(services, who, asked)
+        return await list_candidate_records(services, who, asked)
 
     def is_followed(chart: bytes, gap: RecordGap) -> bool:
         """A match of a match is not read, so it stays a gap."""

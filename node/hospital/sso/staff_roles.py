@@ -15,7 +15,7 @@ from caretrace.protocol.emergency import ReviewCase, Vouch
 from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_envelope
 from node.config import GatewaySettings
-from node.hospital.access_log.login_journal import StaffSigningEntry, signatures_since
+from node.hospital.access_log.login_journal import StaffSigningEntry, staff_signing_entries_since
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import (
@@ -75,7 +75,7 @@ class StaffRoleAuthoriser:
         self._journal = journal
         self._metrics = metrics
         secrets = services.custodian.encryption_secrets
-        self._signed = signatures_since(services.logins_folder, self._now_s() - DAY_S, secrets)
+        self._signed = staff_signing_entries_since(services.logins_folder, self._now_s() - DAY_S, secrets)
         self._signing = trio.Lock()
 
     def roles_of(self, login: Login) -> tuple[str, ...]:

@@ -44,7 +44,7 @@ from node.hospital.member.custodian import NONCE_BYTES, payer_for, wait_for_outc
 from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListError
 from node.hospital.services import NodeServices
-from node.hospital.sso.confirmations import ConfirmationOutbox
+from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.schemas import SOON_S, USUAL_HINT, FailureKind, SsoRequestError
 from node.hospital.sso.tokens import Login, ScopeError
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
@@ -225,7 +225,7 @@ class UserTransactionSender:
     def __init__(self, services: NodeServices, folder: Path, keys: StaffKeyStore) -> None:
         """Transactions that are retried until they commit are stored in ``folder``."""
         self._services = services
-        self.owed = ConfirmationOutbox(services.context, folder, keys.signing_seed)
+        self.owed = ReadConfirmationBatcher(services.context, folder, keys.signing_seed)
 
     async def commit(self, call: Value, seeds: Sequence[bytes]) -> Outcome:
         """Submit a payload and return its outcome, which may be a refusal.

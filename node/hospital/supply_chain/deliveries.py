@@ -36,7 +36,7 @@ from node.hospital.supply_chain.stock import (
     StockLocator,
     StockStore,
 )
-from node.ledger.contracts.entries import acts_for, current_member_name
+from node.ledger.contracts.entries import current_member_name, is_member_or_successor
 
 LEDGER_LAG_S = 10.0
 REPORT_SERIES_MAX = 4096
@@ -93,7 +93,10 @@ class PartnerMessageWorker(Worker[bytes]):
         if (
             entry is None
             or entry.terms != delivery.terms.commitment()
-            or not (acts_for(peer, parties.sender, state) and acts_for(self._context.member, parties.receiver, state))
+            or not (
+                is_member_or_successor(peer, parties.sender, state)
+                and is_member_or_successor(self._context.member, parties.receiver, state)
+            )
             or not self._book.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
         ):
             log.warning("%s announced a shipment that does not match the ledger", peer)
@@ -121,7 +124,9 @@ class PartnerMessageWorker(Worker[bytes]):
         # Record the terms last: from then on the shipment can be received, and receiving needs the holdings.
         state = self._context.state
         earlier = [
-            each for each in delivery.lineage if not acts_for(self._context.member, each.terms.parties.receiver, state)
+            each
+            for each in delivery.lineage
+            if not is_member_or_successor(self._context.member, each.terms.parties.receiver, state)
         ]
         self._book.record_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
 
@@ -172,7 +177,8 @@ class PartnerMessageWorker(Worker[bytes]):
         lot = LOTS.get(self._context.state, report.lot)
         state = self._context.state
         if lot is None or not (
-            acts_for(self._context.member, lot.member, state) or self._context.member in REGULATORS.get(state)
+            is_member_or_successor(self._context.member, lot.member, state)
+            or self._context.member in REGULATORS.get(state)
         ):
             return b""
         await trio.to_thread.run_sync(self._book.record_report, report.lot, peer, encode(report))

@@ -38,15 +38,15 @@ from node.hospital.supply_chain.stock import (
     SALT_BYTES,
     Pack,
     PackRecipient,
-    PharmacyHandover,
+    PharmacistDispensingAction,
     StockLocator,
     StockStore,
     TradeError,
     chunk_runs,
     consecutive_runs,
-    runs_by_series,
+    unit_ranges_by_series,
 )
-from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.views.product import show_unit_verdict
 from storage.ledger import Ledger
@@ -272,7 +272,7 @@ class DispensingService:
             return None
         if self._stock.closed_around(held.entry) is not None:
             lot = LOTS.get(self._ledger.state, self._series(unit.series).lot)
-            is_maker = lot is not None and acts_for(self._member, lot.member, self._ledger.state)
+            is_maker = lot is not None and is_member_or_successor(self._member, lot.member, self._ledger.state)
             if is_maker or self._member in REGULATORS.get(self._ledger.state):
                 return None
         return held.holding, held.key
@@ -302,7 +302,7 @@ class DispensingService:
             return [
                 Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, None, (), level)))
             ]
-        named = await trio.to_thread.run_sync(lambda: runs_by_series(map(self._stock.unit, packs)))
+        named = await trio.to_thread.run_sync(lambda: unit_ranges_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
         return [
             Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, series, some, level)))
@@ -320,7 +320,7 @@ WARD = "Counter"
 REPORT_EVERY_S = 10
 
 
-class PharmacyHandoverWorker(Worker[Unit]):
+class PharmacistActionRecorder(Worker[Unit]):
     """Records what pharmacists dispense and undo. Their DIDs stay in the stock store, off the ledger.
 
     Attributes:
@@ -356,7 +356,7 @@ class PharmacyHandoverWorker(Worker[Unit]):
             TradeError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
         unit, recipient = self._stock.unit(pack), patient or self._book.ward(WARD)
-        noted = PharmacyHandover(
+        noted = PharmacistDispensingAction(
             gtin=pack.gtin,
             serial=pack.serial,
             series=unit.series,
@@ -381,7 +381,7 @@ class PharmacyHandoverWorker(Worker[Unit]):
             TradeError: this member has not dispensed it, or the ledger refused it or did not answer in time.
         """
         unit = self._stock.unit(pack)
-        noted = PharmacyHandover(
+        noted = PharmacistDispensingAction(
             gtin=pack.gtin,
             serial=pack.serial,
             series=unit.series,
@@ -403,7 +403,7 @@ class PharmacyHandoverWorker(Worker[Unit]):
             self._book.record_handover(replace(noted, tx_id=done.transaction))
             await self._settlement.wait_for(done.transaction)
 
-    def current(self, unit: Unit) -> PharmacyHandover | None:
+    def current(self, unit: Unit) -> PharmacistDispensingAction | None:
         """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
         return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
@@ -427,7 +427,7 @@ class PharmacyHandoverWorker(Worker[Unit]):
                         await self._report(each, unit)
         return {*await self.pending_jobs()}
 
-    async def _report(self, handover: PharmacyHandover, unit: Unit) -> None:
+    async def _report(self, handover: PharmacistDispensingAction, unit: Unit) -> None:
         pack = Pack(handover.gtin, handover.serial)
         try:
             # An earlier attempt may have been committed after its time limit.

@@ -33,7 +33,7 @@ from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import SerialListStore, Unit
 from node.hospital.supply_chain.stock import LotImplant, Pack, PackRecipient, StockStore, TradeError, check_expiry
 from node.ledger.contracts.access_decisions import applicable_consents
-from node.ledger.contracts.entries import MEMBERS, acts_for
+from node.ledger.contracts.entries import MEMBERS, is_member_or_successor
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.views.rendering import format_time_ms
@@ -227,7 +227,7 @@ class ImplantRegistry:
         }
 
     def _is_own(self, hospital: str) -> bool:
-        return acts_for(self._context.member, hospital, self._context.state)
+        return is_member_or_successor(self._context.member, hospital, self._context.state)
 
     async def _may_tell(self, peer: str, patient: bytes) -> bool:
         if len(patient) != 32 or not self._may_know(patient, peer):

@@ -15,7 +15,7 @@ from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.recalls import RecallReportWorker
 from node.hospital.supply_chain.serials import SerialListStore, Unit
 from node.hospital.supply_chain.stock import ShipmentPrice, ShipmentTerms, StockLocator, StockStore
-from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.views.product import show_quarantine
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
@@ -97,7 +97,9 @@ class Inventory:
         parties = terms.parties
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
         # Afterwards, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
-        is_taken = self._book.is_own(entry.holder) == acts_for(self._member, parties.receiver, self._ledger.state)
+        is_taken = self._book.is_own(entry.holder) == is_member_or_successor(
+            self._member, parties.receiver, self._ledger.state
+        )
         answer = "received" if is_taken else "refused"
         status = "on-its-way" if transfer else "returned" if entry.transfer else answer
         until = None if transfer is None else format_time_ms(transfer.until_ms)

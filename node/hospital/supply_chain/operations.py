@@ -80,9 +80,9 @@ from node.hospital.supply_chain.stock import (
     consecutive_runs,
     goods_in_holding,
     new_shipment_terms,
-    runs_by_series,
+    unit_ranges_by_series,
 )
-from node.ledger.contracts.entries import MEMBER_NAMES, acts_for, current_member_name
+from node.ledger.contracts.entries import MEMBER_NAMES, current_member_name, is_member_or_successor
 from node.ledger.contracts.product import require_series, unusable_lots
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError
@@ -269,7 +269,7 @@ class ShippingService:
         except ContractError as error:
             raise TradeError(error.code, REFUSALS[error.code].words, "containers") from None
         for lot in lots:
-            if not acts_for(to, lot.member, state) and to not in REGULATORS.get(state):
+            if not is_member_or_successor(to, lot.member, state) and to not in REGULATORS.get(state):
                 detail = f"packs of lot {lot.lot} of {lot.gtin} are recalled, expired or in quarantine"
                 maker = current_member_name(lot.member, state)
                 raise TradeError("product.only_back", f"{detail}: they may only go back to {maker}", "to")
@@ -562,7 +562,7 @@ class PartialShipmentService:
 
 def _divided(shipment: bytes, entry: HoldingEntry, things: ShipmentItems) -> tuple[Goods, Goods]:
     """Return the goods that are named, and the rest of a shipment."""
-    named = runs_by_series(things.units)
+    named = unit_ranges_by_series(things.units)
     if not all(contain(entry.runs_of(series), runs) for series, runs in named.items()):
         raise TradeError(
             "product.not_holder", "some of these packs are not in the shipment, or are in a container", "packs"
@@ -627,7 +627,7 @@ class RepackingService:
         """Return the contents of a container without some goods."""
         held = self._stock.container(sscc)
         left = {stock.series: stock.runs for stock in held.entry.stock}
-        for series, runs in runs_by_series(map(self._stock.unit, packs)).items():
+        for series, runs in unit_ranges_by_series(map(self._stock.unit, packs)).items():
             if not contain(left.get(series, ()), runs):
                 raise TradeError("product.not_holder", f"some of these packs are not in the container {sscc}", "packs")
             left[series] = without(left[series], runs)
@@ -771,7 +771,7 @@ class ContainerService:
         None if this member may do so in its own name, as their maker or a regulator.
         """
         state = self._ledger.state
-        if acts_for(self._member, lot.member, state) or self._member in REGULATORS.get(state):
+        if is_member_or_successor(self._member, lot.member, state) or self._member in REGULATORS.get(state):
             return None
         key = self._stock.key_of(state, entry)
         if key is None:

@@ -12,7 +12,7 @@ from caretrace.protocol.product_state import SERIES, unit_count
 from node.hospital.supply_chain.inventory import Inventory
 from node.hospital.supply_chain.lot_stock import LotStock
 from node.hospital.supply_chain.serials import Unit, is_placeholder
-from node.hospital.supply_chain.stock import PharmacyHandover, StockLocator, StockStore
+from node.hospital.supply_chain.stock import PharmacistDispensingAction, StockLocator, StockStore
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
@@ -43,7 +43,7 @@ class RecallTaskList:
             recall.product, recall.tasks = self._book.product(recall.gtin), self._tasks(recall)
         return recalls
 
-    def _move(self, handover: PharmacyHandover, recall: RecallNotice) -> None:
+    def _move(self, handover: PharmacistDispensingAction, recall: RecallNotice) -> None:
         """Move an unreported pack from a recall's shelf to its recipient. The ledger still has it in stock."""
         series = SERIES.get(self._ledger.state, handover.series)
         is_of_lot = series is not None and series.lot == lot_id(recall.gtin, recall.lot)

@@ -34,7 +34,7 @@ from node.hospital.member.custodian import (
     NONCE_BYTES,
     CommitFeed,
     PeerUnreachableError,
-    wait_for_refusal,
+    await_acceptance_or_refusal,
 )
 from node.hospital.member.peer_service import RAW, PeerService
 from node.hospital.member.transaction_outbox import TransactionOutbox
@@ -61,15 +61,15 @@ class Submission(NamedTuple):
     quarantine: bytes | None = None
 
 
-class UnpaidTransaction(Value, frozen=True):
+class TransactionAwaitingPayer(Value, frozen=True):
     """A transaction that the payer has not signed yet. The payer is its last signer; all others have signed."""
 
     body: Annotated[bytes, msgspec.Meta(max_length=BODY_BYTES_MAX)]
     signatures: Annotated[tuple[Bytes64, ...], msgspec.Meta(min_length=1, max_length=3)]
 
 
-PAY_SERVICE: PeerService[UnpaidTransaction, bytes] = PeerService(
-    "trade.pay", Form(UnpaidTransaction, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
+PAY_SERVICE: PeerService[TransactionAwaitingPayer, bytes] = PeerService(
+    "trade.pay", Form(TransactionAwaitingPayer, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
 )
 HAND_IN_SERVICE = PeerService("trade.hand-in", RAW, RAW, PAYER_TIMEOUT_S, logger=log.name)
 
@@ -142,15 +142,15 @@ class TransactionSubmitter:
         others = [name for name in MEMBER_NAMES.get(self._context.state) if name != own]
         return [*SystemRandom().sample(others, min(PAYERS_ASKED_MAX, len(others))), own]
 
-    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> UnpaidTransaction:
+    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> TransactionAwaitingPayer:
         member = MEMBERS.get(self._context.state, payer)
         assert member is not None, "the payer was taken from the members"
         signers = (*keys, member.service_key)
         nonce = random(NONCE_BYTES)
         body = encode_body(self._context.custodian.chain_id, nonce, self.not_after_s, payer, signers, method, arguments)
-        return UnpaidTransaction(body, tuple(sign_body(body, self._book.seed_of(key)) for key in keys))
+        return TransactionAwaitingPayer(body, tuple(sign_body(body, self._book.seed_of(key)) for key in keys))
 
-    async def _paid_by(self, payer: str, unpaid: UnpaidTransaction) -> bytes | None:
+    async def _paid_by(self, payer: str, unpaid: TransactionAwaitingPayer) -> bytes | None:
         """Return the payer's signature; None if it does not answer or refuses."""
         if payer == self._context.member:
             return sign_body(unpaid.body, self._context.custodian.service_seed)
@@ -178,7 +178,7 @@ class TransactionSubmitter:
             raise TradeError(answer.code, answer.detail, answer.field)
 
     @PAY_SERVICE.handler
-    async def on_pay_request(self, peer: str, unpaid: UnpaidTransaction) -> bytes:
+    async def on_pay_request(self, peer: str, unpaid: TransactionAwaitingPayer) -> bytes:
         """Sign as payer of a member's transaction about goods. Answer other requests with nothing."""
         try:
             signature = sign_body(unpaid.body, self._context.custodian.service_seed)
@@ -233,5 +233,5 @@ class CommitWaiter:
         Raises:
             TradeError: the ledger refused it, or it is in no block in time.
         """
-        if refused := await wait_for_refusal(self._ledger, self._commits, tx_id):
+        if refused := await await_acceptance_or_refusal(self._ledger, self._commits, tx_id):
             raise TradeError(*refused)

@@ -213,7 +213,7 @@ class LotImplant(NamedTuple):
     time_ms: int
 
 
-class PharmacyHandover(msgspec.Struct, frozen=True, kw_only=True):
+class PharmacistDispensingAction(msgspec.Struct, frozen=True, kw_only=True):
     """A pharmacist's operation at the counter: ``give`` or ``undo``.
 
     ``tx_id`` is None while a pack is not reported, and empty if it was undone before that.
@@ -391,22 +391,22 @@ class StockStore:
         rows = self._rows("SELECT commitment, patient, salt, series, number FROM patients WHERE series = ?", series)
         return [(row[0], PackRecipient(*row[1:])) for row in rows]
 
-    def record_handover(self, handover: PharmacyHandover) -> None:
+    def record_handover(self, handover: PharmacistDispensingAction) -> None:
         """Record an operation at the counter. A pack waits for its report only once."""
         self._write(
             "INSERT OR IGNORE INTO handovers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", [msgspec.structs.astuple(handover)]
         )
 
-    def handovers(self, unit: Unit) -> list[PharmacyHandover]:
+    def handovers(self, unit: Unit) -> list[PharmacistDispensingAction]:
         """Return the operations at the counter about a unit."""
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE series = ? AND number = ?", *unit)]
 
-    def last_handovers(self, series: bytes) -> list[PharmacyHandover]:
+    def last_handovers(self, series: bytes) -> list[PharmacistDispensingAction]:
         """Return the last operation at the counter about each unit of a series."""
         found = map(_handover, self._rows("SELECT * FROM handovers WHERE series = ? ORDER BY rowid", series))
         return [*{each.number: each for each in found}.values()]
 
-    def unreported(self, unit: Unit | None = None) -> list[PharmacyHandover]:
+    def unreported(self, unit: Unit | None = None) -> list[PharmacistDispensingAction]:
         """Return the packs that were dispensed while offline and are not on the ledger: all, or only this one."""
         if unit is not None:
             return [each for each in self.handovers(unit) if each.tx_id is None]
@@ -602,8 +602,8 @@ class StockStore:
             return self._file.execute(query, keys).fetchall()
 
 
-def _handover(row: tuple[Any, ...]) -> PharmacyHandover:
-    return PharmacyHandover(**dict(zip(PharmacyHandover.__struct_fields__, row, strict=True)))
+def _handover(row: tuple[Any, ...]) -> PharmacistDispensingAction:
+    return PharmacistDispensingAction(**dict(zip(PharmacistDispensingAction.__struct_fields__, row, strict=True)))
 
 
 # --- The stock: packs and containers that this member holds -----------------------------------------------------------
@@ -902,7 +902,7 @@ def goods_in_holding(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple
     return Goods(tuple(Part(holding, series, each) for series, each in sorted(runs.items()) if each), holdings)
 
 
-def runs_by_series(units: Iterable[Unit]) -> dict[bytes, Runs]:
+def unit_ranges_by_series(units: Iterable[Unit]) -> dict[bytes, Runs]:
     """Return the numbers of units as runs, by series."""
     numbers: dict[bytes, list[int]] = defaultdict(list)
     for unit in units:

@@ -8,7 +8,7 @@ from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.records.record_search import ListingLogger
 from node.hospital.supply_chain.arrivals import IncomingGoods
 from node.hospital.supply_chain.deliveries import PartnerMessageWorker
-from node.hospital.supply_chain.dispensing import DispensingService, PharmacyHandoverWorker
+from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import Inventory, QuarantineQueries
 from node.hospital.supply_chain.lot_stock import LotStock
@@ -50,7 +50,7 @@ class SupplyChain:
         self.answers = PartialShipmentService(context, self.book, self.stock, self.desk, sending, self.settlement)
         self.mistakes = UndoService(ledger, self.book, self.stock, sending)
         self.lots = LotService(ledger, self.stock, sending)
-        self.handovers = PharmacyHandoverWorker(
+        self.handovers = PharmacistActionRecorder(
             context, self.book, self.stock, self.counter, self.mistakes, self.settlement
         )
         self.deliveries = PartnerMessageWorker(context, self.book, self.stock, self.lists)

@@ -235,7 +235,7 @@ class S3Bucket:
         self._objects("-")
 
     def require(self) -> None:
-        """Do nothing: only a ``MarkedBucket`` can be the wrong one."""
+        """Do nothing: only a ``OwnershipCheckedBucket`` can be the wrong one."""
 
     def tidy(self) -> None:
         """Remove the rest of broken uploads, and files that could not be removed before.

@@ -15,7 +15,7 @@ _MARKER_BYTES_MAX = 1024
 _VAULT = b"vault"
 
 
-class MarkedBucket:
+class OwnershipCheckedBucket:
     """A bucket that can only be used while it is this node's. Each call may raise ``StoreMismatchError``.
 
     Attributes:

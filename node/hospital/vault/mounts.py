@@ -81,7 +81,7 @@ def mount_guards(home: Home, config: Config) -> dict[str, MountGuard]:
     return {name: MountGuard(home.resolve(path), home.path / f"{name}.used") for name, path in paths.items()}
 
 
-def written_folders(home: Home, config: Config) -> dict[str, Path]:
+def required_writable_folders(home: Home, config: Config) -> dict[str, Path]:
     """Return the folders beside the ledger to which a node must be able to write, by name."""
     folders = {name: mount.path for name, mount in mount_guards(home, config).items()} | {
         "own_log": home.access_log_folder

@@ -44,8 +44,8 @@ from node.hospital.vault.store_files import (
     REPAIR,
     StoreFiles,
     StorePaths,
-    dead_slots,
     is_store_unused,
+    key_slots_to_shred,
     open_store_accepting_loss,
     read_store_metadata,
     translate_store_errors,
@@ -346,7 +346,7 @@ class CustodyStore:
         with exclusive_lock(self.place.key_file, BACKUP_WAIT_S, busy), self._for_writing() as (database, keys):
             # First a sync: otherwise a power failure could bring back a row without its key.
             _commit(database, keys, {}, sync=True)
-            keys.overwrite(dead_slots(database, keys))
+            keys.overwrite(key_slots_to_shred(database, keys))
             with _transaction(database, sync=False):
                 database.execute("DELETE FROM dead")
                 write_store_metadata(database, "overwritten", keys.commits)

@@ -135,7 +135,7 @@ def has_row(database: sqlite3.Connection, keys: RowKeyFile, name: str) -> bool:
     return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (row_tag(keys.index_key, name),)).fetchall())
 
 
-def dead_slots(database: sqlite3.Connection, keys: RowKeyFile) -> list[int]:
+def key_slots_to_shred(database: sqlite3.Connection, keys: RowKeyFile) -> list[int]:
     """Return the slots whose keys must be overwritten. A damaged number must not destroy the key of another row."""
     query = "SELECT slot FROM dead WHERE slot >= ? AND slot < ? AND slot NOT IN (SELECT slot FROM items)"
     return [slot for (slot,) in database.execute(query, (FIRST_SLOT, keys.slots))]

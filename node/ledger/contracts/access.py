@@ -85,7 +85,7 @@ from node.ledger.contracts.signers import (
     require_patient,
     signing_person,
 )
-from node.ledger.contracts.study import is_valid_ticket, with_admission
+from node.ledger.contracts.study import is_valid_ticket, state_with_accepted_ticket
 
 # --- One record -------------------------------------------------------------------------------------------------------
 
@@ -234,7 +234,7 @@ def request_for_study(call: ExecutionContext, state: StateReader) -> StateChange
     )
     draft, about = StateOverlay(state), (arguments.study, study, record.patient)
     if isinstance(arguments, RequestWithTicket) and is_valid_ticket(arguments.ticket, state, call.chain_id, *about):
-        draft = with_admission(state, *about, call.time_ms)
+        draft = state_with_accepted_ticket(state, *about, call.time_ms)
     code, decision = decide_for_study(draft, record.patient, asked)
     if code:
         raise reading.refused(code)
@@ -355,7 +355,7 @@ def _is_emergency_permit(access_id: bytes, state: StateReader) -> bool:
     patient_asked_about=lambda call, state: _patient_of_permit(call.access, state),
     in_emergency=lambda call, state: _is_emergency_permit(call.access, state),
 )
-def serve_access(call: ExecutionContext, state: StateReader) -> StateChanges:
+def authorise_key_release(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let the custodian release the record's key. From now on, the record counts as read.
 
     The rules decide again at the time of this block, so an earlier revocation ends the permit. The uses of a consent
@@ -404,7 +404,7 @@ def _decide_serving(call: ExecutionContext, state: StateReader, access_id: bytes
 
 
 @rule(ReceiveAccess)
-def receive_access(call: ExecutionContext, state: StateReader) -> StateChanges:
+def confirm_access_received(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm that the reader has received the record."""
     arguments: ReceiveAccess = call.arguments
     did, _ = signing_person(call, state)
@@ -496,7 +496,7 @@ def request_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read several records of one patient that have one custodian."""
     arguments: RequestReads = call.arguments
     did, person = signing_person(call, state)
-    common = require_alike(arguments.records, state, call.height)
+    common = require_one_patient_and_holder(arguments.records, state, call.height)
     if did != common.patient:
         most = max_decisions_per_transaction(state, common.patient, did, call.payer, call=call)
         if len(arguments.records) > most:
@@ -521,7 +521,7 @@ def request_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
     return decided.changes(event)
 
 
-def require_alike(records: Sequence[bytes], state: StateReader, height: int) -> RecordEntry:
+def require_one_patient_and_holder(records: Sequence[bytes], state: StateReader, height: int) -> RecordEntry:
     """Return the first of the records. All others must have the same patient and custodian."""
     first: RecordEntry | None = None
     for place, each in enumerate(records):
@@ -547,7 +547,7 @@ def _check_servings(transaction: Transaction, state: StateReader, time_ms: int) 
     in_emergency=lambda call, state: _is_emergency_permit(call.accesses[0], state),
     reads=lambda call: len(call.accesses),
 )
-def serve_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
+def authorise_batch_key_release(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Let the custodian release the keys of several records to one reader, for one purpose."""
     arguments: ServeReads = call.arguments
     acting_member(call, state, position=0, count=1)
@@ -608,7 +608,7 @@ def _reads(decided: _Decisions) -> tuple[Read, ...]:
 
 
 @rule(ReceiveReads, reads=lambda call: len(call.accesses))
-def receive_reads(call: ExecutionContext, state: StateReader) -> StateChanges:
+def confirm_reads_received(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Confirm that the reader has received everything that was served under several permits for one patient."""
     arguments: ReceiveReads = call.arguments
     did, person = signing_person(call, state)

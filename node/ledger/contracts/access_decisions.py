@@ -53,7 +53,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import (
     is_blocked_by_erasure,
     legal_claim_ends_s,
-    load_aspects,
+    load_category_label_mask,
     load_holders,
     load_record_facts,
     load_versions,
@@ -149,7 +149,7 @@ def _about(
         category=record.category,
         tags=record.tags,
         days=day_range(record.year),
-        aspects=load_aspects(state, versions, record_id, record) if version else asked.aspects,
+        aspects=load_category_label_mask(state, versions, record_id, record) if version else asked.aspects,
     )
     if version >= 4 and (delegates := DELEGATES.get(state, record.patient)):
         exclusions = {each: exclusions_naming(state, record.patient, each, asked.time_s) for each in delegates}

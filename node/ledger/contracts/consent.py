@@ -53,7 +53,7 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Practitioner,
     StateEntry,
-    acts_for,
+    is_member_or_successor,
     load_active_consents,
     successors_of,
 )
@@ -528,7 +528,7 @@ def _check_hospital_may_end(entry: ConsentEntry, call: ExecutionContext, state: 
         attested = (require_patient(state, patient).member, *CUSTODIANS.get(state, patient))
     is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, call.time_s)
     is_over = not _is_guardian_now(state, patient, author, call.time_s)
-    if not any(acts_for(call.payer, member, state) for member in attested) or not (is_over or is_lockout):
+    if not any(is_member_or_successor(call.payer, member, state) for member in attested) or not (is_over or is_lockout):
         raise ContractError("guardian.rule_stays", field)
 
 

@@ -14,10 +14,15 @@ from caretrace.protocol.access import (
     RequestAccess,
 )
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.access import consent_check_of_reads, decide_request, patient_of_record, require_alike
+from node.ledger.contracts.access import (
+    consent_check_of_reads,
+    decide_request,
+    patient_of_record,
+    require_one_patient_and_holder,
+)
 from node.ledger.contracts.access_decisions import max_decisions_per_transaction, releasing_members
 from node.ledger.contracts.entries import ACCESSES, MEMBERS, Practitioner
-from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import signing_person
@@ -40,12 +45,12 @@ def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges
     """
     arguments: DiscloseRecords = call.arguments
     did, person = _require_signers(call, state)
-    patient = require_alike(arguments.records, state, call.height).patient
+    patient = require_one_patient_and_holder(arguments.records, state, call.height).patient
     most = max_decisions_per_transaction(state, patient, did, call.payer, call=call)
     if len(arguments.records) > most:
         raise ContractError("access.too_many", "records", most=most)
     counts, places, case = StateOverlay(state), dict[tuple[bytes | None, int], list[int]](), None
-    decisions = DecisionsByClass[AccessPermitted](state, did, patient, call.time_s, is_holder=False)
+    decisions = AccessDecisionCache[AccessPermitted](state, did, patient, call.time_s, is_holder=False)
     for place, record in enumerate(arguments.records):
         decide_alone = partial(_decide_record, call, counts, did, person, record)
         try:

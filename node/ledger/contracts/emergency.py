@@ -30,9 +30,9 @@ from node.ledger.contracts.entries import (
     Patient,
     Practitioner,
     StateEntry,
-    acts_for,
     are_same_member,
     current_member_name,
+    is_member_or_successor,
     load_member,
     member_and_predecessors,
 )
@@ -281,7 +281,7 @@ def review_emergency(call: ExecutionContext, state: StateReader) -> StateChanges
     entry = CASES.get(state, arguments.case)
     if entry is None:
         raise ContractError("case.not_found", "case")
-    if acts_for(call.payer, entry.member, state):
+    if is_member_or_successor(call.payer, entry.member, state):
         raise ContractError("case.own_member", "payer")
     if entry.verdict is not None:
         assert entry.reviewer is not None, "a verdict has a reviewer"
@@ -331,7 +331,7 @@ def emergency_opener_refusal_code(person: Patient | Practitioner, time_s: int, s
 # A clinician there agrees by signing the emergency too or, from protocol version 3 on, by vouching for it beforehand.
 
 
-class VouchEntry(StateEntry, frozen=True):
+class EmergencyCosignatureEntry(StateEntry, frozen=True):
     """The key that agreed to an emergency, and the time until which the emergency can be opened."""
 
     signing_key: bytes
@@ -339,7 +339,9 @@ class VouchEntry(StateEntry, frozen=True):
 
 
 VOUCHES = Table(
-    Key("vouched").by_id("practitioner").by_id("patient"), VouchEntry, "An agreement that no emergency has used yet"
+    Key("vouched").by_id("practitioner").by_id("patient"),
+    EmergencyCosignatureEntry,
+    "An agreement that no emergency has used yet",
 )
 UNJUSTIFIED = Table(
     Key("unjustified").by_id("subject"),
@@ -427,7 +429,7 @@ def vouch_for_emergency(call: ExecutionContext, state: StateReader) -> StateChan
     # Attack: a clinician writes into any patient's trail that any colleague had an emergency.
     if not _needs_second(call, state, arguments.practitioner, opener.member):
         raise ContractError("emergency.second_not_needed", "practitioner")
-    entry = VouchEntry(call.signers[0], call.time_ms + VOUCH_S * 1000)
+    entry = EmergencyCosignatureEntry(call.signers[0], call.time_ms + VOUCH_S * 1000)
     event = EmergencyVouched(arguments.patient, arguments.practitioner, did, person.member, entry.until_ms)
     return StateChanges(VOUCHES.put(entry, arguments.practitioner, arguments.patient), (event,))
 

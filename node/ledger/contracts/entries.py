@@ -342,7 +342,7 @@ def member_and_predecessors(member: str, state: StateReader) -> tuple[str, ...]:
     return (member, *PREDECESSORS.get(state, member))
 
 
-def acts_for(acting: str, member: str, state: StateReader) -> bool:
+def is_member_or_successor(acting: str, member: str, state: StateReader) -> bool:
     """Tell whether ``acting`` is ``member``, or its last successor. For equal names, this reads nothing."""
     return acting == member or current_member_name(member, state) == acting
 

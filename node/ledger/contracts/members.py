@@ -83,26 +83,26 @@ from node.ledger.contracts.entries import (
     load_validators,
     member_and_predecessors,
 )
-from node.ledger.contracts.product import apply_product_right, check_product_right
+from node.ledger.contracts.product import apply_product_right, check_product_right_change
 from node.ledger.contracts.protocol import PROTOCOL, ProtocolEntry, version_in_force
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
     OFFICERS,
     OfficersEntry,
     acting_member,
-    acting_organisation,
     is_key_in_recovery,
     load_key_owner,
     load_officers,
+    member_signed_by_officers,
 )
-from node.ledger.contracts.study import appoint_to_board, check_appointment
+from node.ledger.contracts.study import appoint_to_board, check_ethics_board_change
 from node.ledger.contracts.treatment import (
-    check_treating,
-    check_treatment_ground,
+    check_treating_status_change,
+    check_treatment_access_change,
+    default_treating_status_writes,
     mark_all_treating,
     set_treating,
-    set_treatment_ground,
-    treating_by_default,
+    set_treatment_based_access,
 )
 
 # --- Proposals and votes ----------------------------------------------------------------------------------------------
@@ -200,7 +200,7 @@ def vote_on_proposal(call: ExecutionContext, state: StateReader) -> StateChanges
 
 
 def _voter(call: ExecutionContext, state: StateReader) -> MemberEntry:
-    member = acting_organisation(call, state)
+    member = member_signed_by_officers(call, state)
     if load_validators(state).position(member.name) is None:
         raise ContractError("network.not_validator", "signers")
     return member
@@ -292,20 +292,20 @@ def _check_change(change: Change, state: StateReader, parameters: Parameters) ->
         _check_new_member(change, state)
         return
     if isinstance(change, SetTreatmentGround):
-        check_treatment_ground(change, state)
+        check_treatment_access_change(change, state)
         return
     if isinstance(change, AssignPrefix | SetRegulator):
         # A right can be ended even if its member was removed. Otherwise, nobody else could ever use the company prefix.
         if change.holds if isinstance(change, AssignPrefix) else change.regulates:
             _present_member(change.name, state)
-        check_product_right(change, state)
+        check_product_right_change(change, state)
         return
     member = _check_succession(change, state) if isinstance(change, Succeed) else _present_member(change.name, state)
     if isinstance(change, Appoint):
-        check_appointment(change, state)
+        check_ethics_board_change(change, state)
         return
     if isinstance(change, SetTreating):
-        check_treating(change, state)
+        check_treating_status_change(change, state)
         return
     if isinstance(change, Reappoint):
         _check_reappointment(change, member, state)
@@ -387,7 +387,7 @@ def _carry_out(change: Change, call: ExecutionContext, state: StateReader) -> St
     if isinstance(change, Admit):
         return _admit(change, call, state)
     if isinstance(change, SetTreatmentGround):
-        return set_treatment_ground(change, call)
+        return set_treatment_based_access(change, call)
     if isinstance(change, Appoint):
         return appoint_to_board(change, state)
     if isinstance(change, AssignPrefix | SetRegulator):
@@ -428,7 +428,7 @@ def _with_roles(
     after = replace(before, roles=roles)
     writes = MEMBERS.put(after, after.name)
     if call.version >= 3:
-        writes |= treating_by_default(after, state) | VALIDATOR_OFFERS.put(None, after.name)
+        writes |= default_treating_status_writes(after, state) | VALIDATOR_OFFERS.put(None, after.name)
     return _with_validator_change(
         StateChanges(writes, (MemberChanged(after.name, after.organisation_key, roles),)), after, call, state
     )
@@ -514,7 +514,7 @@ def _set_of(validators: Iterable[Validator], in_force: ValidatorSet) -> Validato
 def replace_keys(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Replace keys of a member without a vote. Its officers sign, at most once in 24 hours."""
     arguments: ReplaceKeys = call.arguments
-    before = acting_organisation(call, state)
+    before = member_signed_by_officers(call, state)
     keys = _keys_of(arguments)
     if not keys:
         raise ContractError("member.keys_none")

@@ -63,9 +63,9 @@ from node.ledger.contracts.entries import (
     Practitioner,
     PractitionerMove,
     StateEntry,
-    acts_for,
     are_same_member,
     current_member_name,
+    is_member_or_successor,
     member_and_predecessors,
 )
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, missing_entry_finder, rule
@@ -86,7 +86,7 @@ from node.ledger.contracts.signers import (
     acting_member,
     acting_patient,
     confirmed_recovery,
-    find_chosen_desk,
+    find_key_recovery_desk,
     is_recovery_confirmed,
     is_unclaimed,
     load_key_owner,
@@ -152,7 +152,7 @@ def enrol_practitioner(call: ExecutionContext, state: StateReader) -> StateChang
         did, before = spoken[0], _renewed(spoken[1], key, call, state)
         member, previous = before.member, before.previous
         writes = {}
-        if not acts_for(call.payer, before.member, state):
+        if not is_member_or_successor(call.payer, before.member, state):
             member, writes = call.payer, _moved(call, state, did, before)
             moved = (PractitionerMoved(did, member, before.member),)
     if isinstance(arguments, EnrolWithKeeper):
@@ -201,7 +201,9 @@ def _kept(arguments: EnrolWithKeeper, state: StateReader, did: bytes, *, is_new:
 
 
 def _renewed(before: Patient | Practitioner, key: bytes, call: ExecutionContext, state: StateReader) -> Practitioner:
-    if isinstance(before, Patient) or (call.version < 3 and not acts_for(call.payer, before.member, state)):
+    if isinstance(before, Patient) or (
+        call.version < 3 and not is_member_or_successor(call.payer, before.member, state)
+    ):
         raise ContractError("identity.already_registered", "signers")
     if before.revoked_ms is not None:
         raise ContractError("identity.revoked", "signers")
@@ -217,7 +219,7 @@ def revoke_practitioner(call: ExecutionContext, state: StateReader) -> StateChan
     person = PEOPLE.get(state, arguments.practitioner)
     if not isinstance(person, Practitioner):
         raise ContractError("identity.not_practitioner", "practitioner")
-    if not acts_for(call.payer, person.member, state):
+    if not is_member_or_successor(call.payer, person.member, state):
         raise ContractError("identity.other_member", "practitioner")
     if person.revoked_ms is not None:
         raise ContractError("identity.revoked", "practitioner")
@@ -352,7 +354,7 @@ def _signing_desk(call: ExecutionContext, state: StateReader) -> bytes | None:
     if call.version < DESK_RECOVERY_SINCE or MEMBER_KEYS.get(state, call.signers[0]) is None:
         return None
     acting_member(call, state, position=0, count=1)
-    if (desk := find_chosen_desk(state, call.arguments.patient, call.payer)) is None:
+    if (desk := find_key_recovery_desk(state, call.arguments.patient, call.payer)) is None:
         raise ContractError("recovery.desk_not_chosen", "patient")
     return desk
 
@@ -711,13 +713,13 @@ def change_patient_hospital(call: ExecutionContext, state: StateReader) -> State
     # Attack: the thief of a key chooses a hospital that the patient hides a topic from, which gets the labels' key.
     if is_recovery_confirmed(state, did, call.time_ms):
         raise ContractError("recovery.under_way")
-    if acts_for(call.payer, patient.member, state):
+    if is_member_or_successor(call.payer, patient.member, state):
         raise ContractError("identity.same_member", "payer")
     moves = PATIENT_MOVES.get(state, did)
     writes, listing = PEOPLE.put(replace(patient, member=call.payer), did), moves.listing
     if SEALED_RULES.get(state, did) is not None:
         listing = listing or (patient.member,)
-        if not any(acts_for(call.payer, member, state) for member in listing):
+        if not any(is_member_or_successor(call.payer, member, state) for member in listing):
             writes, listing = writes | index_sealed_rule(state, did, call.payer, call.height), (*listing, call.payer)
     before = (patient.member, *(member for member in moves.before if member != call.payer))
     writes |= PATIENT_MOVES.put(PatientMoves(before, listing), did)

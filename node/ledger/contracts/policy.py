@@ -52,7 +52,7 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return replace(self, together=tuple(each for each in self.together if each not in self.doubtful), doubtful=())
 
 
-class RecordAspects:
+class CategoryLabelMask:
     """The aspects of a record as a bit mask: each category together with each label, and the record as a whole.
 
     So one comparison with a provision is enough to find all matching aspects.
@@ -164,7 +164,7 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     time_s: int
     care_teams: tuple[bytes, ...] = ()
     study: bytes | None = None
-    aspects: RecordAspects | None = None
+    aspects: CategoryLabelMask | None = None
     wider_purposes: tuple[str, ...] = ()
     successors: tuple[str, ...] = ()
     asleep_until_ms: int = 0
@@ -197,7 +197,7 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     def with_facts(self, known: RecordFacts) -> "PolicyRequest":
         """Return this request for a decision with everything that is known of the record."""
-        return replace(self, aspects=RecordAspects(known, self.category, self.tags))
+        return replace(self, aspects=CategoryLabelMask(known, self.category, self.tags))
 
     def at_holder(self, known: RecordFacts | None) -> list["PolicyRequest"]:
         """Return the further requests that a record's holder decides. The patient's consents must permit all of them.
@@ -285,9 +285,9 @@ def evaluate_consents(
             refused = PolicyDecision(False, "hidden", consent, path)
         elif consent in spent:
             refused = PolicyDecision(False, "spent", consent, path)
-        elif granted is None or (is_limited and not has_limits(entry)):
+        elif granted is None or (is_limited and not has_usage_limits(entry)):
             granted = PolicyDecision(True, "granted", consent, path, end_s)
-            is_limited = has_limits(entry)
+            is_limited = has_usage_limits(entry)
     return granted or refused
 
 
@@ -302,7 +302,7 @@ def decide_as_holder(
     All consents count, not only the one that the ledger chose: it may be too narrow for what is ``known``. Other
     consents with limits are left out, because the ledger counts no use of them.
     """
-    counted = [(name, entry) for name, entry in consents if name == ledgers.consent or not has_limits(entry)]
+    counted = [(name, entry) for name, entry in consents if name == ledgers.consent or not has_usage_limits(entry)]
     decision = ledgers
     for before, stricter in pairwise((request, *request.at_holder(known))):
         if not decision.is_permitted:
@@ -330,7 +330,7 @@ def consents_deciding_treatment(
     ]
 
 
-def has_limits(entry: ConsentEntry) -> bool:
+def has_usage_limits(entry: ConsentEntry) -> bool:
     """Tell whether the ledger counts the reads under a consent."""
     return entry.uses is not None or entry.records_max is not None
 
@@ -342,7 +342,7 @@ def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: Po
     return EMERGENCY if decision is UNCOVERED else decision
 
 
-def _strictest(root: Provision, request: PolicyRequest, aspects: RecordAspects) -> _Found | None:
+def _strictest(root: Provision, request: PolicyRequest, aspects: CategoryLabelMask) -> _Found | None:
     """Return the decision of one consent about all aspects of a record.
 
     A denial if it denies any aspect, a permit if it permits all.
@@ -364,7 +364,7 @@ def _strictest(root: Provision, request: PolicyRequest, aspects: RecordAspects) 
 def _match(
     provision: Provision,
     request: PolicyRequest,
-    aspects: RecordAspects,
+    aspects: CategoryLabelMask,
     bits: int,
     path: tuple[int, ...],
     end_s: int | None,
@@ -450,10 +450,10 @@ def _is_for(provision: Provision, request: PolicyRequest) -> bool:
         return True
     if provision.care_teams and any(team in provision.care_teams for team in request.care_teams):
         return True
-    return names_nobody(provision)
+    return applies_to_every_actor(provision)
 
 
-def names_nobody(provision: Provision) -> bool:
+def applies_to_every_actor(provision: Provision) -> bool:
     """Tell whether a provision names no actor, and so applies to everybody (IHE Privacy Consent on FHIR)."""
     named = provision.practitioners or provision.members or provision.roles
     return not (named or provision.care_teams or provision.studies)

@@ -95,7 +95,7 @@ from caretrace.protocol.product_state import (
 )
 from caretrace.protocol.signatures import is_sound_signing_key
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.entries import acts_for, are_same_member, load_member
+from node.ledger.contracts.entries import are_same_member, is_member_or_successor, load_member
 from node.ledger.contracts.rule import (
     ContractError,
     ExecutionContext,
@@ -180,7 +180,7 @@ def uncommission(call: ExecutionContext, state: StateReader) -> StateChanges:
     name = arguments.parts[0].series
     series = require_series(state, name)
     lot = lot_of(series, state)
-    if not acts_for(member.name, lot.member, state):
+    if not is_member_or_successor(member.name, lot.member, state):
         raise ContractError("product.not_authority", "signers")
     if series.recalled or lot.level is not None:
         raise ContractError("product.recalled", "parts")
@@ -193,7 +193,7 @@ def uncommission(call: ExecutionContext, state: StateReader) -> StateChanges:
     for part in arguments.parts:
         if part.series != name:
             raise ContractError("product.runs", "parts", series=name.hex())
-        take_units(draft, part, (maker,), call)
+        remove_units_from_holding(draft, part, (maker,), call)
         found = joined(found, part.runs)
     if found != (Run(0, series.count),):
         raise ContractError("product.not_all", "parts", count=series.count)
@@ -232,7 +232,7 @@ def dispense(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 @rule(DispenseLate)
-def dispense_late(call: ExecutionContext, state: StateReader) -> StateChanges:
+def record_past_dispensing(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record a unit that was dispensed earlier. A recall or quarantine does not stop this: the patient has the unit.
 
     Attack: a holder sells recalled units, and claims that it was offline. So the lot's trail shows each such report.
@@ -270,7 +270,7 @@ def _given_out(
     entry = UNITS.get(state, unit)
     if entry.dispensed is not None:
         raise ContractError("product.already_dispensed", "number", transaction=entry.dispensed.transaction.hex())
-    take_units(draft, Part(arguments.holding, arguments.series, (Run(arguments.number, 1),)), keys, call)
+    remove_units_from_holding(draft, Part(arguments.holding, arguments.series, (Run(arguments.number, 1),)), keys, call)
     holder = load_outermost_holding(state, _known_holding(state, arguments.holding)).holder
     assert holder is not None, "the outermost holding has a holder"
     given = Dispensing(holder, arguments.patient, call.tx_id, time_ms)
@@ -279,7 +279,7 @@ def _given_out(
 
 
 @rule(TakeBack)
-def take_back_dispensed_unit(call: ExecutionContext, state: StateReader) -> StateChanges:
+def quarantine_returned_unit(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Take back a dispensed unit at the place that dispensed it.
 
     It stays in quarantine until its maker has verified it.
@@ -306,7 +306,7 @@ def decommission(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Take units out of use permanently, because they were destroyed or will never be used."""
     arguments: Decommission = call.arguments
     keys, draft, part = _signing_holders(call, state), StateOverlay(state), arguments.part
-    take_units(draft, part, keys, call)
+    remove_units_from_holding(draft, part, keys, call)
     series = require_series(state, part.series)
     draft.apply(SERIES.put(replace(series, ended=joined(series.ended, part.runs)), part.series))
     if call.version > 0 and arguments.ending == "decommissioned":
@@ -384,7 +384,7 @@ def pack(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Close units and containers into a new container. From now on, they move together."""
     arguments: Pack = call.arguments
     keys, draft, made = _signing_holders(call, state), StateOverlay(state), derived_id(call.tx_id)
-    container = take_goods(draft, arguments.goods, keys, call, made)
+    container = move_goods_to_new_holding(draft, arguments.goods, keys, call, made)
     draft.apply(HOLDINGS.put(container, made))
     return StateChanges(draft.writes(), (GoodsPacked(made, _sources_of(arguments.goods)),))
 
@@ -455,7 +455,7 @@ def _shipped(arguments: Ship | SendBack, call: ExecutionContext, state: StateRea
     _check_holder_key(arguments.receiver, "receiver")
     if not call.time_s < arguments.until_s <= call.time_s + ACCEPTANCE_S_MAX:
         raise ContractError("product.acceptance_limit", "until_s", days=ACCEPTANCE_S_MAX // 86_400)
-    shipment = take_goods(draft, arguments.goods, keys, call, made)
+    shipment = move_goods_to_new_holding(draft, arguments.goods, keys, call, made)
     until_ms = arguments.until_s * 1000
     transfer = Transfer(arguments.receiver, until_ms)
     on_its_way = replace(shipment, is_closed=False, terms=arguments.terms, transfer=transfer)
@@ -497,7 +497,7 @@ def split_shipment(call: ExecutionContext, state: StateReader) -> StateChanges:
     _check_inside(arguments.goods, arguments.holding, state)
     # Only the holder of a holding can take goods out of it. So the signer holds the shipment for this moment.
     draft.apply(HOLDINGS.put(replace(shipment, holder=taker, transfer=None), arguments.holding))
-    taken = take_goods(draft, arguments.goods, (taker,), call, made)
+    taken = move_goods_to_new_holding(draft, arguments.goods, (taker,), call, made)
     is_accepted = taker == receiver
     rest = _known_holding(draft, arguments.holding)
     if rest.stock or rest.holdings:
@@ -765,7 +765,7 @@ def link_source_lots(call: ExecutionContext, state: StateReader) -> StateChanges
 
 
 @rule(CorrectLot)
-def correct_lot(call: ExecutionContext, state: StateReader) -> StateChanges:
+def move_series_to_lot(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Move a series to another lot. Its units stay recalled, and later recalls of their sources still reach them."""
     arguments: CorrectLot = call.arguments
     member, draft = acting_member(call, state, position=0, count=1).name, StateOverlay(state)
@@ -837,7 +837,7 @@ def _inherit_recall(draft: StateOverlay, name: bytes, call: ExecutionContext) ->
 
 
 def _check_maker_of_lot(lot: LotEntry, member: str, state: StateReader) -> None:
-    if not acts_for(member, lot.member, state):
+    if not is_member_or_successor(member, lot.member, state):
         raise ContractError("product.not_own_lot", "signers")
 
 
@@ -881,7 +881,7 @@ def _check_places(draft: StateOverlay, member: str, name: bytes, before: StateRe
     def is_own(lot: bytes) -> bool:
         maker = LOT_MAKERS.get(draft, lot)
         assert maker is not None, "every connected lot has this entry"
-        return acts_for(member, maker, draft)
+        return is_member_or_successor(member, maker, draft)
 
     added = {name, *_reached(name, made_from)}
     for origin in _reached(name, partial(SOURCE_LOTS.get, draft)):
@@ -940,7 +940,7 @@ def _check_authority(lot: LotEntry, member: str, state: StateReader) -> None:
     Raises:
         ContractError: it is neither the maker nor a regulator.
     """
-    if not acts_for(member, lot.member, state) and member not in REGULATORS.get(state):
+    if not is_member_or_successor(member, lot.member, state) and member not in REGULATORS.get(state):
         raise ContractError("product.not_authority", "signers")
 
 
@@ -1021,7 +1021,7 @@ def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...],
         raise ContractError("product.not_holder", "holding", taken=outer.transaction.hex())
 
 
-def take_units(draft: StateOverlay, part: Part, keys: tuple[bytes, ...], call: ExecutionContext) -> None:
+def remove_units_from_holding(draft: StateOverlay, part: Part, keys: tuple[bytes, ...], call: ExecutionContext) -> None:
     """Take units out of an open holding.
 
     Raises:
@@ -1041,7 +1041,7 @@ def take_units(draft: StateOverlay, part: Part, keys: tuple[bytes, ...], call: E
     draft.apply(HOLDINGS.put(replace(left, transfer=None, transaction=call.tx_id), part.holding))
 
 
-def take_goods(
+def move_goods_to_new_holding(
     draft: StateOverlay, goods: Goods, keys: tuple[bytes, ...], call: ExecutionContext, made: bytes
 ) -> HoldingEntry:
     """Take goods out of their holdings, and return the closed holding ``made`` with them, held by the first key.
@@ -1067,7 +1067,7 @@ def take_goods(
     # found in a closed container.
     draft.apply(HOLDINGS.put(filled, made))
     for part in goods.parts:
-        take_units(draft, part, keys, call)
+        remove_units_from_holding(draft, part, keys, call)
         filled = filled.with_runs(part.series, joined(filled.runs_of(part.series), part.runs))
     depths = [_move(draft, holding, keys, call, made) for holding in goods.holdings]
     depth = 1 + max(depths) if depths else 0
@@ -1103,7 +1103,7 @@ def _sources_of(goods: Goods) -> tuple[bytes, ...]:
 PREFIXES_MAX = 1024
 
 
-def check_product_right(change: AssignPrefix | SetRegulator, state: StateReader) -> None:
+def check_product_right_change(change: AssignPrefix | SetRegulator, state: StateReader) -> None:
     """Check that a right can be given or ended now.
 
     Raises:
@@ -1127,7 +1127,7 @@ def check_product_right(change: AssignPrefix | SetRegulator, state: StateReader)
 
 
 def apply_product_right(change: AssignPrefix | SetRegulator, state: StateReader) -> StateChanges:
-    """Give or end a right. ``check_product_right`` must have checked it."""
+    """Give or end a right. ``check_product_right_change`` must have checked it."""
     member = load_member(state, change.name)
     if isinstance(change, SetRegulator):
         others = [name for name in REGULATORS.get(state) if name != change.name]

@@ -62,9 +62,9 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     StateEntry,
-    acts_for,
     current_member_name,
     former_hospitals,
+    is_member_or_successor,
     load_member,
     member_and_predecessors,
     successors_of,
@@ -76,10 +76,9 @@ from node.ledger.contracts.record_state import (
     PAGED_VERSIONS_MAX,
     VERSIONS_MAX,
     add_pending_erasure,
-    facts_from_kinds,
+    facts_from_classification,
     holder_entries_of,
     is_erasure_pending,
-    kinds_of,
     load_holders,
     load_record_facts,
     load_versions,
@@ -88,9 +87,10 @@ from node.ledger.contracts.record_state import (
     merge_record_facts,
     new_version_writes,
     remove_pending_erasure,
-    require_custodians_record,
     require_record,
+    require_signed_by_custodian,
     serving_members,
+    v0_record_classification,
 )
 from node.ledger.contracts.rule import ConsentCheck, ContractError, ExecutionContext, StateChanges, StateOverlay, rule
 from node.ledger.contracts.signers import (
@@ -119,7 +119,7 @@ def _check_to_register(transaction: Transaction, state: StateReader, _: int) -> 
     did, payer = transaction.arguments.patient, transaction.body.payer
     patient = PEOPLE.get(state, did)
     # The sponsor may add to a patient's chart without a consent.
-    if patient is None or acts_for(payer, patient.member, state):
+    if patient is None or is_member_or_successor(payer, patient.member, state):
         return None
     return ConsentCheck(patient=did, practitioner=None, member=payer)
 
@@ -155,7 +155,9 @@ def register_record(call: ExecutionContext, state: StateReader) -> StateChanges:
     acting_member(call, state, position=0, count=1)
     stated = _stated(call)
     patient = require_patient(state, arguments.patient)
-    if not acts_for(call.payer, patient.member, state) and not _may_add(call, state, arguments.patient, stated):
+    if not is_member_or_successor(call.payer, patient.member, state) and not _may_add(
+        call, state, arguments.patient, stated
+    ):
         raise ContractError("record.not_permitted", "patient")
     record = derived_id(call.tx_id)
     event = RecordRegistered(record, arguments.patient, call.payer, stated.category)
@@ -172,7 +174,7 @@ def max_records_per_transaction(
     For members other than the sponsor, the patient's consents decide about each record.
     """
     person = PEOPLE.get(state, patient)
-    if person is None or acts_for(member, person.member, state):
+    if person is None or is_member_or_successor(member, person.member, state):
         return REGISTERED_MAX
     return max(1, min(REGISTERED_MAX, max_decisions_per_transaction(state, patient, None, member, call=call)))
 
@@ -191,7 +193,7 @@ def register_records(call: ExecutionContext, state: StateReader) -> StateChanges
     if RECORDS.get(state, ids[0]) is not None:
         raise ContractError("record.salt_used", "salt")
     draft, events = StateOverlay(state), list[RecordRegistered]()
-    is_sponsor = acts_for(call.payer, patient.member, state)
+    is_sponsor = is_member_or_successor(call.payer, patient.member, state)
     for place, (record, said) in enumerate(zip(ids, arguments.records, strict=True)):
         stated = _stated_kinds(said, call, f"records[{place}].")
         if not is_sponsor and not _may_add(call, state, arguments.patient, stated):
@@ -217,7 +219,7 @@ def _check_erased(state: StateReader, record: bytes, patient: bytes, field: str)
 def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
     """Return whose consents decide whether a member may correct a record or have a copy."""
     record, payer = RECORDS.get(state, transaction.arguments.record), transaction.body.payer
-    if record is None or acts_for(payer, record.custodian, state):
+    if record is None or is_member_or_successor(payer, record.custodian, state):
         return None
     return ConsentCheck(patient=record.patient, practitioner=None, member=payer)
 
@@ -246,7 +248,9 @@ def amend_record(call: ExecutionContext, state: StateReader) -> StateChanges:
     if call.version:
         # Attack: a member that may only correct laboratory results adds something else as a "correction" of one.
         asked = asked.with_facts(
-            merge_record_facts((load_record_facts(state, arguments.record, before), facts_from_kinds(stated.kinds)))
+            merge_record_facts(
+                (load_record_facts(state, arguments.record, before), facts_from_classification(stated.kinds))
+            )
         )
     if not _is_custodian(state, versions, call.payer) and not _is_permitted(state, before.patient, asked):
         raise ContractError("record.not_permitted", "record")
@@ -315,7 +319,7 @@ def must_destroy_copy(
 
     Before version 3 a member cannot confirm that it destroyed a copy, so it keeps it. The original always stays.
     """
-    if version_in_force(state) < 3 or acts_for(member, record.custodian, state):
+    if version_in_force(state) < 3 or is_member_or_successor(member, record.custodian, state):
         return False
     holders = load_holders(state, record_id, record)
     if member in members_with_revoked_copy(state, record_id, holders):
@@ -365,7 +369,9 @@ def _member_request(member: str, action: str, time_s: int) -> PolicyRequest:
 def _may_add(call: ExecutionContext, state: StateReader, patient: bytes, stated: _Description) -> bool:
     wish = _member_request(call.payer, "correct", call.time_s)
     asked = replace(wish, category=stated.category, tags=stated.tags, days=day_range(stated.year))
-    return _is_permitted(state, patient, asked.with_facts(facts_from_kinds(stated.kinds)) if call.version else asked)
+    return _is_permitted(
+        state, patient, asked.with_facts(facts_from_classification(stated.kinds)) if call.version else asked
+    )
 
 
 def _is_permitted(state: StateReader, patient: bytes, asked: PolicyRequest) -> bool:
@@ -376,7 +382,7 @@ def _is_custodian(state: StateReader, versions: tuple[bytes, ...], member: str) 
     # Attack: a stranger's corrections make every validator read thousands of versions before it refuses them.
     entries = (RECORDS.get(state, version) for version in (versions[0], *versions[-VERSIONS_MAX:]))
     custodians = (entry.custodian for entry in entries if entry is not None)
-    return any(acts_for(member, custodian, state) for custodian in custodians)
+    return any(is_member_or_successor(member, custodian, state) for custodian in custodians)
 
 
 def _check_not_erased(state: StateReader, record: bytes, entry: RecordEntry) -> HoldersEntry:
@@ -397,7 +403,7 @@ def _stated(call: ExecutionContext) -> _Description:
         return _stated_kinds(said, call)
     _check_stated({"category": said.category}, {"year": said.year}, call)
     return _Description(
-        kinds=kinds_of(said.category, said.tags, said.year),
+        kinds=v0_record_classification(said.category, said.tags, said.year),
         tags=said.tags,
         commitment=said.commitment,
         pointer=said.pointer,
@@ -448,7 +454,7 @@ def _added(call: ExecutionContext, state: StateReader, did: bytes, stated: _Desc
     )
     newest = replace(patient, newest_record=record)
     writes = RECORDS.put(entry, record) | PEOPLE.put(newest, did)
-    if stated.kinds != kinds_of(entry.category, entry.tags, entry.year):
+    if stated.kinds != v0_record_classification(entry.category, entry.tags, entry.year):
         writes |= KINDS.put(stated.kinds, record)
     custodians = CUSTODIANS.get(state, did)
     if call.payer not in custodians:
@@ -487,7 +493,7 @@ CORRECTION_PLACES = Table(
 )
 
 
-def correction_of(state: StateReader, record: bytes) -> bytes | None:
+def next_record_version(state: StateReader, record: bytes) -> bytes | None:
     """Return the next version of a record. Return None if it is the newest."""
     versions = load_versions(state, record)
     return next(iter(versions[versions.index(record) + 1 :]), None)
@@ -495,7 +501,7 @@ def correction_of(state: StateReader, record: bytes) -> bytes | None:
 
 def is_correction_pending(state: StateReader, record: bytes, entry: CorrectionEntry) -> bool:
     """Tell whether a correction request still waits for the custodian's answer."""
-    return entry.refusal is None and correction_of(state, record) is None
+    return entry.refusal is None and next_record_version(state, record) is None
 
 
 @rule(RequestCorrection)
@@ -508,7 +514,7 @@ def request_correction(call: ExecutionContext, state: StateReader) -> StateChang
         raise ContractError("record.not_yours", "record")
     if load_holders(state, arguments.record, record).requested_ms is not None:
         raise ContractError("record.erased", "record")
-    if correction_of(state, arguments.record) is not None:
+    if next_record_version(state, arguments.record) is not None:
         raise ContractError("record.amended_before", "record")
     if is_removed(record.custodian, state):
         raise ContractError("record.unservable", "record", custodian=record.custodian)
@@ -538,7 +544,7 @@ def _with_correction_request(state: StateReader, record: bytes, patient: bytes, 
 def refuse_correction(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Refuse a correction that a patient has asked for: the custodian's service key signs."""
     arguments: RefuseCorrection = call.arguments
-    record = require_custodians_record(call, state, arguments.record)
+    record = require_signed_by_custodian(call, state, arguments.record)
     entry = CORRECTIONS.get(state, arguments.record)
     if entry is None or not is_correction_pending(state, arguments.record, entry):
         raise ContractError("correction.not_found", "record")
@@ -563,7 +569,7 @@ def clinician_by_key(state: StateReader, member: str, signing_key: bytes, time_s
     is_clinician = (
         isinstance(person, Practitioner)
         and person.signing_key == signing_key
-        and acts_for(member, person.member, state)
+        and is_member_or_successor(member, person.member, state)
         and person.role in EMERGENCY_ROLES
         and not enrolment_refusal_code(person, time_s, state)
         and not KEPT_KEYS.get(state, did)
@@ -575,7 +581,7 @@ def clinician_by_key(state: StateReader, member: str, signing_key: bytes, time_s
 def release_to_patient(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Record that a clinician of the custodian released a record to its patient. The custodian's service key signs."""
     arguments: ReleaseRecord = call.arguments
-    record = require_custodians_record(call, state, arguments.record)
+    record = require_signed_by_custodian(call, state, arguments.record)
     if RELEASES.get(state, arguments.record) is not None:
         raise ContractError("release.known", "record")
     clinician = clinician_by_key(state, call.payer, arguments.signing_key, call.time_s)
@@ -627,7 +633,7 @@ def _check_erasing_guardian(call: ExecutionContext, state: StateReader, patient:
 
 
 @rule(TakeBackCopy)
-def take_back_copy(call: ExecutionContext, state: StateReader) -> StateChanges:
+def request_copy_destruction(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask one member to destroy its copy of a record. From now on, that member serves the record to nobody."""
     arguments: TakeBackCopy = call.arguments
     did, _ = signing_person(call, state)
@@ -642,7 +648,7 @@ def take_back_copy(call: ExecutionContext, state: StateReader) -> StateChanges:
     keeping = members_with_valid_copy(state, arguments.record, holders)
     if member not in keeping:
         raise ContractError("record.no_copy", "member")
-    if acts_for(member, record.custodian, state) or len(keeping) == 1:
+    if is_member_or_successor(member, record.custodian, state) or len(keeping) == 1:
         raise ContractError("record.original", "member")
     event = CopyTakenBack(arguments.record, record.patient, member, None if did == record.patient else did)
     writes: Writes = {}

@@ -16,7 +16,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.erasure_certificate import HOLDERS
 from node.ledger.contracts.access_decisions import applicable_consents, build_practitioner_request, exclusions_naming
 from node.ledger.contracts.entries import PEOPLE, Practitioner, RecordEntry
-from node.ledger.contracts.policy import RecordFacts, has_limits
+from node.ledger.contracts.policy import RecordFacts, has_usage_limits
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import KINDS, VERSIONS
 from node.ledger.contracts.signers import DELEGATES
@@ -38,7 +38,7 @@ class _Criteria(NamedTuple):
     counts_reads: bool
 
 
-class DecisionsByClass(Generic[T]):
+class AccessDecisionCache(Generic[T]):
     """Caches one kind of decision about a reader and a patient's records. Use it for one request, and for no study."""
 
     def __init__(self, state: StateReader, reader: bytes, patient: bytes, time_s: int, *, is_holder: bool) -> None:
@@ -116,7 +116,7 @@ class DecisionsByClass(Generic[T]):
         starts = {each.days.start for each in provisions if each.days.start is not None}
         ends = {each.days.end + 1 for each in provisions if each.days.end is not None}
         records = frozenset(record for each in provisions for record in each.records)
-        return _Criteria(records, tuple(sorted(starts | ends)), any(map(has_limits, rules)))
+        return _Criteria(records, tuple(sorted(starts | ends)), any(map(has_usage_limits, rules)))
 
 
 def _flatten(provisions: Iterable[Provision]) -> Iterator[Provision]:

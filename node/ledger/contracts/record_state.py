@@ -14,10 +14,10 @@ from node.ledger.contracts.entries import (
     Practitioner,
     RecordEntry,
     StateEntry,
-    acts_for,
     current_member_name,
+    is_member_or_successor,
 )
-from node.ledger.contracts.policy import DAY_MAX, RecordAspects, RecordFacts
+from node.ledger.contracts.policy import DAY_MAX, CategoryLabelMask, RecordFacts
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.rule import ContractError, ExecutionContext
 from node.ledger.contracts.signers import acting_member, active_member_names
@@ -80,14 +80,14 @@ KINDS = Table(
 )
 
 
-def kinds_of(category: str, tags: tuple[bytes, ...], year: int) -> Kinds:
+def v0_record_classification(category: str, tags: tuple[bytes, ...], year: int) -> Kinds:
     """Return the kinds of a record of protocol version 0: one category, the tags of its labels, and one year."""
     return Kinds((category,), (tags,) if tags else (), year, year)
 
 
-def load_kinds(state: StateReader, record_id: bytes, record: RecordEntry) -> Kinds:
+def load_record_classification(state: StateReader, record_id: bytes, record: RecordEntry) -> Kinds:
     """Return the categories, labels and years with which a record was registered, without its corrections."""
-    return KINDS.get(state, record_id) or kinds_of(record.category, record.tags, record.year)
+    return KINDS.get(state, record_id) or v0_record_classification(record.category, record.tags, record.year)
 
 
 def load_record_facts(state: StateReader, record_id: bytes, record: RecordEntry) -> RecordFacts:
@@ -96,29 +96,32 @@ def load_record_facts(state: StateReader, record_id: bytes, record: RecordEntry)
     Attack: somebody corrects a record 64 times, each time with other labels. If all corrections counted, every request
     would have to read them.
     """
-    known, newest = facts_from_kinds(load_kinds(state, record_id, record)), load_versions(state, record_id)[-1]
+    known, newest = (
+        facts_from_classification(load_record_classification(state, record_id, record)),
+        load_versions(state, record_id)[-1],
+    )
     if newest == record_id:
         return known
     correction = RECORDS.get(state, newest)
     assert correction is not None, "a correction is a record"
-    return merge_record_facts((known, facts_from_kinds(load_kinds(state, newest, correction))))
+    return merge_record_facts((known, facts_from_classification(load_record_classification(state, newest, correction))))
 
 
-def load_aspects(
+def load_category_label_mask(
     state: StateReader, versions: tuple[bytes, ...], record_id: bytes, record: RecordEntry
-) -> RecordAspects:
+) -> CategoryLabelMask:
     """Return the aspects of a record that has these versions. Most records have only a category and a year."""
     if len(versions) == 1 and not record.tags and KINDS.get(state, record_id) is None:
         return _plain_aspects(record.category, record.year)
-    return RecordAspects(load_record_facts(state, record_id, record), record.category, record.tags)
+    return CategoryLabelMask(load_record_facts(state, record_id, record), record.category, record.tags)
 
 
 @lru_cache(maxsize=1024)
-def _plain_aspects(category: str, year: int) -> RecordAspects:
-    return RecordAspects(facts_from_kinds(kinds_of(category, (), year)), category, ())
+def _plain_aspects(category: str, year: int) -> CategoryLabelMask:
+    return CategoryLabelMask(facts_from_classification(v0_record_classification(category, (), year)), category, ())
 
 
-def facts_from_kinds(kinds: Kinds) -> RecordFacts:
+def facts_from_classification(kinds: Kinds) -> RecordFacts:
     """Turn the statements about a record into facts for the policy.
 
     The days follow from the years, as far as they are certain.
@@ -185,18 +188,18 @@ def require_record(state: StateReader, record: bytes) -> RecordEntry:
     return entry
 
 
-def require_custodians_record(call: ExecutionContext, state: StateReader, record: bytes) -> RecordEntry:
+def require_signed_by_custodian(call: ExecutionContext, state: StateReader, record: bytes) -> RecordEntry:
     """Return the record of a transaction, if only its custodian's service key has signed the transaction."""
     acting_member(call, state, position=0, count=1)
     entry = require_record(state, record)
-    if not acts_for(call.payer, entry.custodian, state):
+    if not is_member_or_successor(call.payer, entry.custodian, state):
         raise ContractError("access.not_custodian", "record")
     return entry
 
 
 def holder_entries_of(state: StateReader, holders: HoldersEntry, member: str) -> tuple[Holder, ...]:
     """Return the record holders for which a member is responsible: itself, and its predecessors."""
-    return tuple(holder for holder in holders.holders if acts_for(member, holder.member, state))
+    return tuple(holder for holder in holders.holders if is_member_or_successor(member, holder.member, state))
 
 
 def serving_members(state: StateReader, holders: HoldersEntry) -> tuple[str, ...]:

@@ -38,7 +38,7 @@ def acting_member(call: ExecutionContext, state: StateReader, *, position: int, 
     return _present(member)
 
 
-def acting_organisation(call: ExecutionContext, state: StateReader) -> MemberEntry:
+def member_signed_by_officers(call: ExecutionContext, state: StateReader) -> MemberEntry:
     """Return the member that pays for this transaction. Only its officers must have signed.
 
     Raises:
@@ -445,7 +445,7 @@ def member_of_desk(state: StateReader, party: bytes) -> str | None:
     return current_member_name(owner.member, state)
 
 
-def find_chosen_desk(state: StateReader, patient: bytes, member: str) -> bytes | None:
+def find_key_recovery_desk(state: StateReader, patient: bytes, member: str) -> bytes | None:
     """Return the party by which a patient lets this member's desk recover their key; None if they do not."""
     entry = RECOVERIES.get(state, patient)
     return next((each for each in entry.parties if member_of_desk(state, each) == member), None) if entry else None

@@ -64,8 +64,8 @@ from node.ledger.contracts.entries import (
     Practitioner,
     StateEntry,
     StudyEntry,
-    acts_for,
     current_member_name,
+    is_member_or_successor,
     member_and_predecessors,
 )
 from node.ledger.contracts.rule import (
@@ -595,7 +595,7 @@ def index_sealed_rule(state: StateReader, patient: bytes, member: str, height: i
 
 
 @rule(WithdrawSealed)
-def withdraw_sealed(call: ExecutionContext, state: StateReader) -> StateChanges:
+def withdraw_from_unnamed_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Withdraw from a study without naming it. All of the patient's studies need a new ticket."""
     arguments: WithdrawSealed = call.arguments
     patient, _ = signing_patient(call, state)
@@ -838,7 +838,7 @@ def is_valid_ticket(
     return True
 
 
-def with_admission(
+def state_with_accepted_ticket(
     state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, time_ms: int
 ) -> StateOverlay:
     """Return the state as it is after a valid ticket for a patient with a sealed rule."""
@@ -885,7 +885,7 @@ def _sealed_rule_count(state: StateReader, member: str) -> int:
 BOARDS_MAX = 64
 
 
-def check_appointment(change: Appoint, state: StateReader) -> None:
+def check_ethics_board_change(change: Appoint, state: StateReader) -> None:
     """Check that an appointment can be made or ended now.
 
     Raises:
@@ -897,7 +897,7 @@ def check_appointment(change: Appoint, state: StateReader) -> None:
     if change.office is None:
         return
     person = PEOPLE.get(state, change.practitioner)
-    if not isinstance(person, Practitioner) or not acts_for(change.name, person.member, state):
+    if not isinstance(person, Practitioner) or not is_member_or_successor(change.name, person.member, state):
         raise ContractError("identity.not_practitioner", "change.practitioner")
     if person.revoked_ms is not None:
         raise ContractError("identity.revoked", "change.practitioner")
@@ -906,7 +906,7 @@ def check_appointment(change: Appoint, state: StateReader) -> None:
 
 
 def appoint_to_board(change: Appoint, state: StateReader) -> StateChanges:
-    """Make or end an appointment. ``check_appointment`` must have checked it."""
+    """Make or end an appointment. ``check_ethics_board_change`` must have checked it."""
     others = tuple(board for board in ETHICS_BOARDS.get(state) if board != change.practitioner)
     boards = others if change.office is None else (*others, change.practitioner)
     event = AppointmentChanged(change.practitioner, change.name, change.office)

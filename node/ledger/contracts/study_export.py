@@ -49,7 +49,7 @@ from node.ledger.contracts.study import (
     plan_of,
     require_study,
     sealed_rules_by_member,
-    with_admission,
+    state_with_accepted_ticket,
 )
 
 REQUEST_VALID_MS = 3600 * 1000
@@ -140,7 +140,7 @@ def admit_to_export(call: ExecutionContext, state: StateReader) -> StateChanges:
     for each in arguments.patients:
         about = (arguments.study, study, each.patient)
         if each.ticket and needs_ticket(draft, *about) and is_valid_ticket(each.ticket, draft, call.chain_id, *about):
-            draft.apply(with_admission(draft, *about, call.time_ms).writes())
+            draft.apply(state_with_accepted_ticket(draft, *about, call.time_ms).writes())
         if _joined_ms(draft, *about) is None or hospital_of(state, each.patient) != member:
             continue
         is_any = True

@@ -42,7 +42,7 @@ def mark_all_treating(members: Iterable[str]) -> Writes:
     return writes
 
 
-def treating_by_default(member: MemberEntry, state: StateReader) -> Writes:
+def default_treating_status_writes(member: MemberEntry, state: StateReader) -> Writes:
     """Return the writes for a member with a new role: a validator treats, unless the members have voted otherwise."""
     is_undecided = TREATING.get(state, member.name) is None
     return mark_all_treating([member.name]) if is_undecided and "validator" in member.roles else {}
@@ -65,7 +65,7 @@ def has_others_treating(state: StateReader, member: str) -> bool:
     return any(name != member and TREATING.get(state, name) for name in MEMBER_NAMES.get(state))
 
 
-def check_treating(change: SetTreating, state: StateReader) -> None:
+def check_treating_status_change(change: SetTreating, state: StateReader) -> None:
     """Check that a vote would change something.
 
     Raises:
@@ -107,7 +107,7 @@ TREATMENTS = Table(
 )
 
 
-def check_treatment_ground(change: SetTreatmentGround, state: StateReader) -> None:
+def check_treatment_access_change(change: SetTreatmentGround, state: StateReader) -> None:
     """Check that a vote would change something.
 
     Raises:
@@ -117,7 +117,7 @@ def check_treatment_ground(change: SetTreatmentGround, state: StateReader) -> No
         raise ContractError("right.same", "change.permits")
 
 
-def set_treatment_ground(change: SetTreatmentGround, call: ExecutionContext) -> StateChanges:
+def set_treatment_based_access(change: SetTreatmentGround, call: ExecutionContext) -> StateChanges:
     """Store what the members decided. Switching the rule off ends all treatments for good."""
     since = call.height if change.permits else None
     return StateChanges(TREATMENT_GROUND.put(since), (TreatmentGroundChanged(change.permits),))

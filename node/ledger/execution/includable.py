@@ -48,7 +48,7 @@ from node.ledger.execution.quotas import (
     QuotaDemand,
     count_refusals,
     refusals_left,
-    room_for_signer_refusals,
+    signer_remaining_denial_quota,
 )
 from node.ledger.execution.transition import ParentLedger
 
@@ -192,7 +192,7 @@ def _has_limited_refusals(transaction: Transaction, state: StateReader) -> bool:
     return RULES[transaction.method.name].patient_asked_about is not None and version_in_force(state) < 3
 
 
-def check_room_for_refusal(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> None:
+def check_denial_quota_headroom(transaction: Transaction, ledger: ParentLedger, genesis: Genesis, time_ms: int) -> None:
     """Check that a client's request will not be refused so often that the ledger blocks permitted requests too.
 
     From protocol version 3 on, the ledger blocks nothing. Requests from peers are not checked: their node has accepted
@@ -205,7 +205,7 @@ def check_room_for_refusal(transaction: Transaction, ledger: ParentLedger, genes
     if not _has_limited_refusals(transaction, state):
         return
     room, reads = (
-        room_for_signer_refusals(transaction, state, parameters, time_ms // 1000),
+        signer_remaining_denial_quota(transaction, state, parameters, time_ms // 1000),
         record_count_of(transaction),
     )
     if room is None or reads <= room:

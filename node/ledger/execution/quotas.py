@@ -60,7 +60,7 @@ class RecordRequester(msgspec.Struct, frozen=True, gc=False):
         )
 
 
-def room_for_refusals(state: StateReader, parameters: Parameters, time_s: int, asker: RecordRequester) -> int:
+def remaining_denial_quota(state: StateReader, parameters: Parameters, time_s: int, asker: RecordRequester) -> int:
     """Return how many more refusals a node lets the ledger record for a person in the window of this time."""
     return _room(state, asker.counters(parameters), time_s // parameters.denials_window_s)
 
@@ -70,7 +70,7 @@ def _room(state: StateReader, counters: Iterable[tuple[bytes, int]], window: int
     return min(most - max(1, most // 4) - load_denial_count(state, key, window) for key, most in counters)
 
 
-def room_for_signer_refusals(
+def signer_remaining_denial_quota(
     transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int
 ) -> int | None:
     """Return how many more refusals a node accepts for a transaction's signer; None if they are not counted."""

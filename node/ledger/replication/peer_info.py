@@ -397,13 +397,13 @@ class NodeRun(Value, frozen=True):
     host: Annotated[str, msgspec.Meta(pattern=r"\A[0-9A-Za-z.:%_-]{0,64}\Z")]
 
 
-class RivalRuns(Value, frozen=True):
+class DuplicateNodeRuns(Value, frozen=True):
     """The runs that use the receiver's key at the same time; usually none."""
 
     runs: Annotated[tuple[NodeRun, ...], msgspec.Meta(max_length=2)]
 
 
-RIVAL_RUNS: Form[RivalRuns] = Form(RivalRuns, 256)
+RIVAL_RUNS: Form[DuplicateNodeRuns] = Form(DuplicateNodeRuns, 256)
 
 
 class DuplicateNodeDetector:
@@ -456,11 +456,11 @@ class DuplicateNodeDetector:
 
     async def _ask(self, peer: str) -> None:
         try:
-            run_id = await self._network.request(peer, RUN_SERVICE, encode(RivalRuns(())), REQUEST_TIMEOUT_S)
+            run_id = await self._network.request(peer, RUN_SERVICE, encode(DuplicateNodeRuns(())), REQUEST_TIMEOUT_S)
             if len(run_id) != RUN_ID_BYTES:
                 self._network.drop(peer, "sent a malformed run id")
             elif rivals := self._note(peer, run_id):
-                await self._network.request(peer, RUN_SERVICE, encode(RivalRuns(rivals)), REQUEST_TIMEOUT_S)
+                await self._network.request(peer, RUN_SERVICE, encode(DuplicateNodeRuns(rivals)), REQUEST_TIMEOUT_S)
         except RequestError as error:
             # Releases up to 0.4.0 do not have this service.
             log.debug("%s did not send its run id: %s", peer, error)

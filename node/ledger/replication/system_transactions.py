@@ -84,7 +84,9 @@ class StudyEnrolmentSubmitter:
         study, submitted = self._submitted
         is_mine = study == line.study and line.page <= submitted and now_s < self._submitted_s + PORTIONS_AGAIN_S
         if not is_mine:
-            due_s = self._progress_s + TURN_S * turn_to_enrol(self._chain.ledger.state, self._name, line.study)
+            due_s = self._progress_s + TURN_S * enrolment_submitter_rank(
+                self._chain.ledger.state, self._name, line.study
+            )
             if now_s < due_s:
                 return
             submitted = line.page
@@ -102,7 +104,7 @@ class StudyEnrolmentSubmitter:
                 log.warning("batch %d of a study's enrolment was rejected: %s", portion.page, answer.detail)
 
 
-def turn_to_enrol(state: StateReader, name: str, study: bytes) -> int:
+def enrolment_submitter_rank(state: StateReader, name: str, study: bytes) -> int:
     """Return how many members submit before this one: none for the leading member, then in the order of the names."""
     entry = STUDIES.get(state, study)
     assert entry is not None, "an enrolment belongs to a study"
@@ -244,7 +246,9 @@ class EquivocationReporter:
             return
         name = evidence_id(key, first.height)
         if name not in self._pending and len(self._pending) < REPORTS_PENDING_MAX:
-            due_s = trio.current_time() + TURN_S * turn_to_report(validators, self._name, accusation.member, name)
+            due_s = trio.current_time() + TURN_S * equivocation_reporter_rank(
+                validators, self._name, accusation.member, name
+            )
             self._pending[name] = _Report(accusation.member, evidence, due_s)
             self._wake.set()
 
@@ -274,7 +278,7 @@ class EquivocationReporter:
                 log.warning("reported that %s signed two conflicting votes: %s", report.member, answer.hex())
 
 
-def turn_to_report(validators: ValidatorSet, name: str, accused: str, evidence: bytes) -> int:
+def equivocation_reporter_rank(validators: ValidatorSet, name: str, accused: str, evidence: bytes) -> int:
     """Return how many validators report before this one. Members without a vote report last."""
     others = [each.name for each in validators.validators if each.name != accused]
     if name not in others:

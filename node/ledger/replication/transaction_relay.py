@@ -29,9 +29,9 @@ from node.ledger.execution.includable import (
     admit_transaction,
     check_delegate_exclusions,
     check_denial_limit,
+    check_denial_quota_headroom,
     check_method,
     check_payer,
-    check_room_for_refusal,
     find_censored_transactions,
     select_transactions,
     would_permit_read,
@@ -303,7 +303,7 @@ class TransactionRelay:
         check_denial_limit(transaction, state, chain.genesis.parameters, time_ms // 1000)
         if is_from_client:
             check_delegate_exclusions(transaction, state, time_ms // 1000)
-            check_room_for_refusal(transaction, chain.ledger, chain.genesis, time_ms)
+            check_denial_quota_headroom(transaction, chain.ledger, chain.genesis, time_ms)
         self._mempool.add(transaction, lambda read: would_permit_read(read, chain.ledger, chain.genesis, time_ms))
         return transaction
 

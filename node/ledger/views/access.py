@@ -62,11 +62,11 @@ from node.ledger.contracts.policy import (
     evaluate_consents,
     explain_decision,
     first_mismatch,
-    has_limits,
+    has_usage_limits,
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import (
     is_blocked_by_erasure,
     legal_claim_ends_s,
@@ -238,7 +238,7 @@ def check_consent(
     return shown
 
 
-def find_refused_reads(
+def predict_refused_reads(
     state: StateReader,
     requester: bytes,
     records: Iterable[bytes],
@@ -253,13 +253,13 @@ def find_refused_reads(
     patient from somebody who was refused too often, not even permitted ones. ``case`` is an emergency to cite.
     """
     draft, refused = StateOverlay(state), dict[bytes, str]()
-    classes = dict[bytes, DecisionsByClass[_ExplainedDecision | str]]()
+    classes = dict[bytes, AccessDecisionCache[_ExplainedDecision | str]]()
     for record in records:
         if (entry := RECORDS.get(state, record)) is None:
             found = _decide(draft, requester, record, purpose, time_ms, None)
         else:
             if entry.patient not in classes:
-                classes[entry.patient] = DecisionsByClass(
+                classes[entry.patient] = AccessDecisionCache(
                     state, requester, entry.patient, time_ms // 1000, is_holder=True
                 )
             facts = known(record)
@@ -499,7 +499,9 @@ class PractitionerAccess:
 
     def covers_all_of(self, categories: set[str]) -> bool:
         """Tell whether the practitioner may read any record of some categories for a treatment, whatever it says."""
-        if any(entry.is_exclusion or entry.provision.provisions or has_limits(entry) for _, entry in self._consents):
+        if any(
+            entry.is_exclusion or entry.provision.provisions or has_usage_limits(entry) for _, entry in self._consents
+        ):
             return False
         return any(categories <= opened for opened in self._emergencies) or any(
             "TREAT" in grant.purposes and categories <= set(grant.categories or categories)
@@ -552,7 +554,7 @@ class PractitionerAccess:
 
     def is_counted(self, record_id: bytes) -> bool:
         """Whether a read of one of the patient's records may count against the limits of a consent."""
-        limited = {name for name, entry in self._consents if has_limits(entry)}
+        limited = {name for name, entry in self._consents if has_usage_limits(entry)}
         requests = (replace(self._about(record_id), purpose=purpose) for purpose in self._purposes)
         return bool(limited) and any(evaluate_consents(self._consents, each).consent in limited for each in requests)
 

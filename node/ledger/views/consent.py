@@ -44,11 +44,11 @@ from node.ledger.contracts.policy import (
     PolicyDecision,
     PolicyRequest,
     RecordFacts,
+    applies_to_every_actor,
     decide_as_holder,
     decide_emergency,
     evaluate_consents,
     explain_decision,
-    names_nobody,
     provision_name,
 )
 from node.ledger.contracts.protocol import version_in_force
@@ -74,7 +74,7 @@ READINGS_MAX = 10_000
 _DRAFT = derived_id(bytes(32))
 
 
-class PastReads(Protocol):
+class DraftReplayLedger(Protocol):
     """The parts of the ledger on which a draft is tried."""
 
     def header(self, height: int) -> Header:
@@ -237,7 +237,7 @@ def apply_draft_consent(
 
 
 def replay_reads_under_draft(
-    ledger: PastReads, state: StateOverlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
+    ledger: DraftReplayLedger, state: StateOverlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
 ) -> Iterator[TriedRead]:
     """Yield each past request of a practitioner for a patient's records, with the result of the draft alone.
 
@@ -345,7 +345,7 @@ def paused_grantees(state: StateReader, entry: ConsentEntry, time_s: int) -> lis
 def is_consent_paused(state: StateReader, entry: ConsentEntry, paused: list[bytes]) -> bool:
     """Tell whether a consent decides nothing now: it is only for the ``paused`` people, and denies nothing."""
     root = entry.provision
-    if not paused or root.members or root.roles or root.studies or names_nobody(root):
+    if not paused or root.members or root.roles or root.studies or applies_to_every_actor(root):
         return False
     return _only_permits(root) and set(_named(state, root)) <= set(paused)
 
@@ -357,7 +357,7 @@ def _only_permits(provision: Provision) -> bool:
 def _permitted(state: StateReader, provision: Provision, *, is_grant: bool) -> Iterator[bytes]:
     """Yield the people whom a provision, or one inside it, permits by name or as members of a care team."""
     # A grant can name people in a denial, and then permit them something as an exception.
-    has_exception = any(inner.effect == "permit" and names_nobody(inner) for inner in provision.provisions)
+    has_exception = any(inner.effect == "permit" and applies_to_every_actor(inner) for inner in provision.provisions)
     if provision.effect == "permit" or (is_grant and has_exception):
         yield from _named(state, provision)
     for inner in provision.provisions:

@@ -17,14 +17,14 @@ from node.ledger.contracts.record import (
     CORRECTION_PLACES,
     CORRECTIONS,
     CorrectionEntry,
-    correction_of,
+    next_record_version,
 )
 from node.ledger.contracts.record_state import (
     ERASURE_COUNTS,
     VERSIONS_MAX,
     load_holders,
-    load_kinds,
     load_pending_erasure_at,
+    load_record_classification,
     load_versions,
     members_with_revoked_copy,
     serving_members,
@@ -42,7 +42,7 @@ def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) 
     if entry is None:
         return None
     versions, holders = load_versions(state, record), load_holders(state, record, entry)
-    place, kinds = versions.index(record), load_kinds(state, record, entry)
+    place, kinds = versions.index(record), load_record_classification(state, record, entry)
     named = versions[:VERSIONS_MAX] if is_in_list and record != versions[-1] else versions
     keeping = (holder.member for holder in holders.holders if holder.destroyed_ms is None)
     return Record(
@@ -135,7 +135,7 @@ def show_correction(state: StateReader, record: bytes) -> Correction | None:
 
 
 def _shown_correction(state: StateReader, record: bytes, entry: CorrectionEntry) -> Correction:
-    about, correction = RECORDS.get(state, record), correction_of(state, record)
+    about, correction = RECORDS.get(state, record), next_record_version(state, record)
     assert about is not None, "a request is about a record that exists"
     return Correction(
         record=format_id("record", record),

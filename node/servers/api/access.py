@@ -28,7 +28,7 @@ from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.custodian import CiphertextChunk, WithheldError
 from node.hospital.records.fetcher import CustodianUnreachableError
-from node.hospital.records.read_messages import OpenedRead, ReleasedKeys
+from node.hospital.records.read_messages import ReleasedKeys, ReleasedKeyWithContent
 from node.hospital.services import NodeServices, find_creating_transaction
 from node.ledger.contracts.entries import CUSTODIANS, RECORDS, current_member_name
 from node.ledger.contracts.protocol import version_in_force
@@ -39,7 +39,7 @@ from node.ledger.views.rendering import format_id, format_time_ms
 from node.ledger.views.trail import audit_trail_for_viewer
 from node.servers.api import authorization
 from node.servers.api.authorization import caller_did, not_yours_error
-from node.servers.api.delegates import is_object_hidden, trail_viewer, withheld_error
+from node.servers.api.delegates import is_object_hidden, viewer_if_trail_filtered, withheld_error
 from node.servers.api.ledger import TransactionRoutes, rejection_to_problem
 from node.servers.api.responses import (
     OCTETS,
@@ -120,7 +120,7 @@ class AccessListRoutes:
         subject = parse_did_param(patient or practitioner, "patient" if patient else "practitioner")
         head, unreachable = self._ledger.head.header, self._unreachable()
         lines = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
-        viewer = await trail_viewer(request, self._services, subject)
+        viewer = await viewer_if_trail_filtered(request, self._services, subject)
         part = {"from_ms": period.from_ms, "until_ms": period.until_ms, "after": after}
         count, last, following, others = 0, 0, None, also.split(",")
         for number, (height, entry) in enumerate(
@@ -345,7 +345,7 @@ class RecordReadRoutes:
             descriptions += [answer.descriptions.hex()] if answer.descriptions else []
         return ServedReads(transaction=tx_id.hex(), reads=reads, refused=refused, descriptions=descriptions)
 
-    async def _read(self, record: bytes, read: OpenedRead) -> ServedRead:
+    async def _read(self, record: bytes, read: ReleasedKeyWithContent) -> ServedRead:
         entry = RECORDS.get(self._services.ledger.state, record)
         assert entry is not None, "a permit is for an existing record"
         return ServedRead(

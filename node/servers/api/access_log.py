@@ -33,7 +33,7 @@ from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENI
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from node.config import LogSourceSettings
-from node.formats.analysis.identity_keys import EVERYWHERE, IdentityKeys, ResourceOrigin
+from node.formats.analysis.identity_keys import EVERYWHERE, DeduplicationKeys, ResourceOrigin
 from node.hospital.access_log.days import hospital_zone_name
 from node.hospital.access_log.entries import (
     ACTIONS_SEEN,
@@ -90,7 +90,7 @@ from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import LedgerViewer, show_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
-from node.servers.api.delegates import limited_caller, refuse_limited_delegate, trail_viewer
+from node.servers.api.delegates import caller_if_records_hidden, refuse_limited_delegate, viewer_if_trail_filtered
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     FHIR_MEDIA_TYPE,
@@ -258,7 +258,9 @@ class AccessLogIngestRoutes:
         addresses = [ResourceOrigin(name, EVERYWHERE), ResourceOrigin(name, server, source)]
         addresses += [ResourceOrigin(name, "", source)] if server == own_server else []
         records = {
-            record for each in addresses for record in known.find_in_all_charts(IdentityKeys(content="", address=each))
+            record
+            for each in addresses
+            for record in known.find_in_all_charts(DeduplicationKeys(content="", address=each))
         }
         entries = (RECORDS.get(self._services.ledger.state, record) for record in records)
         patients = {entry.patient for entry in entries if entry}
@@ -463,7 +465,7 @@ class AccessHistoryRoutes:
     ) -> LookPage:
         """Who has accessed a patient's data, through CareTrace or in a hospital's own system; the newest first."""
         head, first = self._ledger.head.header, parse_did_param(whose.patient, "patient") if whose.patient else None
-        delegate = await trail_viewer(request, self._services, first)
+        delegate = await viewer_if_trail_filtered(request, self._services, first)
         # A hospital's access log has free text, and does not say which record an entry is about.
         is_withheld = isinstance(delegate, DelegateViewer)
         who = _Person([whose.patient], {}) if is_withheld else await self._person(request, whose)
@@ -548,7 +550,7 @@ class AccessHistoryRoutes:
         dids = [first]
         for did in dids:
             dids += {link.other for link in list_patient_links(services, did) if link.other and link.other not in dids}
-        dids = [did for did in dids if not await limited_caller(request, services, did)]
+        dids = [did for did in dids if not await caller_if_records_hidden(request, services, did)]
         passes = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
         return _Person([*map(encode_did, dids)], {encode_did(did): each for did, each in passes if did})
 

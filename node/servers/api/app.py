@@ -51,7 +51,7 @@ from node.servers.api.middleware import AccessControlMiddleware, Authenticator, 
 from node.servers.api.network import NetworkMonitorRoutes
 from node.servers.api.officer import OfficerRoutes
 from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
-from node.servers.api.people import AttestationRoutes, KeyBoxRoutes, KeyRecoveryRoutes, PeopleRoutes, StaffListRoutes
+from node.servers.api.people import AttestationRoutes, KeyBackupRoutes, KeyRecoveryRoutes, PeopleRoutes, StaffListRoutes
 from node.servers.api.pharmacy import DispensingRoutes, GoodsReceivingRoutes, PharmacyNoticeRoutes
 from node.servers.api.product import ACTS, ImplantRoutes, ProductRoutes
 from node.servers.api.record import RecordRoutes
@@ -106,7 +106,7 @@ ROUTE_GROUPS = (
     RefusedRecordRoutes,
     EhrRoutes,
     *(RecordRoutes, CopyAndErasureRoutes, CorrectionRoutes),
-    *(PeopleRoutes, KeyRecoveryRoutes, AttestationRoutes, KeyBoxRoutes, MailRoutes, StaffListRoutes),
+    *(PeopleRoutes, KeyRecoveryRoutes, AttestationRoutes, KeyBackupRoutes, MailRoutes, StaffListRoutes),
     *(MrnRoutes, PatientNameRoutes, MrnMoveRoutes),
     UnclaimedChartRoutes,
     WorklistRoutes,

@@ -38,8 +38,8 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Patient,
     Practitioner,
-    acts_for,
     are_same_member,
+    is_member_or_successor,
 )
 from node.ledger.contracts.members import EVIDENCE
 from node.ledger.contracts.people import has_enrolled_practitioners
@@ -93,7 +93,7 @@ class AuthorizationContext:
     def is_own_staff(self) -> bool:
         """Whether the caller is a practitioner of the member whose node is asked."""
         who = self.caller.person
-        return isinstance(who, Practitioner) and acts_for(self.member, who.member, self.state)
+        return isinstance(who, Practitioner) and is_member_or_successor(self.member, who.member, self.state)
 
     def acts_for_patient(self, patient: bytes, scope: str = "read") -> bool:
         """Whether the caller is this patient, or may act for them within ``scope``."""
@@ -135,7 +135,7 @@ def anyone_with_id(_: AuthorizationContext) -> bool:
     return True
 
 
-def anyone_for_their_part(_: AuthorizationContext) -> bool:
+def anyone_with_filtered_response(_: AuthorizationContext) -> bool:
     """Anyone, who can read only the part that concerns them."""
     return True
 
@@ -196,7 +196,7 @@ def owner_of_trail(asked: AuthorizationContext) -> bool:
     return bool(asked.query.get("patient")) and patient_or_read_delegates(asked)
 
 
-def owner_of_events(asked: AuthorizationContext) -> bool:
+def subject_of_audit_search(asked: AuthorizationContext) -> bool:
     """The patient in the search, and delegates who read for them; without a patient, the agent."""
     patient = person_in_search(asked.query, "patient", asked.state)
     if patient is None:
@@ -411,7 +411,7 @@ def caller_may_see_id(request: Request, text: str) -> bool:
     return GUARDED_TABLES[thing].right(replace(asked, path={thing.parameter: text}))
 
 
-def caller_is_trusted_by(request: Request, patient: bytes) -> bool:
+def caller_may_see_delegates(request: Request, patient: bytes) -> bool:
     """Tell whether the caller may see who acts for a patient, and who can recover their key. The operator may."""
     asked: AuthorizationContext | None = request.scope.get("asked")
     return asked is None or asked.is_trusted_by(patient)
@@ -696,7 +696,7 @@ def _is_own(viewer: LedgerViewer, state: StateReader, name: str, text: str) -> b
     if thing := _PARAMETERS.get(name):
         kind = consent_or_exclusion(text) if thing is IdKind.CONSENT else thing
         return viewer.sees(state, name, parse_id_param(kind, text, name))
-    return acts_for(viewer.member, text, state)
+    return is_member_or_successor(viewer.member, text, state)
 
 
 def _require_concerned(viewer: LedgerViewer, state: StateReader, view: ViewPolicy, given: Mapping[str, str]) -> None:

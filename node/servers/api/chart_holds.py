@@ -20,7 +20,7 @@ from node.ledger.contracts.entries import PEOPLE, current_member_name
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import attribute_change, require_patient_did, translate_index_errors
+from node.servers.api.patient_index import change_author_and_reason, require_patient_did, translate_index_errors
 from node.servers.api.responses import PatientDid, ProblemError, read_body
 from node.servers.api.routes import JSON, Reveals, route
 
@@ -41,7 +41,7 @@ class ChartHoldRoutes:
         wish = await read_body(request, FreezeChange)
         did, cause = (
             require_patient_did(self._services, wish.patient),
-            attribute_change(self._services, request, wish.by, wish.reason),
+            change_author_and_reason(self._services, request, wish.by, wish.reason),
         )
         await self._closures.freeze(did, cause, is_frozen=wish.frozen)
         log.warning("%s has %s the chart %s", cause.by, "frozen" if wish.frozen else "unfrozen", wish.patient)
@@ -77,7 +77,7 @@ class ChartHoldRoutes:
         right = require_patient_did(services, wish.patient) if wish.patient else None
         number = await in_thread(services.patient_search.names.qualify_mrn, sanitise_text(wish.number))
         wrong, moved_to = await in_thread(self._wrongly_claimed, number, right)
-        await self._closures.freeze(wrong, attribute_change(services, request, wish.by, wish.reason))
+        await self._closures.freeze(wrong, change_author_and_reason(services, request, wish.by, wish.reason))
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
         except RegistrationError as error:
@@ -135,7 +135,7 @@ class ChartHoldRoutes:
             )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
         if other in (*known.possible_charts, *known.matched):
-            new = other, attribute_change(self._services, request, wish.by, wish.reason)
+            new = other, change_author_and_reason(self._services, request, wish.by, wish.reason)
             await in_thread(self._files.change, did, lambda now: replace(now, separated=(*now.separated, new)))
             if known.link_to(other):
                 with translate_index_errors():

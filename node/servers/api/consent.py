@@ -33,7 +33,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import METHODS
-from node.hospital.ehr.gap_messages import CoverageQuery
+from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.member.threads import in_thread
 from node.hospital.records.delayed_release import WAITS, format_delay_message
 from node.hospital.records.labels import SEALED_RULE
@@ -41,7 +41,7 @@ from node.hospital.records.sensitive import current_records, find_sensitive_topi
 from node.hospital.services import NodeServices, decrypt_justification
 from node.ledger.contracts.entries import CONSENTS, RECORDS, current_member_name
 from node.ledger.contracts.rule import ContractError
-from node.ledger.views.access import check_consent, check_for_study, find_refused_reads
+from node.ledger.views.access import check_consent, check_for_study, predict_refused_reads
 from node.ledger.views.consent import (
     apply_draft_consent,
     list_care_teams,
@@ -56,9 +56,9 @@ from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from node.servers.api import authorization
 from node.servers.api.authorization import visibility_filter
 from node.servers.api.delegates import (
-    consent_viewer,
+    caller_if_consent_redacted,
+    caller_if_excluded_delegate,
     consent_visibility_filter,
-    excluded_caller,
     is_record_hidden,
     refuse_excluded_delegate,
     refuse_limited_delegate,
@@ -137,7 +137,7 @@ class ConsentRoutes:
         if last and entry and (entry.patient != did or (keep and not keep(last))):
             raise not_found_error("consent", "consent.not_found")
         listed = list_consents(
-            state, did, self._time_s, limit + 1, last, keep, excluded_caller(request, self._services, did)
+            state, did, self._time_s, limit + 1, last, keep, caller_if_excluded_delegate(request, self._services, did)
         )
         await self._name_labels(did, listed)
         return ConsentPage(consents=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.consent))
@@ -147,7 +147,7 @@ class ConsentRoutes:
         """A consent (c-…) or an exclusion (x-…)."""
         state = self._ledger.state
         raw = require_consent_id(state, consent)
-        shown = show_consent(state, raw, self._time_s, consent_viewer(request, self._services, raw))
+        shown = show_consent(state, raw, self._time_s, caller_if_consent_redacted(request, self._services, raw))
         assert shown is not None, "it is known"
         await self._name_labels(parse_did_param(shown.patient, "patient"), [shown])
         return shown
@@ -207,7 +207,7 @@ class ConsentRoutes:
         if await is_record_hidden(request, self._services, raw):
             raise withheld_error()
         # The explanation describes the provision that decides, and the conditions that others lack.
-        is_for_patient &= entry is not None and not excluded_caller(request, self._services, entry.patient)
+        is_for_patient &= entry is not None and not caller_if_excluded_delegate(request, self._services, entry.patient)
         question = (self._ledger.state, parse_did_param(asked.requester, "requester"), raw)
         await self._wholes.refresh_for([raw])
         known = None if entry is None else await in_thread(self._held.known, raw, reads_only=True)
@@ -246,7 +246,7 @@ class ConsentRoutes:
         await self._wholes.refresh_for(records)
         about = (asked.purpose, max(head.time_ms, self._wall_ms()), self._held.known, case)
         refused = await in_thread(
-            lambda: find_refused_reads(self._ledger.state, requester, records, *about), reads_only=True
+            lambda: predict_refused_reads(self._ledger.state, requester, records, *about), reads_only=True
         )
         refused |= {each: "consent.denied" for each in records if await self._is_closed_to(requester, each)}
         shown = [
@@ -385,7 +385,7 @@ class LabelRuleRoutes:
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
             denials, not_covered = await services.labels.denials(did)
         gaps, _ = await services.gaps.find(
-            did, CoverageQuery(is_own=authorization.caller_acts_for_patient(request, did))
+            did, SyncCoverageQuery(is_own=authorization.caller_acts_for_patient(request, did))
         )
         state, known = services.ledger.state, services.held.knowledge().known
         if request.scope.get("asked") is None:

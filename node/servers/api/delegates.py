@@ -23,15 +23,15 @@ from node.servers.api.responses import ProblemError, hint_for_code, message_for_
 _ALL = 1 << 40
 
 
-def excluded_caller(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
+def caller_if_excluded_delegate(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
     """Return the caller if they are a delegate from whom this patient hides something."""
     did, ledger = caller_did(request), services.ledger
     return None if did is None else excluded_delegate(ledger.state, patient, did, ledger.head.header.time_ms // 1000)
 
 
-async def limited_caller(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
+async def caller_if_records_hidden(request: Request, services: NodeServices, patient: bytes) -> ExcludedDelegate | None:
     """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
-    did, delegate = caller_did(request), excluded_caller(request, services, patient)
+    did, delegate = caller_did(request), caller_if_excluded_delegate(request, services, patient)
     closed = NOTHING_CLOSED if did is None else await services.guardian_limits.hidden_from(did, patient)
     if did is None or closed == NOTHING_CLOSED:
         return delegate
@@ -50,7 +50,7 @@ def refuse_excluded_delegate(request: Request, services: NodeServices, patient: 
     Raises:
         ProblemError: the caller is an excluded delegate.
     """
-    if excluded_caller(request, services, patient):
+    if caller_if_excluded_delegate(request, services, patient):
         raise withheld_error()
 
 
@@ -60,17 +60,17 @@ async def refuse_limited_delegate(request: Request, services: NodeServices, pati
     Raises:
         ProblemError: some records are hidden.
     """
-    if await limited_caller(request, services, patient):
+    if await caller_if_records_hidden(request, services, patient):
         raise withheld_error()
 
 
 def consent_visibility_filter(request: Request, services: NodeServices, patient: bytes) -> EntryFilter:
     """Return a function that tells whether the caller may know of a patient's consent; None if they may know all."""
-    delegate, state = excluded_caller(request, services, patient), services.ledger.state
+    delegate, state = caller_if_excluded_delegate(request, services, patient), services.ledger.state
     return visibility_filter(request, state, "consent") if delegate is None else partial(delegate.sees_rule, state)
 
 
-def consent_viewer(request: Request, services: NodeServices, consent: bytes) -> ExcludedDelegate | None:
+def caller_if_consent_redacted(request: Request, services: NodeServices, consent: bytes) -> ExcludedDelegate | None:
     """Return the caller if they get only a part of an existing consent or exclusion.
 
     Raises:
@@ -78,7 +78,7 @@ def consent_viewer(request: Request, services: NodeServices, consent: bytes) -> 
     """
     entry = CONSENTS.get(services.ledger.state, consent)
     assert entry is not None, "the caller has found it"
-    delegate = excluded_caller(request, services, entry.patient)
+    delegate = caller_if_excluded_delegate(request, services, entry.patient)
     if delegate and not delegate.sees_rule(services.ledger.state, consent):
         raise withheld_error()
     return delegate
@@ -92,9 +92,9 @@ async def is_record_hidden(
     entry = RECORDS.get(state, record) if caller_did(request) else None
     if entry is None:
         return False
-    delegate = await limited_caller(request, services, patient or entry.patient)
+    delegate = await caller_if_records_hidden(request, services, patient or entry.patient)
     if delegate is None and patient not in (None, entry.patient):
-        delegate = await limited_caller(request, services, entry.patient)
+        delegate = await caller_if_records_hidden(request, services, entry.patient)
     if delegate is None:
         return False
     await services.wholes.refresh_for([record])
@@ -129,7 +129,7 @@ async def _is_outcome_hidden(request: Request, services: NodeServices, line: Out
     record = getattr(event, "record", b"")
     about = RECORDS.get(state, record) if record else None
     patient = about.patient if about else getattr(event, "patient", None)
-    delegate = await limited_caller(request, services, patient) if patient else None
+    delegate = await caller_if_records_hidden(request, services, patient) if patient else None
     if delegate is None:
         return False
     seen = {record} if about and not await is_record_hidden(request, services, record) else set()
@@ -141,17 +141,19 @@ async def is_object_hidden(request: Request, services: NodeServices, thing: IdKi
     state = StateWithDisclosures(services.ledger)
     if thing is IdKind.ACCESS and (access := ACCESSES.get(state, raw)) and access.requester != caller_did(request):
         record = RECORDS.get(state, access.record)
-        is_research = access.study and record and excluded_caller(request, services, record.patient)
+        is_research = access.study and record and caller_if_excluded_delegate(request, services, record.patient)
         return bool(is_research) or await is_record_hidden(request, services, access.record)
     if thing is IdKind.CONSENT and (consent := CONSENTS.get(state, raw)):
-        delegate = excluded_caller(request, services, consent.patient)
+        delegate = caller_if_excluded_delegate(request, services, consent.patient)
         return delegate is not None and not delegate.sees_rule(state, raw)
     return thing is IdKind.RECORD and await is_record_hidden(request, services, raw)
 
 
-async def trail_viewer(request: Request, services: NodeServices, subject: bytes | None) -> LedgerViewer | None:
+async def viewer_if_trail_filtered(
+    request: Request, services: NodeServices, subject: bytes | None
+) -> LedgerViewer | None:
     """Return the viewer for whom the trail of a person must be filtered; None if the caller may see all of it."""
-    delegate = None if subject is None else await limited_caller(request, services, subject)
+    delegate = None if subject is None else await caller_if_records_hidden(request, services, subject)
     if delegate is None:
         return viewer_of(request)
     await services.wholes.refresh(delegate.patient)

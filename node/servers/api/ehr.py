@@ -23,7 +23,7 @@ from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.ehr.client import NAME, EhrError, relative_reference_of
 from node.hospital.ehr.ingest import NEW
-from node.hospital.ehr.inventories import ExportReport, Inventory
+from node.hospital.ehr.inventories import ExportedResourceList, ExportReport
 from node.hospital.ehr.merges import UNMERGED
 from node.hospital.ehr.progress import SyncProblem
 from node.hospital.member.threads import in_thread
@@ -56,7 +56,7 @@ class ExportedChart(msgspec.Struct, forbid_unknown_fields=True):
     patient: bytes = b""
     resources: Annotated[list[bytes], msgspec.Meta(max_length=4096)] = []
     registers: bool = True
-    inventory: Inventory | None = None
+    inventory: ExportedResourceList | None = None
     survivor: bytes = b""
 
 

@@ -44,7 +44,12 @@ from node.ledger.views.trail import HIDDEN, LedgerViewer, audit_trail_for_viewer
 from node.servers.api import authorization
 from node.servers.api.authorization import parse_post_search, person_in_search, viewer_of
 from node.servers.api.consent import require_consent_id
-from node.servers.api.delegates import consent_viewer, consent_visibility_filter, excluded_caller, trail_viewer
+from node.servers.api.delegates import (
+    caller_if_consent_redacted,
+    caller_if_excluded_delegate,
+    consent_visibility_filter,
+    viewer_if_trail_filtered,
+)
 from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, fhir_response_spec, parse_id_param
 from node.servers.api.routes import (
     FORM,
@@ -111,7 +116,7 @@ class FhirRoutes:
     @route(
         "GET /fhir/AuditEvent",
         reveals=Reveals.TRAIL,
-        people=authorization.owner_of_events,
+        people=authorization.subject_of_audit_search,
         programs=SmartScopes("rs", "AuditEvent"),
         view=filtered_view(),
         openapi=_search_parameters("AuditEvent"),
@@ -126,7 +131,7 @@ class FhirRoutes:
     @route(
         "POST /fhir/AuditEvent/_search",
         reveals=Reveals.TRAIL,
-        people=authorization.rule_for_post_search(authorization.owner_of_events),
+        people=authorization.rule_for_post_search(authorization.subject_of_audit_search),
         with_login="any app",
         programs=SmartScopes("rs", "AuditEvent"),
         view=filtered_view(),
@@ -144,7 +149,7 @@ class FhirRoutes:
             person_in_search(search.asked, "patient", state),
             person_in_search(search.asked, "agent", state),
         )
-        viewer = await trail_viewer(search.request, self._services, patient)
+        viewer = await viewer_if_trail_filtered(search.request, self._services, patient)
         recorded = partial(
             _recorded,
             actor=format_id("patient", agent),
@@ -242,7 +247,7 @@ class FhirRoutes:
             raise ProblemError(400, "request.invalid", "name a patient", field=format_search_parameter("patient"))
         newest = parse_id_param(IdKind.CONSENT, search.page, PAGE) if search.page else entry.newest_consent
         keep = consent_visibility_filter(search.request, self._services, patient)
-        viewer = excluded_caller(search.request, self._services, patient)
+        viewer = caller_if_excluded_delegate(search.request, self._services, patient)
         # Attack: a page that starts with another person's consent, or with a hidden one.
         first = CONSENTS.get(state, newest) if newest and search.page and (not keep or keep(newest)) else None
         if search.page and (first is None or first.patient != patient):
@@ -278,7 +283,7 @@ class FhirRoutes:
         raw = require_consent_id(state, consent)
         entry = CONSENTS.get(state, raw)
         assert entry is not None, "it is known"
-        viewer = consent_viewer(request, self._services, raw)
+        viewer = caller_if_consent_redacted(request, self._services, raw)
         return _reply(show_as_fhir(state, raw, await self._names(entry.patient), self._time_s, viewer))
 
     async def _posted(self, request: Request) -> "_Search":

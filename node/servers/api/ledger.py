@@ -371,7 +371,7 @@ class LedgerLookupRoutes:
         self._services = services
         self._ledger = services.ledger
 
-    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.anyone_for_their_part)
+    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.anyone_with_filtered_response)
     async def resolve(self, request: Request, text: Annotated[str, Path(max_length=128)]) -> answers.Matches:
         """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
         if (thing := kind_of_id(text)) in GUARDED_TABLES:

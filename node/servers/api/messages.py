@@ -43,13 +43,13 @@ from node.hospital.messages.exchange import (
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import DUE_MS, MessageDetails, MessageText, StoredMessage
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, acts_for
-from node.ledger.contracts.record import CORRECTIONS, correction_of, is_correction_pending
+from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, is_member_or_successor
+from node.ledger.contracts.record import CORRECTIONS, is_correction_pending, next_record_version
 from node.ledger.contracts.signers import active_member_name, active_member_names, is_unclaimed
 from node.ledger.views.record import show_erasure
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
-from node.servers.api.delegates import limited_caller
+from node.servers.api.delegates import caller_if_records_hidden
 from node.servers.api.record_corrections import CorrectionRoutes
 from node.servers.api.responses import (
     PatientDid,
@@ -139,7 +139,7 @@ class PatientMessageRoutes:
     @route(
         "POST /v1/messages/list",
         reveals=Reveals.RECORDS,
-        people=authorization.anyone_for_their_part,
+        people=authorization.anyone_with_filtered_response,
         body=JSON.of(MessagesQuestion),
     )
     async def messages(self, request: Request) -> PatientMessages:
@@ -167,7 +167,7 @@ class PatientMessageRoutes:
             unanswered=sorted(unanswered),
             more=sum(more),
             withheld=authorization.caller_acts_for_patient(request, patient)
-            and bool(await limited_caller(request, services, patient)),
+            and bool(await caller_if_records_hidden(request, services, patient)),
         )
 
     @route("GET /v1/patient-recalls", reveals=Reveals.RECORDS, people=authorization.readers_of_records)
@@ -186,7 +186,7 @@ class PatientMessageRoutes:
         """Return the members to ask, each with its patients. Only the reader's own hospital gets announcements."""
         state, own = self._services.ledger.state, self._services.custodian.member
         entry, senders = PEOPLE.get(state, reader), defaultdict[str, dict[bytes, None]](dict)
-        is_home = entry is not None and acts_for(own, entry.member, state)
+        is_home = entry is not None and is_member_or_successor(own, entry.member, state)
         for member in (own,) if is_home else active_member_names(MEMBER_NAMES.get(state), state):
             senders[member] = dict.fromkeys((patient, reader))
         for each in await self._messages.announcements.senders(reader):
@@ -342,7 +342,7 @@ class OfficerMessageRoutes:
             reference=sanitise_text(details.reference),
             record=format_id("record", record or None),
             category=entry.category if entry else None,
-            corrected_by=format_id("record", correction_of(state, record)) if entry else None,
+            corrected_by=format_id("record", next_record_version(state, record)) if entry else None,
             erasure=erasure.status if erasure else None,
             retained_by=[each.member for each in erasure.holders if each.answer == "retained"] if erasure else [],
             outcome=message.outcome or None,
@@ -395,7 +395,7 @@ class OfficerMessageRoutes:
             entry
             and about
             and is_correction_pending(state, record, entry)
-            and acts_for(context.member, about.custodian, state)
+            and is_member_or_successor(context.member, about.custodian, state)
         ):
             return
         text = answered.details.answer.replace("\0", "") if answered.id == entry.transaction[:16] else _SEE_MESSAGES

@@ -83,10 +83,10 @@ from node.hospital.access_log.anomaly_rules import (
 )
 from node.hospital.access_log.case_lists import PrivacyCaseCache
 from node.hospital.access_log.days import hospital_zone_name, local_date, zone_of
-from node.hospital.access_log.deliveries import ErrorMarkRequest, StoredImport
+from node.hospital.access_log.deliveries import MarkMistakenRequest, StoredImport
 from node.hospital.access_log.entries import Line, LogPage
 from node.hospital.access_log.ingest import sanitise_text
-from node.hospital.access_log.login_journal import signatures_since
+from node.hospital.access_log.login_journal import staff_signing_entries_since
 from node.hospital.access_log.officer import (
     FOUND_MAX,
     AccessReview,
@@ -652,7 +652,7 @@ class OfficerRoutes:
             return has(UserAccount(line.who, line.source, line.name))
 
         reason = sanitise_text(_required(asked.reason, "reason"))
-        mistake = ErrorMarkRequest(
+        mistake = MarkMistakenRequest(
             sanitise_text(officer.id),
             sanitise_text(officer.name),
             reason,
@@ -706,7 +706,7 @@ class OfficerRoutes:
         secrets = self._services.custodian.encryption_secrets
         found = [
             each
-            for each in reversed(signatures_since(self._services.logins_folder, since_s, secrets))
+            for each in reversed(staff_signing_entries_since(self._services.logins_folder, since_s, secrets))
             if scope.from_ms // 1000 <= each.time_s and each.time_s * 1000 < (scope.until_ms or END_MS)
         ]
         shown = [

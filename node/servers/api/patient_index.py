@@ -137,7 +137,7 @@ class MrnRoutes:
         if not stated.same_person:
             await require_same_person(self._services.filing, did, number, traits)
         if keep:
-            cause = attribute_change(
+            cause = change_author_and_reason(
                 self._services, request, stated.by, "confirmed in place of a link that nobody had confirmed"
             )
             await numbers.remember(did, number, cause if confirmed else None)
@@ -224,7 +224,7 @@ def translate_index_errors() -> Iterator[None]:
 
 async def _match_shown_code(services: NodeServices, request: Request, by: str, chart: bytes, shown: bytes) -> None:
     """Match an unclaimed chart with the DID that its patient has shown."""
-    who = attribute_change(services, request, by, "").by or "operator"
+    who = change_author_and_reason(services, request, by, "").by or "operator"
     with translate_index_errors():
         await services.source.index.link_charts(chart, shown, "match", who)
 
@@ -243,7 +243,7 @@ def require_patient_did(services: NodeServices, text: str) -> bytes:
     return did
 
 
-def attribute_change(services: NodeServices, request: Request, by: str, reason: str) -> ChangeCause:
+def change_author_and_reason(services: NodeServices, request: Request, by: str, reason: str) -> ChangeCause:
     """Say who changes a link, and why. A token proves who it is; on the operator's socket, the sender states it."""
     if login := request.scope.get("login"):
         by = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
@@ -297,7 +297,7 @@ class MrnMoveRoutes:
         target = require_patient_did(self._services, wish.patient)
         async with self._moving:
             with translate_index_errors():
-                cause = attribute_change(self._services, request, wish.by, wish.reason)
+                cause = change_author_and_reason(self._services, request, wish.by, wish.reason)
                 numbers = await in_thread(lambda: tuple(map(self._whole_number, wish.numbers)))
                 asked = MrnMoveRequest(
                     numbers=numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
@@ -399,7 +399,9 @@ class PatientNameRoutes:
                 _require_same(await self._numbers.differences(did, [number], traits))
             mistyped = await in_thread(self._mistyped, stated.replaces, number, did) if stated.replaces else []
             if did:
-                await self._numbers.link(did, [number], attribute_change(self._services, request, stated.by, "typed"))
+                await self._numbers.link(
+                    did, [number], change_author_and_reason(self._services, request, stated.by, "typed")
+                )
                 await self._numbers.learn(did, [number], traits)
             await in_thread(partial(names.store_typed, number, typed, is_new_link=known is None))
             for each in mistyped:
@@ -442,7 +444,7 @@ class PatientNameRoutes:
 
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
         """Log the request as a search, because its response reveals what the hospital knew about these MRNs."""
-        cause = attribute_change(self._services, request, stated.by or "operator", "")
+        cause = change_author_and_reason(self._services, request, stated.by or "operator", "")
         member, number = self._services.custodian.member, sanitise_text(stated.number)
         note = SearchLogEntry(time_ms=cause.time_ms, who=cause.by, member=member, number=number, found=found)
         await in_thread(self._search.notes.add, note)
@@ -506,7 +508,7 @@ class PatientNameRoutes:
         who = (
             self._clinician(asked)
             if asked
-            else attribute_change(self._services, request, search.by or "operator", "").by
+            else change_author_and_reason(self._services, request, search.by or "operator", "").by
         )
         if search.everywhere:
             state, now_s = self._services.ledger.state, self._services.wall_ms() // 1000
@@ -530,7 +532,7 @@ class PatientNameRoutes:
     @route(
         "POST /v1/patient-names/show",
         reveals=Reveals.IDENTITY,
-        people=authorization.anyone_for_their_part,
+        people=authorization.anyone_with_filtered_response,
         with_login="any app",
         offices=[OFFICER],
         body=JSON.of(PatientsToName),

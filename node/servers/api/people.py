@@ -1,7 +1,7 @@
 """The routes about patients and practitioners as people: who they are, who acts for them, and their keys.
 
 ``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``AttestationRoutes`` attests a
-guardian. ``KeyRecoveryRoutes`` and ``KeyBoxRoutes`` help patients to get their key back. ``StaffListRoutes`` gives
+guardian. ``KeyRecoveryRoutes`` and ``KeyBackupRoutes`` help patients to get their key back. ``StaffListRoutes`` gives
 practitioners their names. Patients' names and MRNs are in ``patient_index``.
 """
 
@@ -29,7 +29,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people import emergency_links
 from node.hospital.people.devices import device_name_from_user_agent
 from node.hospital.people.emergency_links import DecryptedLink
-from node.hospital.people.key_backups import KeyBackupStatus, KeyBoxError, KeyBoxUsage
+from node.hospital.people.key_backups import KeyBackupError, KeyBackupStatus, WrappedKeyBackupUsage
 from node.hospital.people.staff import StaffList, StaffListError, find_staff_by_name, name_matches
 from node.hospital.people.unclaimed import NOT_CHECKED
 from node.hospital.services import NodeServices
@@ -39,8 +39,8 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     Person,
     Practitioner,
-    acts_for,
     current_member_name,
+    is_member_or_successor,
 )
 from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed, load_key_owner
 from node.ledger.execution.includable import expiry_refusal_code
@@ -56,7 +56,7 @@ from node.ledger.views.people import (
 )
 from node.ledger.views.rendering import LIST_LENGTH_MAX, format_id, format_time_ms
 from node.servers.api import authorization
-from node.servers.api.authorization import StaffNameLookupPolicy, caller_is_trusted_by, viewer_of
+from node.servers.api.authorization import StaffNameLookupPolicy, caller_may_see_delegates, viewer_of
 from node.servers.api.responses import (
     OCTETS,
     Before,
@@ -139,7 +139,7 @@ class PeopleRoutes:
             shown.delegates, shown.recovery, shown.successions, shown.moved_practitioners = [], None, [], []
         elif not keys:
             shown.moved_practitioners = await self._moved(request, own)
-        is_strange = shown.kind == "patient" and not caller_is_trusted_by(request, own)
+        is_strange = shown.kind == "patient" and not caller_may_see_delegates(request, own)
         return _only_keys(shown) if keys or is_strange else shown
 
     async def _moved(self, request: Request, patient: bytes) -> list[answers.MovedPractitioner]:
@@ -167,7 +167,9 @@ class PeopleRoutes:
         state, name = self._ledger.state, member or self._services.custodian.member
         last = parse_did_param(before, "before") if before else None
         entry = None if last is None else PEOPLE.get(state, last)
-        if last is not None and not (isinstance(entry, Practitioner) and acts_for(name, entry.member, state)):
+        if last is not None and not (
+            isinstance(entry, Practitioner) and is_member_or_successor(name, entry.member, state)
+        ):
             raise not_found_error("practitioner", "identity.unknown")
         listed = list_practitioners(state, name, self._time_s, limit + 1, last)
         return answers.PractitionerPage(
@@ -177,7 +179,7 @@ class PeopleRoutes:
     @route(
         "POST /v1/practitioners/find",
         reveals=Reveals.STAFF,
-        people=authorization.anyone_for_their_part,
+        people=authorization.anyone_with_filtered_response,
         body=JSON.of(PhysicianSearch),
     )
     async def find(self, request: Request) -> answers.Physicians:
@@ -395,7 +397,7 @@ class KeyRecoveryRoutes:
         return Response(sealed, media_type=OCTETS, headers={"cache-control": "no-store"})
 
 
-class KeyBoxRoutes:
+class KeyBackupRoutes:
     """The routes with which patients list and change their key boxes: the wrapped backups of their key."""
 
     def __init__(self, services: NodeServices) -> None:
@@ -430,7 +432,7 @@ def _device(request: Request) -> str:
 def _key_box_problems() -> Iterator[None]:
     try:
         yield
-    except KeyBoxError as error:
+    except KeyBackupError as error:
         raise ProblemError(_KEY_BOX_STATUSES.get(error.code, 409), error.code, str(error)) from None
 
 
@@ -444,7 +446,7 @@ def _show_boxes(kept: KeyBackupStatus) -> answers.KeyBackups:
             site=box.site,
             credential=box.credential.hex(),
             sealed=box.sealed.hex(),
-            **kept.uses.get(box.place, KeyBoxUsage())._asdict(),
+            **kept.uses.get(box.place, WrappedKeyBackupUsage())._asdict(),
         )
         for box in kept.boxes
     ]

@@ -27,7 +27,7 @@ from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import Unit, is_placeholder
-from node.hospital.supply_chain.stock import Pack, PharmacyHandover, TradeError
+from node.hospital.supply_chain.stock import Pack, PharmacistDispensingAction, TradeError
 from node.hospital.supply_chain.verification import (
     PackFacts,
     Reading,
@@ -239,7 +239,7 @@ class DispensingRoutes:
         return await translate_trade_errors(work())
 
 
-def _name_of(handover: PharmacyHandover) -> str:
+def _name_of(handover: PharmacistDispensingAction) -> str:
     """Return the id of a handover. Unlike a serial number, it says nothing about the pack."""
     return f"{handover.series.hex()}.{handover.number}.{handover.time_s}"
 
@@ -355,7 +355,7 @@ class PharmacyNoticeRoutes:
             log.error("recalls are listed without telephone numbers: %s", error)
         return recalls
 
-    def _unreported(self, handover: PharmacyHandover) -> UnreportedPack:
+    def _unreported(self, handover: PharmacistDispensingAction) -> UnreportedPack:
         state = self._services.ledger.state
         series = SERIES.get(state, handover.series)
         lot = series and LOTS.get(state, series.lot)

@@ -22,7 +22,7 @@ from caretrace.protocol.codec import Bytes32, Bytes64
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.relevance import Relevance
 from node.formats.fhir.search import FILED_BY
-from node.hospital.ehr.gap_messages import FRESH_KINDS, CoverageQuery
+from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.records.conversion_status import ConversionStatus
 from node.hospital.records.delayed_release import DelayedReleaseError
@@ -40,7 +40,7 @@ from node.servers.api.authorization import (
     not_yours_error,
     record_visibility_filter,
 )
-from node.servers.api.delegates import is_record_hidden, limited_caller, withheld_error
+from node.servers.api.delegates import caller_if_records_hidden, is_record_hidden, withheld_error
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     Limit,
@@ -104,7 +104,7 @@ class RecordRoutes:
         is_for_patient = is_own or self._has_pass(request, did, signed_pass)
         others = [link.other for link in list_patient_links(self._services, did) if link.other] if linked else []
         patients = list(dict.fromkeys([did, *others]))
-        question = CoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
+        question = SyncCoverageQuery(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
         files = [await self._services.gaps.find(each, question) for each in (() if before else patients)]
         gaps, is_seen = [gap for each in files for gap in each.gaps], _seen_by(request, self._services, did)
         for each in () if before else patients:
@@ -117,7 +117,7 @@ class RecordRoutes:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listings.log_listing(did, caller_did(request))
         if not overview:
-            found.withheld = bool(await limited_caller(request, self._services, did)) or UNSET
+            found.withheld = bool(await caller_if_records_hidden(request, self._services, did)) or UNSET
             return found
         reader = None if is_own else caller_did(request)
         shown = await _show_overview(self._services, did, reader, found.records, overview)

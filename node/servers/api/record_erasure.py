@@ -21,7 +21,7 @@ from node.ledger.contracts.entries import PEOPLE, RECORDS, current_member_name
 from node.ledger.views.record import list_erasures, show_erasure
 from node.ledger.views.trail import audit_trail, show_member_removal
 from node.servers.api import authorization
-from node.servers.api.delegates import excluded_caller, is_record_hidden, withheld_error
+from node.servers.api.delegates import caller_if_excluded_delegate, is_record_hidden, withheld_error
 from node.servers.api.responses import (
     ProblemError,
     RecordId,
@@ -115,7 +115,7 @@ class CopyAndErasureRoutes:
             raise not_found_error("record", "record.not_found")
         if await is_record_hidden(request, self._services, raw):
             raise withheld_error()
-        is_excluded = excluded_caller(request, self._services, parse_did_param(shown.patient, "patient"))
+        is_excluded = caller_if_excluded_delegate(request, self._services, parse_did_param(shown.patient, "patient"))
         height, readers = self._ledger.head.header.height, []
         for holder in shown.holders:
             is_gone = holder.member in shown.never_answered

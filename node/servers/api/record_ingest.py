@@ -17,7 +17,7 @@ from caretrace.answers.record import FiledRecord, FiledRecords
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES, category_of
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS, IdentityKeys
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS, DeduplicationKeys
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.facts import DERIVED_TYPES
 from node.formats.fhir.elements import FhirError
@@ -26,7 +26,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest import IngestService, log_reclassification
 from node.hospital.records.ingest_planner import (
     DeliveredContent,
-    DeliveryError,
+    IngestEntryError,
     IngestError,
     IngestErrorKind,
     pair_resources_with_records,
@@ -233,7 +233,10 @@ class IngestRoutes:
         The body is a MessagePack array with the facts of each resource (``node.formats.analysis.identity_keys``). The
         response has the ``pairing`` for each of them.
         """
-        file, system = await _read_msgpack(request, list[IdentityKeys], PAIRINGS_BYTES_MAX), _system(request, system)
+        file, system = (
+            await _read_msgpack(request, list[DeduplicationKeys], PAIRINGS_BYTES_MAX),
+            _system(request, system),
+        )
         file = [
             msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system)) for each in file
         ]
@@ -328,7 +331,7 @@ def _system(request: Request, stated: str) -> str:
 
 def _loosened(request: Request, about: RecordMetadata, not_about: tuple[str, ...]) -> RecordMetadata:
     """Let a person's correction remove labels, and replace categories and days. A service client can only add."""
-    require_topics(not_about)
+    require_detectable_topics(not_about)
     if not_about:
         _require_person(request, "not_about")
     stated = {"category": about.categories, "date": about.days != UNDATED}
@@ -362,7 +365,7 @@ async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
         raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
 
 
-def require_topics(names: Sequence[str]) -> None:
+def require_detectable_topics(names: Sequence[str]) -> None:
     """Check that a record's text can suggest these topics.
 
     Raises:
@@ -453,7 +456,7 @@ def translate_custody_errors() -> Iterator[None]:
         yield
     except FhirError as error:
         raise ProblemError(400, error.code, str(error), field=error.field) from None
-    except DeliveryError as error:
+    except IngestEntryError as error:
         again_s = UNDECIDED_AGAIN_S if error.code == "tx.not_committed" else None
         facts = {"entry": error.place}
         raise ProblemError(

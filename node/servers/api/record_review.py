@@ -25,12 +25,12 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.ids import IdKind
-from node.formats.conversion.originals import is_original
+from node.formats.conversion.originals import is_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.classification import ReviewedRecord
 from node.hospital.records.conversion import RecordConverter
-from node.hospital.records.derivation_table import RecordRole, type_of_fact
+from node.hospital.records.derivation_table import ConversionRoleFlags, type_of_fact
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, RecordMixup
 from node.hospital.records.patient_check import is_about_other_patient
@@ -40,7 +40,13 @@ from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED, format_day_number
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.rendering import format_id
-from node.servers.api.record_ingest import By, NotAbout, ingest_response, require_topics, translate_custody_errors
+from node.servers.api.record_ingest import (
+    By,
+    NotAbout,
+    ingest_response,
+    require_detectable_topics,
+    translate_custody_errors,
+)
 from node.servers.api.responses import (
     JsonResponse,
     PatientDid,
@@ -91,7 +97,7 @@ class ClassificationReviewRoutes:
                 if reviewed := await in_thread(self._services.misfiled.review, record, unstated):
                     found += await self._found(record, reviewed)
                     role = self._services.held.derivations.role_of(reviewed.entry)
-                    if RecordRole.ORIGINAL in role or is_original(reviewed.resource):
+                    if ConversionRoleFlags.ORIGINAL in role or is_cda_or_hl7v2(reviewed.resource):
                         originals.append(format_id("record", record))
             except VaultUnreachableError:
                 raise
@@ -118,7 +124,7 @@ class ClassificationReviewRoutes:
     ) -> JsonResponse[FiledRecord]:
         """Replace a record by one with the same content and the right classification, unless it is already right."""
         _require_categories(unstated)
-        require_topics(not_about)
+        require_detectable_topics(not_about)
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if RECORDS.get(self._services.ledger.state, raw) is None:
             raise not_found_error("record", "record.not_found")

@@ -44,7 +44,7 @@ from node.ledger.contracts.study import (
     is_study_open,
     needs_ticket,
     sealed_rules_by_member,
-    with_admission,
+    state_with_accepted_ticket,
 )
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, format_id, format_time_ms
 from node.ledger.views.study import (
@@ -275,7 +275,7 @@ class StudyRoutes:
             raise _refused(_EXPORT_STATUSES.get(refusal_of(error.code).kind, 502), error.code, str(error)) from None
         return SealedExportStep(sealed=sealed.hex())
 
-    @route(operations.RESULTS.name, reveals=Reveals.RESEARCH, people=authorization.anyone_for_their_part)
+    @route(operations.RESULTS.name, reveals=Reveals.RESEARCH, people=authorization.anyone_with_filtered_response)
     async def results(
         self, study: TypedId, before: Annotated[int | None, Query(ge=0, description="`next` of the last page")] = None
     ) -> StudyResultPage:
@@ -309,7 +309,10 @@ def check_with_sealed_rule(
     study = STUDIES.get(state, study_id)
     if patient is None or study is None or not needs_ticket(state, study_id, study, patient):
         return check(state)
-    member, if_participant = hospital_of(state, patient), check(with_admission(state, study_id, study, patient, 0))
+    member, if_participant = (
+        hospital_of(state, patient),
+        check(state_with_accepted_ticket(state, study_id, study, patient, 0)),
+    )
     shown = if_participant if services.matching.takes_part(state, study_id, study, patient) else check(state)
     # Attack: somebody who does not lead the study asks about a record, to learn its patient and that they have a rule.
     if if_participant.decision != "permit":

@@ -35,7 +35,12 @@ from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import HIDDEN, audit_trail_for_viewer, network_audit_trail
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
-from node.servers.api.delegates import is_record_hidden, refuse_limited_delegate, trail_viewer, withheld_error
+from node.servers.api.delegates import (
+    is_record_hidden,
+    refuse_limited_delegate,
+    viewer_if_trail_filtered,
+    withheld_error,
+)
 from node.servers.api.responses import (
     MSGPACK,
     PathDid,
@@ -172,7 +177,7 @@ class AuditTrailRoutes:
     async def person(self, request: Request, did: PathDid, part: RequestedPage) -> TrailPage:
         """Who read or changed a patient's data; or what a practitioner read, requested, and was refused."""
         subject = parse_did_param(did, "did")
-        viewer = await trail_viewer(request, self._services, subject)
+        viewer = await viewer_if_trail_filtered(request, self._services, subject)
         page = await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, subject), part)
         page.withheld = isinstance(viewer, DelegateViewer) or UNSET
         return page
@@ -210,7 +215,7 @@ class AuditTrailRoutes:
         if await is_record_hidden(request, self._services, raw):
             raise withheld_error()
         entry = RECORDS.get(self._ledger.state, raw)
-        viewer = await trail_viewer(request, self._services, entry.patient if entry else None)
+        viewer = await viewer_if_trail_filtered(request, self._services, entry.patient if entry else None)
         return await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, raw), part)
 
     @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered_view())

@@ -14,7 +14,7 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.member.custodian import wait_for_refusal
+from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.services import NodeServices
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import load_key_owner
@@ -118,7 +118,7 @@ class TreatmentRoutes:
         (sent,) = await services.submit((envelope,))
         if not isinstance(sent, bytes):
             raise _refused(sent.code, sent.detail)
-        refusal = await wait_for_refusal(services.ledger, services.commits, sent)
+        refusal = await await_acceptance_or_refusal(services.ledger, services.commits, sent)
         if refusal and refusal[0] != unchanged:
             raise _refused(*refusal)
         return None if refusal else sent.hex()

@@ -27,9 +27,9 @@ from node.hospital.people.unclaimed import IdentityCheck, RegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.people import CLAIMS, sponsor_and_custodians
-from node.ledger.contracts.signers import find_chosen_desk, is_unclaimed
+from node.ledger.contracts.signers import find_key_recovery_desk, is_unclaimed
 from node.ledger.views.rendering import format_time_ms
-from node.servers.api.patient_index import attribute_change, require_patient_did
+from node.servers.api.patient_index import change_author_and_reason, require_patient_did
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OFFICER, OWN_DATA, Reveals, SmartScopes, route
 
@@ -86,7 +86,7 @@ class UnclaimedChartRoutes:
         """
         did, state = require_patient_did(self._services, patient), self._services.ledger.state
         unclaimed, own = is_unclaimed(state, did), {*member_and_predecessors(self._services.custodian.member, state)}
-        may_recover = find_chosen_desk(state, did, self._services.custodian.member) is not None
+        may_recover = find_key_recovery_desk(state, did, self._services.custodian.member) is not None
         known = await in_thread(self._names.by_did, did) if unclaimed or may_recover else None
         checks = [
             IdentityCheckNote(
@@ -130,7 +130,7 @@ class UnclaimedChartRoutes:
         stated = await read_body(request, CheckedIdentity)
         did, key = require_patient_did(self._services, stated.patient), parse_did_param(stated.key, "key")
         state = self._services.ledger.state
-        if not (is_unclaimed(state, did) or find_chosen_desk(state, did, self._services.custodian.member)):
+        if not (is_unclaimed(state, did) or find_key_recovery_desk(state, did, self._services.custodian.member)):
             hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
             raise ProblemError(409, "claim.has_key", "this patient already has a key", field="patient", hint=hint)
         check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))
@@ -186,7 +186,7 @@ class UnclaimedChartRoutes:
         return await in_thread(self._names.qualify_mrn, sanitise_text(typed))
 
     def _cause(self, request: Request, by: str) -> ChangeCause:
-        cause = attribute_change(self._services, request, sanitise_text(by), "")
+        cause = change_author_and_reason(self._services, request, sanitise_text(by), "")
         if not cause.by:
             raise ProblemError(400, "request.invalid", "give your name, for the log", field="by")
         name = getattr(request.scope.get("login"), "name", "")

@@ -13,7 +13,7 @@ from node.hospital.ehr.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
-from node.servers.api.patient_index import attribute_change, translate_index_errors
+from node.servers.api.patient_index import change_author_and_reason, translate_index_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OWN_DATA, Reveals, route
 
@@ -36,7 +36,7 @@ class WorklistRoutes:
     async def decide_task(self, request: Request) -> Worklist:
         """Decide a task: the ``same`` person, ``different`` people, or ``done``. The response has the other tasks."""
         stated = await read_body(request, TaskDecision)
-        by = attribute_change(self._services, request, sanitise_text(stated.by) or "operator", "").by
+        by = change_author_and_reason(self._services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_index_errors():
                 await self._services.source.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)

@@ -19,7 +19,7 @@ import trio
 from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobError, decrypt_stream
-from node.formats.analysis.unsearchable import ALL_KINDS, unsearchable_types
+from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import is_markup, read_file_as_resource
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
@@ -112,7 +112,7 @@ async def find_record(asked: FhirRequest, record: str) -> LedgerRecordEntry:
         return await asked.get(f"/v1/records/{quote(record, safe='')}", LedgerRecordEntry)
 
 
-async def find_candidates(asked: FhirRequest, request: CandidateRequest) -> Candidates:
+async def find_candidate_records(asked: FhirRequest, request: CandidateRequest) -> Candidates:
     """Return the next records of a patient that the caller may read, and that may match a search.
 
     Raises:
@@ -393,7 +393,7 @@ def _unsearched(content: RecordContent) -> frozenset[str]:
         resource = read_file_as_resource(content.data)
     except FhirError:
         return ALL_KINDS
-    return unsearchable_types(resource, ()) | {str((resource or {}).get("resourceType"))}
+    return possible_embedded_types(resource, ()) | {str((resource or {}).get("resourceType"))}
 
 
 async def _kinds_referred_to(
@@ -403,7 +403,9 @@ async def _kinds_referred_to(
     records, kinds = tuple(dict.fromkeys(untyped_record_references(list(resources)))), dict[str, str]()
     for first in range(0, len(records), CANDIDATES_MAX):
         some = records[first : first + CANDIDATES_MAX]
-        found = await find_candidates(asked, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some))
+        found = await find_candidate_records(
+            asked, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some)
+        )
         kinds |= {each.record: each.kind for each in found.sorted if each.kind in RECORD_TYPES}
     return kinds
 
@@ -594,7 +596,7 @@ async def _patient(asked: FhirRequest) -> str:
     return found.patient
 
 
-async def refused_emergency(asked: FhirRequest) -> Response:
+async def show_emergency_to_cosign(asked: FhirRequest) -> Response:
     """Show who needs a second hospital for an emergency, about whom, and why."""
     return fhir_response(_parameters(await _refused(asked)))
 

@@ -40,8 +40,8 @@ from node.servers.gateway.access import (
     break_the_glass,
     declare_treatment,
     end_treatment,
-    refused_emergency,
     request_access,
+    show_emergency_to_cosign,
     vouch,
 )
 from node.servers.gateway.access_log import ingest_audit_events, is_audit_event_bundle
@@ -83,7 +83,7 @@ from node.servers.gateway.searches import RecordSearchHandlers
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient
 from node.servers.gateway.trail import read_event, search_events
-from node.servers.gateway.whole_chart import WholeChartHandlers
+from node.servers.gateway.whole_chart import ChartOperationHandlers
 
 log = logging.getLogger("caretrace.gateway")
 
@@ -115,7 +115,7 @@ def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) ->
         return Route(name, reveals=reveals, tokens=True, body=body)
 
     searches, store = RecordSearchHandlers(reading), partial(store_record, PatientReferenceCache())
-    chart = WholeChartHandlers(reading)
+    chart = ChartOperationHandlers(reading)
     return {
         fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): process_bundle,
         fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
@@ -142,7 +142,7 @@ def declare_fhir_routes(reading: FhirRecordReader, consents: ConsentHandlers) ->
         fhir("POST /fhir/Patient/{id}/$break-the-glass", Reveals.RECORDS): break_the_glass,
         fhir("POST /fhir/Patient/{id}/$declare-treatment", Reveals.CONSENTS): declare_treatment,
         fhir("POST /fhir/Patient/{id}/$end-treatment", Reveals.CONSENTS): end_treatment,
-        fhir("POST /fhir/Patient/$refused-emergency", Reveals.TRAIL): refused_emergency,
+        fhir("POST /fhir/Patient/$refused-emergency", Reveals.TRAIL): show_emergency_to_cosign,
         fhir("POST /fhir/Patient/$vouch", Reveals.TRAIL): vouch,
         fhir("GET /fhir/Practitioner/{id}", Reveals.STAFF): _read_practitioner,
         fhir("POST /fhir/Consent", Reveals.CONSENTS, _RESOURCES): consents.create,

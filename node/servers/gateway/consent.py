@@ -15,7 +15,7 @@ from starlette.responses import Response
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.consent import ALWAYS, Grant
-from node.formats.fhir.consent import ParsedConsent, complete_draft, read_consent
+from node.formats.fhir.consent import ParsedConsent, add_required_consent_elements, read_consent
 from node.formats.fhir.elements import FhirError, LedgerNameMapper
 from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
@@ -135,7 +135,9 @@ class ConsentHandlers:
         draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
         draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
         names = LedgerNameMapper(f"urn:caretrace:{asked.about.chain_id}", tag_of=lambda _: _ANY_TAG)
-        draft = complete_draft(await _with_caller(asked, draft), names, draft["id"], format_time_ms(asked.now_ms)[:10])
+        draft = add_required_consent_elements(
+            await _with_caller(asked, draft), names, draft["id"], format_time_ms(asked.now_ms)[:10]
+        )
         try:
             stated = read_consent(draft, names)
         except FhirError as error:

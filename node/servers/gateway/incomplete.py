@@ -104,13 +104,13 @@ class SearchGaps:
 
     def write_into(self, bundle: Resource) -> None:
         """Add an OperationOutcome to a Bundle, unless it is complete. Its ``meta`` says when each EHR was asked."""
-        bundle |= describe_ehr_copies([self])
+        bundle |= ehr_freshness_bundle_meta([self])
         if issues := self.issues():
             outcome = {"resourceType": "OperationOutcome", "issue": issues}
             bundle.setdefault("entry", []).append({"resource": outcome, "search": {"mode": "outcome"}})
 
 
-def describe_ehr_copies(searches: Iterable[SearchGaps]) -> Json:
+def ehr_freshness_bundle_meta(searches: Iterable[SearchGaps]) -> Json:
     """Return the ``meta`` of a Bundle, with the oldest time at which each hospital has asked its EHR; or nothing."""
     oldest = dict(sorted((pair for each in searches for pair in each.as_of.items()), reverse=True))
     return {"meta": {"extension": [_copy_extension(*each) for each in sorted(oldest.items())]}} if oldest else {}

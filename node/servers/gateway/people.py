@@ -20,8 +20,8 @@ from node.formats.fhir.patient_matching import (
     merge_links_of,
     merged_identifiers,
     merged_ids,
-    shared_identifiers,
-    trait_elements,
+    non_unique_identifiers,
+    strip_patient_to_demographics,
 )
 from node.hospital.sso.schemas import DEMOGRAPHICS, DemographicsRequest, PatientDemographics
 from node.servers.api.responses import ProblemError
@@ -352,7 +352,7 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
     New MRNs are stored only beside a DID or after a merge. The DID confirms them: the patient has shown it.
     """
     merged = [f"{system}|{value}" for each in people for system, value in sorted(merged_identifiers(each))]
-    shared = {f"{system}|{value}" for each in people for system, value in shared_identifiers(each)}
+    shared = {f"{system}|{value}" for each in people for system, value in non_unique_identifiers(each)}
     numbers = [*(number for each in people for number in identifiers_of(each) if number not in shared), *merged]
     did, own = find_did_identifier(numbers), _without_did(numbers)
     if not numbers:
@@ -383,7 +383,7 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
             raise ProblemError(422, "patient.unknown", detail, field="identifier", hint=hint)
         return (await _by_did(asked, compared["patient"])).named(own)
     patient = patient.named(own)
-    if patient.named_by and any(map(trait_elements, people)):
+    if patient.named_by and any(map(strip_patient_to_demographics, people)):
         keep = {"keep": "true"} if may_link and _is_confirmed(asked) else {}
         await _compare(asked, people, patient=patient.patient, number=patient.named_by, **keep)
     return patient
@@ -391,7 +391,7 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
 
 async def _compare(asked: FhirRequest, people: Sequence[Resource], **query: object) -> Json:
     """Let the node compare names and birth dates with those that it knows. Only with ``keep`` can they be confirmed."""
-    body = {"people": [trait_elements(each) for each in people], "same_person": _is_confirmed(asked)}
+    body = {"people": [strip_patient_to_demographics(each) for each in people], "same_person": _is_confirmed(asked)}
     try:
         return await asked.post(_NUMBERS if "keep" in query else f"{_NUMBERS}/check", Json, body, **query)
     except ProblemError as problem:

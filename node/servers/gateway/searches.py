@@ -28,7 +28,7 @@ from node.servers.api.responses import ProblemError
 from node.servers.gateway.access import (
     FhirRecordReader,
     LedgerRecordEntry,
-    find_candidates,
+    find_candidate_records,
     find_record,
     find_requested_record,
     no_consent_error,
@@ -190,7 +190,7 @@ class ChartScan:
         # The first round reads no more than a page. If that is not enough, records are read in full groups.
         limit, is_first = length or CANDIDATES_MAX, True
         while True:
-            found = await find_candidates(
+            found = await find_candidate_records(
                 self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
             )
             # A search by id lacks no other records, but those that it names may be outdated or gone.

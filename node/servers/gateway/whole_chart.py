@@ -22,7 +22,7 @@ from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.access import FhirRecordReader, LedgerRecordEntry
 from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
-from node.servers.gateway.incomplete import describe_ehr_copies
+from node.servers.gateway.incomplete import ehr_freshness_bundle_meta
 from node.servers.gateway.people import LocalPatient, describe_patient, resolve_operation_patient
 from node.servers.gateway.requests import FhirRequest, FhirSearch, Json, Resource, build_searchset, fhir_response
 from node.servers.gateway.searches import ChartScan, SearchPage, SearchResult, build_document_reference, find_page
@@ -34,7 +34,7 @@ _RESULT_TYPES = ("Observation", "DiagnosticReport")
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 
 
-class WholeChartHandlers:
+class ChartOperationHandlers:
     """Answers the operations that return several types of a patient's records."""
 
     def __init__(self, reading: FhirRecordReader) -> None:
@@ -212,7 +212,7 @@ def _build_summary(asked: FhirRequest, patient: Json, pages: list[tuple[str, Sea
     return {
         "resourceType": "Bundle",
         "identifier": {"system": URI_SYSTEM, "value": f"urn:uuid:{asked.derive_uuid('document')}"},
-        **describe_ehr_copies(page.gaps for _, page in pages),
+        **ehr_freshness_bundle_meta(page.gaps for _, page in pages),
         "type": "document",
         "timestamp": now,
         "entry": [first, patient, author, *entries],

@@ -26,7 +26,7 @@ from node.hospital.sso.access import BatchReader, PermitService
 from node.hospital.sso.consent import ConsentRequester
 from node.hospital.sso.demographics import find_demographics
 from node.hospital.sso.emergency import BreakGlassService
-from node.hospital.sso.person_search import find_person_candidates
+from node.hospital.sso.person_search import list_records_of_matched_charts
 from node.hospital.sso.presets import staff_pages_settings, user_token_rules
 from node.hospital.sso.provider import AGAIN_S, CachedProvider, ProviderError, fetch_provider_metadata, read_provider_ca
 from node.hospital.sso.schemas import (
@@ -507,7 +507,7 @@ def create_token_socket(
         joint_reads=BatchReader(services, reads, emergencies),
         emergencies=emergencies,
         demographics=partial(find_demographics, services),
-        candidates=partial(find_person_candidates, services),
+        candidates=partial(list_records_of_matched_charts, services),
         consent_requests=ConsentRequester(services, calls, journal),
         offices=offices,
         about=about,

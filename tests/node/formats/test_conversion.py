@@ -7,8 +7,8 @@ from base64 import b64decode
 
 import pytest
 
-from node.formats.conversion.facts import Stage
-from node.formats.conversion.originals import assign_fact_ids, convert_original, encode_resource
+from node.formats.conversion.facts import StatementStage
+from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
 from tests.support.r4_schema import faults
 
@@ -18,7 +18,7 @@ NEGATED = 'negationInd="true"'
 
 def convert(content, gaps=()):
     """The valid resources of an original, which has gaps of exactly these types."""
-    (found,) = convert_original(content)
+    (found,) = convert_cda_or_hl7v2(content)
     resources = [json.loads(encode_resource(each.resource)) for each in found.facts if each.has_content]
     for each in resources:
         name = "patient" if each["resourceType"] in ("AllergyIntolerance", "Immunization") else "subject"
@@ -28,7 +28,7 @@ def convert(content, gaps=()):
 
 
 def ids(content):
-    return [own_id for _, own_id in assign_fact_ids(convert_original(content)[0], "pia")]
+    return [own_id for _, own_id in assign_fact_ids(convert_cda_or_hl7v2(content)[0], "pia")]
 
 
 def observation(more, attributes='moodCode="EVN"'):
@@ -168,7 +168,7 @@ def test_a_cda_result_keeps_its_value_and_time(written, element, value):
     ],
 )
 def test_an_obx_keeps_its_value_as_written(written, value):
-    (fact,) = convert_original(hl7_message("ORU^R01", f"OBX|1|{written}"))[0].facts
+    (fact,) = convert_cda_or_hl7v2(hl7_message("ORU^R01", f"OBX|1|{written}"))[0].facts
 
     assert value in encode_resource(fact.resource).decode()
 
@@ -225,7 +225,10 @@ def test_a_document_is_replaced_and_cancelled_by_its_number_but_not_by_an_addend
     assert (
         ids(first) == ids(mdm("T11", "D1")) == ids(mdm("T10", "D2", "D1", "New"))[1:] != ids(mdm("T06", "D1", "", "PS"))
     )
-    assert (ids(mdm("T03", "D1")), convert_original(mdm("T11", "D1"))[0].facts[0].stage) == ([], Stage.WITHDRAWN)
+    assert (ids(mdm("T03", "D1")), convert_cda_or_hl7v2(mdm("T11", "D1"))[0].facts[0].stage) == (
+        [],
+        StatementStage.WITHDRAWN,
+    )
 
 
 def test_pointers_other_message_types_and_second_patients_are_gaps():
@@ -252,4 +255,4 @@ def test_no_odd_value_stops_a_conversion():
     for content in (document, oru(("K", 4, "F")), mdm("T10", "D2", "D1", "New")) * 60:
         changed = re.sub(rb'(?<==")[^":]*(?=")|(?<=\|)\w*', lambda old: chance.choice([*odd, *[old[0]] * 40]), content)
 
-        assert "bug" not in str(convert_original(changed)[0].gaps)
+        assert "bug" not in str(convert_cda_or_hl7v2(changed)[0].gaps)

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from node.formats.fhir.file_formats import xml_to_resource
-from node.formats.fhir.patient_matching import demographics_of, trait_elements, traits_of
+from node.formats.fhir.patient_matching import demographics_of, strip_patient_to_demographics, traits_of
 from node.formats.hl7v2.parser import Hl7Message
 
 
@@ -72,7 +72,9 @@ def test_another_given_name_or_birth_date_is_noticed(one: Any, other: Any, trait
 def test_twins_without_given_names_differ_by_their_order_of_birth() -> None:
     first, second = ({"birthDate": "2026-12-01", "multipleBirthInteger": order} for order in (1, 2))
 
-    assert traits_of([trait_elements(first)]).differences(traits_of([trait_elements(second)])) == ["birth order"]
+    assert traits_of([strip_patient_to_demographics(first)]).differences(
+        traits_of([strip_patient_to_demographics(second)])
+    ) == ["birth order"]
     assert traits_of([first]).differences(traits_of([{"birthDate": "2026-12-01"}])) == []
 
 
@@ -100,4 +102,4 @@ def in_letter(death: str) -> Any:
     ],
 )
 def test_a_death_in_a_file_is_among_what_the_node_is_told(person: Any, death: str) -> None:
-    assert demographics_of([trait_elements(person)]).death == death
+    assert demographics_of([strip_patient_to_demographics(person)]).death == death

@@ -25,7 +25,7 @@ from node.hospital.access_log.login_journal import Proof, StaffSigningEntry, enc
 from node.hospital.backup.sets import write_backup_status
 from node.hospital.ehr import smart
 from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, FileInventory, kind_of_file
@@ -96,7 +96,7 @@ def use(folder: Path, number: int) -> None:
     with parts_of(folder) as parts:
         parts.data_keys.put_value(patient, b"a name")
         parts.trade.book.new_key()
-        KeyBoxStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
+        WrappedKeyBackupStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
         mailbox = Mailbox(id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0)
         code = QueuedNotification(patient, mailbox, "code", 0, patient)
         mail = MailStore(home.mail_file, parts.custodian, parts.store)
@@ -152,7 +152,7 @@ async def complaints(folder: Path) -> str:
         async with watched(folder) as (parts, watch):
             parts.store.check_database()
             if not watch.losses:
-                boxes = KeyBoxStore(Home(folder).key_boxes_file, parts.store)
+                boxes = WrappedKeyBackupStore(Home(folder).key_boxes_file, parts.store)
                 for patient in (bytes(32), b"\x01" * 32):
                     assert (parts.data_keys.get_value(patient), boxes.find(patient)) == (b"a name", b"boxes")
             return "\n".join(f"{each.what}: {each.do}" for each in watch.losses)

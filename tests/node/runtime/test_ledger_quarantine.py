@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from node.runtime.ledger import (
-    can_be_fetched_again,
+    can_refetch_ledger_from_peers,
     install_fetched_snapshot,
     open_ledger,
     open_vote_log,
@@ -102,4 +102,4 @@ def test_what_is_damaged_on_its_way_is_removed_and_never_takes_the_place_of_the_
 def test_a_ledger_is_put_aside_while_running_only_if_an_honest_member_holds_as_much(
     reached: tuple[int, ...], can: bool
 ) -> None:
-    assert can_be_fetched_again(9, reached, 4) is can
+    assert can_refetch_ledger_from_peers(9, reached, 4) is can

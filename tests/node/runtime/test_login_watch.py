@@ -15,7 +15,7 @@ from node.config import Config, EhrSettings, GatewaySettings
 from node.home import Home
 from node.hospital.sso.schemas import GatewayReport
 from node.runtime import login_watch
-from node.runtime.login_watch import GATEWAY_SILENT_S, LoginWatch
+from node.runtime.login_watch import GATEWAY_SILENT_S, SsoHealthMonitor
 from testnet.openid_provider import OpenIdProvider
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
@@ -25,8 +25,10 @@ DAY_S, URL = 86_400, "http://localhost:8120"
 
 
 @asynccontextmanager
-async def watching(home: Path, own: ServerCertificate | None = None, **settings: Any) -> AsyncIterator[LoginWatch]:
-    watch = LoginWatch(Home(home), Config(name="south", listen=("/ip4/127.0.0.1/tcp/1",), **settings))
+async def watching(
+    home: Path, own: ServerCertificate | None = None, **settings: Any
+) -> AsyncIterator[SsoHealthMonitor]:
+    watch = SsoHealthMonitor(Home(home), Config(name="south", listen=("/ip4/127.0.0.1/tcp/1",), **settings))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run, own)
         await trio.testing.wait_all_tasks_blocked()

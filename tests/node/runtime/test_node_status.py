@@ -19,7 +19,7 @@ from caretrace.protocol.versions import NEWEST
 from node.config import Config
 from node.home import Home
 from node.ledger.replication.chain import DivergedError
-from node.ledger.replication.peer_info import NodeRun, RivalRuns
+from node.ledger.replication.peer_info import DuplicateNodeRuns, NodeRun
 from node.ledger.views.rendering import format_time_ms
 from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log
 from node.runtime.status import NodeStatus
@@ -266,7 +266,7 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
 
 @pytest.mark.usefixtures("long_silence")
 async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness(tmp_path: Path) -> None:
-    report = encode(RivalRuns((NodeRun(bytes(32), "10.0.4.7"),)))
+    report = encode(DuplicateNodeRuns((NodeRun(bytes(32), "10.0.4.7"),)))
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
         await node_status._parts.twins._answer("east", report)
         assert node_status.duplicate_node_warning() == ""

@@ -6,7 +6,7 @@ from caretrace.protocol.members import Propose, Remove, Upgrade, VoteOn
 from caretrace.protocol.transaction import derived_id
 from node.hospital.backup.sets import BackupStatus
 from node.ledger.contracts.members import PROPOSAL_MS
-from node.runtime.alerts import backup_alerts, vote_alerts
+from node.runtime.alerts import backup_alerts, pending_proposal_alerts
 from tests.support.small_ledger import of_member
 from tests.support.story import World
 
@@ -14,7 +14,7 @@ DAY_MS = 86_400_000
 
 
 def kinds(world: World, member: str, later_ms: int = 0) -> list[str]:
-    return [duty.kind for duty in vote_alerts(world.ledger.state, member, world.time_ms + later_ms)]
+    return [duty.kind for duty in pending_proposal_alerts(world.ledger.state, member, world.time_ms + later_ms)]
 
 
 def test_a_vote_waits_for_each_validator_until_it_votes_or_the_time_of_the_upgrade_passes() -> None:

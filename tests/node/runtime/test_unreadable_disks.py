@@ -12,18 +12,18 @@ import pytest
 
 from cli.running import last_node_failure
 from node.home import Home
-from node.runtime.ledger import recording_read_errors
+from node.runtime.ledger import writing_fault_file_on_crash
 from storage.database import DiskFailedError, DiskFullError, translate_leveldb_error
 
 READS_A_TABLE_THAT_IS_GONE = """
 import os, sys
 from pathlib import Path
 from node.home import Home
-from node.runtime.ledger import recording_read_errors
+from node.runtime.ledger import writing_fault_file_on_crash
 from storage.database import STATE, Database
 
 home = Home(Path(sys.argv[1]))
-with recording_read_errors(home, home.path / "data"):
+with writing_fault_file_on_crash(home, home.path / "data"):
     database = Database.open(home.path / "data" / "ledger", create=True)
     for number in range(100):
         batch = database.batch(sync=False)
@@ -60,11 +60,14 @@ def test_the_next_start_names_the_file_until_it_is_readable_again(home: Home) ->
     table.symlink_to("/proc/self/mem")  # Its first page is nobody's: reading it is an input/output error.
 
     for _ in range(2):
-        with pytest.raises(OSError, match=r"000005\.ldb") as caught, recording_read_errors(home, home.path / "data"):
+        with (
+            pytest.raises(OSError, match=r"000005\.ldb") as caught,
+            writing_fault_file_on_crash(home, home.path / "data"),
+        ):
             pass
         assert caught.value.errno == errno.EIO
     table.unlink()
-    with recording_read_errors(home, home.path / "data"):
+    with writing_fault_file_on_crash(home, home.path / "data"):
         pass
 
     assert last_node_failure(home) is None

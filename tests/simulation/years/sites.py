@@ -20,7 +20,7 @@ from caretrace.protocol.invite import INVITE_VERSION, Contact, Invite, sign_invi
 from caretrace.protocol.signatures import public_key_of
 from cli.home import NewHomeSettings, create_home, install_appointed_keys
 from node.home import Home, load_config
-from node.hospital.backup.backups import adopt_backup, create_backup, restore_home
+from node.hospital.backup.backups import adopt_predecessor_backup, create_backup, restore_home
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.vault import Vault
 from node.ledger.network.peers import Peer
@@ -213,7 +213,7 @@ class Site:
         assert restore_home(self._backups, self._backups.newest(), [self._backup_key], self.home, ignored).missing == {}
 
     def adopt(self, old: "Site") -> None:
-        adopted = adopt_backup(
+        adopted = adopt_predecessor_backup(
             old._backups,
             old._backups.newest(),
             [old._backup_key],

@@ -38,7 +38,7 @@ from node.hospital.supply_chain.epcis.model import (
     parse_timestamp_ms,
     uris_with_roles,
 )
-from node.hospital.supply_chain.epcis.operations import EventExecutor, RelatedEvents, ShipmentEventBatcher
+from node.hospital.supply_chain.epcis.operations import EventExecutor, FactsFromRelatedEvents, ShipmentEventBatcher
 from node.hospital.supply_chain.epcis.parsing import RECEIVING, ShippingEventIndex, business_step_of, quantities_of
 from node.hospital.supply_chain.epcis.store import CapturedEvent, EventStore, Key, NewEvent, StoreFullError
 from node.hospital.supply_chain.epcis.transformations import RecallPropagator, TransformationTracker, order_inputs_first
@@ -385,7 +385,7 @@ class DocumentCapture:
             return "captured", part.observed, ()
         prefixes = self._document.prefixes_of(each.content)
         try:
-            others = RelatedEvents(
+            others = FactsFromRelatedEvents(
                 partial(self._transformations.check_used, each.place, each.id, each.content),
                 partial(self._transformations.made_until_s, each.content),
                 self._later.after(each.place),

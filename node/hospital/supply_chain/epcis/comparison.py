@@ -62,10 +62,10 @@ from node.hospital.supply_chain.epcis.parsing import (
     quantities_of,
 )
 from node.hospital.supply_chain.epcis.store import EventStore
-from node.hospital.supply_chain.stock import Pack, ShipmentTerms, TradeError, runs_by_series
+from node.hospital.supply_chain.stock import Pack, ShipmentTerms, TradeError, unit_ranges_by_series
 from node.hospital.supply_chain.verification import LEARN_TIMEOUT_S
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.ledger.contracts.entries import acts_for, current_member_name
+from node.ledger.contracts.entries import current_member_name, is_member_or_successor
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
@@ -366,7 +366,7 @@ class EventAttribution:
         entry = LOTS.get(self._ledger.state, lot_id(packs[0].gtin, lot))
         if entry is None or entry.expiry_s // 86_400 != expiry_s // 86_400:
             return False
-        if not acts_for(self._trade.member, entry.member, self._ledger.state):
+        if not is_member_or_successor(self._trade.member, entry.member, self._ledger.state):
             await self._trade.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
         try:
             return all(self._trade.stock.unit(Pack(pack.gtin, pack.serial, lot)) for pack in packs)
@@ -430,7 +430,8 @@ class EventAttribution:
         return [
             (terms.parties.time_s, shipment)
             for shipment, terms in known
-            if terms is not None and acts_for(self._trade.member, terms.parties.receiver, self._ledger.state)
+            if terms is not None
+            and is_member_or_successor(self._trade.member, terms.parties.receiver, self._ledger.state)
         ]
 
     def had_sender(self, sscc: str) -> bool:
@@ -576,7 +577,7 @@ class DispositionChecker:
 
     def _units(self, packs: Sequence[Pack], containers: Sequence[str]) -> Mapping[bytes, Runs]:
         """Return packs, and the packs in closed containers, by series."""
-        found = runs_by_series(map(self._trade.stock.unit, packs))
+        found = unit_ranges_by_series(map(self._trade.stock.unit, packs))
         for sscc in containers:
             for _, holding in self._trade.containers.closed(sscc):
                 for stock in holding.stock:

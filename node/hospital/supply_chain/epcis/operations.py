@@ -82,7 +82,7 @@ RECALLING_STEPS = (None, "holding")
 """The business steps of events that start a recall. During others, goods are only reported as recalled."""
 
 
-class RelatedEvents(NamedTuple):
+class FactsFromRelatedEvents(NamedTuple):
     """What other events say about the goods of an event.
 
     ``check_log_source_states`` is called before a transformation makes packs. It refuses if packs that were used for
@@ -113,7 +113,7 @@ class EventExecutor:
         return self._partners.came_later(later_shipments)
 
     async def execute(
-        self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: RelatedEvents
+        self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: FactsFromRelatedEvents
     ) -> list[Submission] | None:
         """Submit the transactions for an event. The list is empty if the event moves nothing.
 
@@ -380,7 +380,7 @@ class EventExecutor:
         return done + (await self._trade.counter.decommission(packs, ending) if packs else [])
 
     async def _transform_all(
-        self, event: TransformationEvent, ilmd: LotFields, others: RelatedEvents
+        self, event: TransformationEvent, ilmd: LotFields, others: FactsFromRelatedEvents
     ) -> list[Submission] | None:
         """Execute a transformation, also for the packs without serial numbers that it uses and makes."""
         used = self._quantities.of(event.input_quantity_list)
@@ -410,7 +410,7 @@ class EventExecutor:
                 raise TradeError("product.wrong_expiry", f"{detail}: repackaging cannot extend the expiry", "ilmd")
 
     async def _transform(
-        self, event: TransformationEvent, ilmd: LotFields, others: RelatedEvents, counted: Sequence[Pack]
+        self, event: TransformationEvent, ilmd: LotFields, others: FactsFromRelatedEvents, counted: Sequence[Pack]
     ) -> list[Submission] | None:
         """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
         found, new = goods_in_uris(event.input_epc_list), goods_in_uris(event.output_epc_list).packs

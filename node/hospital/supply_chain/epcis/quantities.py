@@ -30,7 +30,7 @@ from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import placeholder_serials
 from node.hospital.supply_chain.stock import Pack, TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
-from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.entries import is_member_or_successor
 from storage.ledger import Ledger
 
 PackCounts = Counter[Lot]
@@ -102,12 +102,12 @@ class QuantityEventExecutor:
     def _first_arrival_ms(self, lot: Lot, *, is_shipment_enough: bool) -> int | None:
         """Return when packs of a lot first came here; None if this member made them, or the time is unknown."""
         book, state, times = self._trade.book, self._ledger.state, list[int]()
-        if acts_for(self._trade.member, self._trade.lot_stock.entry(*lot).member, state):
+        if is_member_or_successor(self._trade.member, self._trade.lot_stock.entry(*lot).member, state):
             return None
         holdings = (holding for series in self._trade.lot_stock.series(*lot) for holding in book.holdings_with(series))
         for shipment in {shipment for holding in holdings for shipment in book.lineage_of(holding)}:
             terms = book.terms_of(shipment)
-            if terms is not None and acts_for(self._trade.member, terms.parties.receiver, state):
+            if terms is not None and is_member_or_successor(self._trade.member, terms.parties.receiver, state):
                 arrived_ms = book.arrived_ms(shipment)
                 if arrived_ms is None and not is_shipment_enough:
                     return None

@@ -16,7 +16,7 @@ from node.hospital.access_log.anomaly_rules import ReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.cipher import DAMAGED
 from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.runtime.at_rest import EncryptionMigration, decrypt_home
 from tests.node.hospital.access_log import planted_log
 from tests.node.hospital.access_log.planted_log import CUSTODIAN, NOW, answers, fill
@@ -134,12 +134,12 @@ async def test_addresses_and_key_boxes_of_the_previous_release_move_to_the_store
 
     def stored() -> tuple[object, ...]:
         with closing(store_in(tmp_path)) as store:
-            mail, boxes = MailStore(home.mail_file, CUSTODIAN, store), KeyBoxStore(home.key_boxes_file, store)
+            mail, boxes = MailStore(home.mail_file, CUSTODIAN, store), WrappedKeyBackupStore(home.key_boxes_file, store)
             return mail.subscriber(pia), mail.due(NOW, 1)[0].notes, boxes.find(b"place"), boxes.missed(pia)
 
     with closing(store_in(tmp_path)) as store:
         MailStore(home.mail_file, CUSTODIAN, store).keep(pia, Subscriber(to), [note], BlockScanProgress(0), NOW)
-        KeyBoxStore(home.key_boxes_file, store).keep(pia, "", b"planted list", [b"place"], b"planted change")
+        WrappedKeyBackupStore(home.key_boxes_file, store).keep(pia, "", b"planted list", [b"place"], b"planted change")
     go_back(tmp_path)
     with closing(sqlite3.connect(home.mail_file)) as file:
         only_sealed = [each for (each,) in file.execute("SELECT sealed FROM people UNION SELECT sealed FROM notes")]

@@ -25,7 +25,7 @@ from node.home import Home, load_config
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.login_journal import decrypt_journals
 from node.hospital.access_log.store import Complaint
-from node.hospital.backup.backups import AdoptedBackup, adopt_backup, create_backup
+from node.hospital.backup.backups import AdoptedPredecessorBackup, adopt_predecessor_backup, create_backup
 from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, BackupFolder
 from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, Subscriber
 from node.hospital.member.custodian import payer_for
@@ -94,7 +94,7 @@ class Merger(Hospitals):
             self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored
         )
 
-    def adopt(self, **other) -> AdoptedBackup:
+    def adopt(self, **other) -> AdoptedPredecessorBackup:
         given = {
             "home": self.home,
             "chain_id": self.chain.genesis.chain_id,
@@ -104,7 +104,7 @@ class Merger(Hospitals):
             "open_keys": lambda files: [each.open_secrets(None)["encryption"] for each in files],
             "progress": ignored,
         }
-        return adopt_backup(self.backups, self.backups.newest(), [self.identity], **given | other)
+        return adopt_predecessor_backup(self.backups, self.backups.newest(), [self.identity], **given | other)
 
     def vote(self) -> None:
         merge(self.chain, "north", "east")
@@ -173,7 +173,7 @@ async def test_an_adoption_goes_on_after_each_interruption(merger: Merger, monke
         merger.adopt(progress=fail)
     assert (list(merger.home.adopted_folder.iterdir()), merger.home.retired_key_files) == ([], [])
 
-    assert merger.adopt() == merger.adopt() == AdoptedBackup("north", 1, {}, "")
+    assert merger.adopt() == merger.adopt() == AdoptedPredecessorBackup("north", 1, {}, "")
 
     assert len(merger.home.retired_key_files) == 1
     assert list(merger.home.adopted_folder.glob("*/keys/*.key")) == []

@@ -22,7 +22,7 @@ from node.hospital.backup.encryption import encrypt_to_file
 from node.hospital.backup.sets import BackupError, move_restored_log
 from node.hospital.member.custodian import Custodian
 from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.folder import PrivateFolder
@@ -65,13 +65,13 @@ def test_a_home_comes_back_as_it_was_but_for_its_ledger_and_its_vote(north: Hosp
 
 
 def test_the_sealed_keys_of_patients_come_back(north: Hospital, tmp_path: Path) -> None:
-    KeyBoxStore(north.home.key_boxes_file, north.store).keep(b"pia", "south", b"her list", [b"a place"], b"")
+    WrappedKeyBackupStore(north.home.key_boxes_file, north.store).keep(b"pia", "south", b"her list", [b"a place"], b"")
     other = Home(tmp_path / "other")
 
     north.restore(north.back_up().name, other)
 
     with closing(store_in(other.path)) as rows:
-        assert KeyBoxStore(other.key_boxes_file, rows).find(b"a place") == b"her list"
+        assert WrappedKeyBackupStore(other.key_boxes_file, rows).find(b"a place") == b"her list"
     assert other.key_boxes_file.stat().st_mode & 0o077 == 0
 
 

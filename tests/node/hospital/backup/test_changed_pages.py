@@ -15,7 +15,7 @@ from pyrage import x25519
 from node.home import Home, load_config
 from node.hospital.backup import damage, shared_files
 from node.hospital.backup.backups import CreatedBackup, create_backup, restore_file
-from node.hospital.backup.packing import PAGE_BYTES, apply_changes
+from node.hospital.backup.packing import PAGE_BYTES, apply_changed_pages
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.snapshots import open_frozen_database
 from tests.support.backup_home import CHAIN, NOW, Hospital, ignored
@@ -189,4 +189,4 @@ def test_damage_of_the_home_is_named_within_an_hour_and_does_not_come_back_from_
 @pytest.mark.parametrize("changes", [b"", (1 << 60).to_bytes(8), bytes(8) + (1 << 60).to_bytes(8) + b"page"])
 def test_changes_that_would_leave_a_hole_are_refused(changes: bytes) -> None:
     with pytest.raises(BackupError, match="do not fit"):
-        apply_changes(BytesIO(changes), BytesIO(b"a copy"))
+        apply_changed_pages(BytesIO(changes), BytesIO(b"a copy"))

@@ -13,7 +13,7 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember
 from node.hospital.ehr import gaps, refresh
-from node.hospital.ehr.gap_messages import CoverageQuery
+from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.views.rendering import format_time_ms
@@ -27,7 +27,7 @@ from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import service
 
-OWN, HIV = CoverageQuery(is_own=True), entry("Condition", "c1", "HIV disease")
+OWN, HIV = SyncCoverageQuery(is_own=True), entry("Condition", "c1", "HIV disease")
 NO_DIAGNOSES = Provision(effect="deny", categories=("condition",))
 RESULTS = ["DiagnosticReport", "Observation"]
 
@@ -70,7 +70,7 @@ async def as_of(town, kind):
     return time["valueInstant"]
 
 
-async def lacks(node, question=CoverageQuery(), did=PIA.key):  # noqa: B008
+async def lacks(node, question=SyncCoverageQuery(), did=PIA.key):  # noqa: B008
     return [(each.cause, each.types) for each in (await node.gaps.find(did, question)).gaps]
 
 
@@ -122,7 +122,7 @@ async def test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_n
 
     async with working(town):
         found, codes = await town.search(ALLERGY)
-        (gap,) = (await town.south.gaps.find(PIA.key, CoverageQuery(fresh=(ALLERGY,)))).gaps
+        (gap,) = (await town.south.gaps.find(PIA.key, SyncCoverageQuery(fresh=(ALLERGY,)))).gaps
         assert ([each["code"]["text"] for each in found], codes) == (["Penicillin"], ["source.outdated"])
         assert (gap.as_of, copied in gap.words()) == (copied, True)
 
@@ -262,7 +262,9 @@ async def test_another_look_costs_the_ehr_nothing_and_an_export_compares_everyth
     age(town)
 
     assert await lacks(town.north, OWN) == []
-    assert [cause for cause, _ in await lacks(town.north, CoverageQuery(is_own=True, is_export=True))] == ["copying"]
+    assert [cause for cause, _ in await lacks(town.north, SyncCoverageQuery(is_own=True, is_export=True))] == [
+        "copying"
+    ]
     await town.settle()
     assert (len(searched(town)), await lacks(town.north, OWN)) == (12, [])
 

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from node.hospital.ehr.demographic_search import search_by_birth_date
-from node.hospital.ehr.gap_messages import CoverageQuery
+from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
 from tests.node.hospital.ehr.test_coverage import patient_readers, working  # noqa: F401
 from tests.node.hospital.ehr.test_ehr_client import bundle, by_epic
@@ -42,7 +42,7 @@ async def copied(town, who=PIA):
 
 
 async def gap_types(town, who=PIA, *read):
-    gaps = (await town.north.gaps.find(who.key, CoverageQuery(fresh=read))).gaps
+    gaps = (await town.north.gaps.find(who.key, SyncCoverageQuery(fresh=read))).gaps
     return {kind for each in gaps for kind in each.types or ["all"]}
 
 

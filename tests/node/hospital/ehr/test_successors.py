@@ -4,7 +4,7 @@ import pytest
 
 from caretrace.protocol.record import RequestErasure
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.ehr.former_copies import adopt_sync_state
+from node.hospital.ehr.former_copies import adopt_predecessor_sync_state
 from node.ledger.contracts.treatment import TREATMENTS
 from tests.node.hospital.ehr.test_merges import (
     ALLERGY,
@@ -50,7 +50,7 @@ def succeed(town, *, erased=b"", **settings):
         new.vault.copy_from(old.vault, key.blob, old.vault.size_bytes(key.blob))
         new.data_keys.keep(record, key)
     new.patient_search.names.adopt_patient(old.patient_search.names, "north", PIA.key)
-    adopt_sync_state(old.data_keys, new.data_keys, ())
+    adopt_predecessor_sync_state(old.data_keys, new.data_keys, ())
     town.start(searches=(ALLERGY,), **settings)
     town.grant()
 

@@ -2,7 +2,7 @@
 
 from caretrace.protocol.consent import CLOSING, EndExclusion, Exclude
 from caretrace.protocol.transaction import derived_id
-from node.hospital.ehr.gap_messages import CoverageQuery
+from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.mrn_index import ChangeCause
 from node.ledger.contracts.entries import PEOPLE
 from tests.support.ehr_network import ehr_town
@@ -29,7 +29,7 @@ async def test_a_frozen_file_gets_no_copies_and_says_so(tmp_path):
         town.ehr.put(entry("Condition", "c1", "Depression"))
         await town.north.closures.freeze(PIA.key, ChangeCause(0, "Carla", "claim in doubt"))
 
-        gaps, _ = await town.north.gaps.find(PIA.key, CoverageQuery(is_own=True))
+        gaps, _ = await town.north.gaps.find(PIA.key, SyncCoverageQuery(is_own=True))
         await town.settle()
 
         assert [each.cause for each in gaps] == ["identity"]

@@ -6,7 +6,7 @@ import pytest
 
 from node.config import EhrSettings
 from node.home import Home
-from node.hospital.ehr.checks import check_chart_searches, check_emergency_search
+from node.hospital.ehr.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.client import EhrClient
 from node.hospital.ehr.demographic_search import search_by_birth_date
 from node.hospital.ehr.patients import find_person_by_mrns
@@ -87,7 +87,7 @@ async def copy(town, mode):
 def checks_of(ehr):
     """What ``source test`` shows: the number of results, or the problem."""
     person = find_person_by_mrns(ehr, [f"{SYSTEM}|4711"])
-    checks = (*check_chart_searches(ehr, person), check_emergency_search(ehr, person.resources[0]))
+    checks = (*check_chart_searches(ehr, person), check_name_and_birth_search(ehr, person.resources[0]))
     return {each.search: each.problem or each.found for each in checks}
 
 

@@ -24,7 +24,7 @@ from node.hospital.member.patient_worker import PatientWorker
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import MessageDetails
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.label_keys import LANDING_S
@@ -33,7 +33,7 @@ from node.hospital.records.scrubbing import Scrubber
 from node.hospital.records.store_maintenance import StaleKeyCleaner, StoreMigration
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.research.study import ParticipantCountWorker
-from node.hospital.sso.users import ConfirmationOutbox
+from node.hospital.sso.users import ReadConfirmationBatcher
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import Pack
 from node.ledger.contracts.entries import RECORDS
@@ -184,7 +184,9 @@ async def key_boxes(world, trial):
     await trial.begin(world.nodes["south"], lambda node: [node.key_boxes])
     world.nodes["north"].peers.nodes = {}
     await world.keep(boxes.box("sheet"))
-    return lambda: bool(KeyBoxStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet")))
+    return lambda: bool(
+        WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet"))
+    )
 
 
 @case(hospitals_with_pages)
@@ -195,7 +197,9 @@ async def new_patients(world, trial):
         world.nodes["east"], lambda it: [PatientTransferWorker(it.context, it.data_keys, it.labels, it.key_boxes)]
     )
     world.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("east")], "east")
-    return lambda: bool(KeyBoxStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet")))
+    return lambda: bool(
+        WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet"))
+    )
 
 
 @case(hospitals)
@@ -401,7 +405,7 @@ async def recall_answers(world, trial):
     return lambda: len(answered)
 
 
-@case(traders, "owed_calls", ConfirmationOutbox.name)
+@case(traders, "owed_calls", ReadConfirmationBatcher.name)
 async def owed_calls(world, trial):
     await world.commission(["1"])
     await trial.begin(world.nodes["north"], lambda node: [node.trade.owed])

@@ -17,8 +17,8 @@ def after(*texts, entry=None, **facts):
     """The entry after some reports."""
     entry = entry or mpi.IndexEntry(mrn="1", chart=b"1")
     for each in map(person, texts):
-        event = mpi.PatientReported(mrn=entry.mrn, person=each, real=without_placeholders(each, ["Zulu"]), **facts)
-        (entry,) = mpi.step({entry.mrn: entry}, event).entries or (entry,)
+        event = mpi.DemographicsReceived(mrn=entry.mrn, person=each, real=without_placeholders(each, ["Zulu"]), **facts)
+        (entry,) = mpi.apply_mpi_event({entry.mrn: entry}, event).entries or (entry,)
     return entry
 
 
@@ -90,9 +90,11 @@ def test_late_stale_and_empty_reports_overwrite_nothing(text, facts):
 @pytest.mark.parametrize("is_same", [True, False])
 def test_an_admission_waits_for_the_desk_and_counts_only_for_the_same_person(is_same):
     held, admission = after(IDA, "Eva,Alt,1991-02-01"), mpi.PatientAdmitted("1", "inpatient")
-    (waiting,), effects = mpi.step({"1": held}, admission)
+    (waiting,), effects = mpi.apply_mpi_event({"1": held}, admission)
 
-    decided = mpi.step({"1": waiting}, mpi.DeskConfirmed("1", held.state.hold.person if is_same else None))
+    decided = mpi.apply_mpi_event(
+        {"1": waiting}, mpi.IdentityConfirmedAtDesk("1", held.state.hold.person if is_same else None)
+    )
 
     assert (effects, mpi.OpenVisit(admission) in decided.effects) == ((), is_same)
 
@@ -114,15 +116,17 @@ def test_two_charts_are_matched_unless_the_desk_must_look(how, duplicate, has_ke
         "2": after(duplicate, entry=mpi.IndexEntry(mrn="2", chart=b"2", has_key=has_key)),
     }
 
-    effects = mpi.step(entries, mpi.MrnsRelated("1", "2", how)).effects
+    effects = mpi.apply_mpi_event(entries, mpi.MrnsRelated("1", "2", how)).effects
 
     assert [each.grade for each in effects if isinstance(each, mpi.LinkCharts)] == grades
 
 
 def test_a_merge_that_arrives_after_its_unlink_changes_nothing():
-    unlinked, _ = mpi.step({"1": after(IDA), "2": mpi.IndexEntry(mrn="2")}, mpi.MrnsRelated("2", "1", "unlink", 9))
+    unlinked, _ = mpi.apply_mpi_event(
+        {"1": after(IDA), "2": mpi.IndexEntry(mrn="2")}, mpi.MrnsRelated("2", "1", "unlink", 9)
+    )
 
-    assert mpi.step({each.mrn: each for each in unlinked}, mpi.MrnsRelated("1", "2", "merge", 8)) == ((), ())
+    assert mpi.apply_mpi_event({each.mrn: each for each in unlinked}, mpi.MrnsRelated("1", "2", "merge", 8)) == ((), ())
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from node.hospital.access_log.store import Complaint
 from node.hospital.backup.backups import restore_home
 from node.hospital.mail.mailer import BlockScanProgress, Mailbox, MailStore, QueuedNotification, Subscriber
 from node.hospital.people import demographics_store, patient_erasure, tombstone_exchange
-from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.patient_erasure import PatientErasureResult
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
@@ -106,7 +106,7 @@ async def backed_up(town: Town) -> str:
 
 async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgotten(town: Town) -> None:
     await town.fill()
-    north, boxes = town.north, KeyBoxStore(town.old.key_boxes_file, town.north.store)
+    north, boxes = town.north, WrappedKeyBackupStore(town.old.key_boxes_file, town.north.store)
     boxes.keep(PIA.key, "", b"her sealed key", [b"a place"], b"")
     before = {name: key_of(north.store.place, name) for name, _ in north.store.rows()}
     mail_key = north.store.get(f"mail-{PIA.key.hex()}")

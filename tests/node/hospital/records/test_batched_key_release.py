@@ -11,7 +11,7 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, op
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import encode
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.read_messages import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
+from node.hospital.records.read_messages import CONTENTS_BYTES_MAX, KeysRequest, ReleasedKeys, ReleasedKeyWithContent
 from node.hospital.records.uploads import RecordMetadata
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied
@@ -43,7 +43,7 @@ class Ward(Hospitals):
         accesses: tuple[bytes, ...] = outcome.events[0].accesses
         return accesses
 
-    def open(self, read: OpenedRead, record: bytes, blob: bytes) -> bytes:
+    def open(self, read: ReleasedKeyWithContent, record: bytes, blob: bytes) -> bytes:
         """The content of a record, as ben's wallet opens it."""
         entry = RECORDS.get(self.chain.kept.state, record)
         assert entry is not None

@@ -4,10 +4,16 @@ from itertools import permutations
 
 import pytest
 
-from node.formats.conversion.facts import Stage
+from node.formats.conversion.facts import StatementStage
 from node.hospital.records.derivation_rules import Statement, resolve_statements
 
-STAGES = {"P": Stage.PRELIMINARY, "S": Stage.STATED, "F": Stage.FINAL, "C": Stage.CORRECTED, "D": Stage.WITHDRAWN}
+STAGES = {
+    "P": StatementStage.PRELIMINARY,
+    "S": StatementStage.STATED,
+    "F": StatementStage.FINAL,
+    "C": StatementStage.CORRECTED,
+    "D": StatementStage.WITHDRAWN,
+}
 
 
 def statement(text):

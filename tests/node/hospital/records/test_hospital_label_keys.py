@@ -19,15 +19,15 @@ from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.chart_view import ChartView
+from node.hospital.records.chart_view import IngestRecordLookup
 from node.hospital.records.label_rules import member_key_indexes
 from node.hospital.records.label_tags import (
     TAGS_PER_LABEL,
     derive_hospital_key,
-    group_tags,
+    hospital_key_marker,
     is_hospital_key,
-    key_mark,
     label_tags,
+    rule_tags_by_sensitivity,
 )
 from node.hospital.records.labels import LABEL_ANSWER, LabelKeyError, LabelKeyRequest
 from node.hospital.records.read_messages import KeyRequest
@@ -188,7 +188,7 @@ async def test_a_rule_covers_the_keys_of_hospitals_that_have_not_joined_and_numb
     vote_out(ward.chain, "east")
 
     keys = [derive_hospital_key(key_at(ward.north), number) for number in range(len(before), KEYS_MAX)]
-    assert all(covers(rule.tags, key_mark(key)) and label_tags(key)["HIV"] in rule.tags for key in keys)
+    assert all(covers(rule.tags, hospital_key_marker(key)) and label_tags(key)["HIV"] in rule.tags for key in keys)
     assert member_key_indexes(ward.chain.kept.state) == before | {"abbey": len(before)}
 
 
@@ -274,7 +274,10 @@ async def test_a_general_label_stays_shut_in_a_copy_at_a_hospital_that_cannot_re
 async def test_under_a_hospitals_key_a_denial_names_exactly_the_labels_that_may_mean_its_topic(ward: Labelling) -> None:
     await ward.add(ward.east, "HIV")
     key = key_at(ward.east)
-    stated = {label: group_tags((tag, key_mark(key)), key)[0] for label, tag in label_tags(key).items()}
+    stated = {
+        label: rule_tags_by_sensitivity((tag, hospital_key_marker(key)), key)[0]
+        for label, tag in label_tags(key).items()
+    }
 
     for topic in (*GENERAL_LABELS, "OPIOIDUD", "PSY", "COGN", "HIV"):
         meant, rule = {*labels_meant(topic, "deny")}, await ward.written(draft("deny", topic))
@@ -313,7 +316,7 @@ async def test_a_label_that_a_hospital_cannot_read_is_inherited_as_hidden(ward: 
     ward.let_read()
     await ward.add(ward.east, "PREGNANT")
     report = await ward.add(ward.east, amends=await ward.add(ward.north, "HIV"))
-    topics = ChartView(ward.east.known, PIA.key).topics(typed_id("r", report)).all
+    topics = IngestRecordLookup(ward.east.known, PIA.key).topics(typed_id("r", report)).all
     part = await ward.add(ward.east, *topics)
 
     before = await ward.reads(BEN, part)
@@ -422,7 +425,7 @@ async def test_a_rule_of_version_2_covers_the_keys_that_hospitals_get_later(ward
         name: derive_hospital_key(key_at(ward.north), n)
         for name, n in member_key_indexes(ward.chain.kept.state).items()
     }
-    assert [covers(rule.tags, key_mark(own[name])) for name in ("east", "south")] == [True, False]
+    assert [covers(rule.tags, hospital_key_marker(own[name])) for name in ("east", "south")] == [True, False]
 
 
 @in_versions(2)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.identity_keys import IdentityKeys, ResourceOrigin
+from node.formats.analysis.identity_keys import DeduplicationKeys, ResourceOrigin
 from node.hospital.records import identity_index
 from node.hospital.records.fact_store import RecordFactStore
 from node.hospital.records.identity_index import VersionFacts
@@ -38,7 +38,7 @@ class File:
 
     def name(self, record: bytes, name: str) -> None:
         names = {*self.names.get(record, ()), name}
-        facts = IdentityKeys(content=record.hex(), address=ResourceOrigin(system="lab"), names=frozenset(names))
+        facts = DeduplicationKeys(content=record.hex(), address=ResourceOrigin(system="lab"), names=frozenset(names))
         self.known.keep(record, VersionFacts(PIA.key, IdKind.RECORD.id(record), facts))
         self.names[record] = names
 

@@ -11,7 +11,7 @@ from caretrace.keys.encryption import seal_at_rest
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.formats.analysis.identity_keys import IdentityKeys
+from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.held_records import load_part_links
 from node.hospital.records.registrations import REFUSED_DAYS, load_pending_registrations
 from node.hospital.records.uploads import RecordMetadata, is_withdrawal
@@ -119,7 +119,7 @@ async def test_a_correction_is_filed_again_and_its_old_id_leads_to_it(chain: Liv
 async def test_under_early_protocols_the_new_id_gets_the_facts_and_links(chain: LiveChain, north: MemberNode) -> None:
     report = (await north.deposits.upload(content_of(b"report"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"result")
-    north.known.keep_content(old, PIA.key, IdKind.RECORD.id(old), IdentityKeys(content="result"))
+    north.known.keep_content(old, PIA.key, IdKind.RECORD.id(old), DeduplicationKeys(content="result"))
     await north.wholes.link(PIA.key, {report: [old]})
     first_block_after(chain, 2 * DAY_S)
 

@@ -16,7 +16,7 @@ from node.hospital.records.scrubbing import Scrubber
 from node.hospital.records.uploads import RecordMetadata
 from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import PrivateFolder
-from node.hospital.vault.marked_bucket import MarkedBucket
+from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.vault import blob_row_name
 from tests.support.hospitals import PIA, Hospitals, change_record, content_of
 from tests.support.live_node import MemberNode
@@ -141,8 +141,10 @@ async def test_records_that_are_being_erased_or_are_listed_as_lost_raise_no_alar
     assert (before, await missing_after_a_round(watch)) == ({lost}, set())
 
 
-def in_bucket(node: MemberNode, folder: Path, member: str = "north") -> MarkedBucket:
-    node.vault.files = MarkedBucket(PrivateFolder(folder), "s3://records/prefix", node.store, member, b"chain")
+def in_bucket(node: MemberNode, folder: Path, member: str = "north") -> OwnershipCheckedBucket:
+    node.vault.files = OwnershipCheckedBucket(
+        PrivateFolder(folder), "s3://records/prefix", node.store, member, b"chain"
+    )
     return node.vault.files
 
 

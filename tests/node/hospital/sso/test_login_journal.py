@@ -16,7 +16,7 @@ from node.hospital.access_log.login_journal import (
     decrypt_journals,
     encrypt_journals,
     find_login_proof,
-    signatures_since,
+    staff_signing_entries_since,
 )
 from node.hospital.sso.schemas import FailureKind, SsoRequestError
 from node.hospital.sso.tokens import Login
@@ -95,7 +95,9 @@ def test_plain_entries_of_the_previous_release_are_read_then_sealed_and_can_be_u
         (tmp_path / name).write_bytes(content)
 
     def read() -> tuple[Proof | None, list[StaffSigningEntry]]:
-        return find_login_proof(tmp_path, proof.digest, SECRETS), signatures_since(tmp_path, 1_799_999_999, SECRETS)
+        return find_login_proof(tmp_path, proof.digest, SECRETS), staff_signing_entries_since(
+            tmp_path, 1_799_999_999, SECRETS
+        )
 
     assert read() == (proof, [signed])
     encrypt_journals(tmp_path, KEY)
@@ -112,6 +114,6 @@ def test_a_signature_that_does_not_open_is_listed_as_damaged(tmp_path: Path) -> 
     (tmp_path / "offices-2027-01.jsonl").write_bytes(msgspec.json.encode(signed) + b"\n")
     encrypt_journals(tmp_path, public_key("encryption", b"r" * 32))
 
-    found = signatures_since(tmp_path, 1_799_999_999, SECRETS)
+    found = staff_signing_entries_since(tmp_path, 1_799_999_999, SECRETS)
 
     assert [(each.time_s, each.sub) for each in found] == [(signed.time_s, DAMAGED)]

@@ -4,7 +4,7 @@ import pytest
 
 from node.hospital.member.custodian import WithheldError
 from node.hospital.records.fetcher import CustodianUnreachableError
-from node.hospital.sso.access import not_served_error
+from node.hospital.sso.access import record_unavailable_error
 from node.hospital.sso.schemas import FailureKind
 from node.servers.api.access import read_error_to_problem
 from node.servers.token_socket.routes import STATUSES, error_to_problem
@@ -32,7 +32,10 @@ def test_every_failure_has_a_status_of_its_own() -> None:
 def test_a_custodians_refusal_is_answered_alike_with_a_login_and_with_a_key(
     error: WithheldError | CustodianUnreachableError,
 ) -> None:
-    with_login, with_key = error_to_problem(not_served_error(error)).response(), read_error_to_problem(error).response()
+    with_login, with_key = (
+        error_to_problem(record_unavailable_error(error)).response(),
+        read_error_to_problem(error).response(),
+    )
 
     assert (with_login.status_code, with_login.body) == (with_key.status_code, with_key.body)
     assert with_login.headers == with_key.headers

@@ -173,13 +173,17 @@ def test_every_pack_is_in_one_place_and_moves_only_by_its_holder(story: list[tup
 
 
 BUGS: dict[str, tuple[Callable[..., Any], str, str]] = {
-    "packs are taken out of a closed case": (product.take_units, "if entry.is_closed:", "if False:"),
+    "packs are taken out of a closed case": (product.remove_units_from_holding, "if entry.is_closed:", "if False:"),
     "what lies in a closed case is taken": (product.load_outermost_holding, "if entry.is_closed and", "if False and"),
     "what is on its way is taken": (product.check_held, "is not None", "is False"),
     "anybody takes": (product.check_held, "if outer.holder not in keys:", "if False:"),
-    "packs are taken that are not there": (product.take_units, "if not contain(runs, part.runs):", "if False:"),
-    "packs stay where they were as well": (product.take_units, "without(runs, part.runs)", "runs"),
-    "cases nest too deep": (product.take_goods, "depth > DEPTH_MAX", "depth > DEPTH_MAX + 1"),
+    "packs are taken that are not there": (
+        product.remove_units_from_holding,
+        "if not contain(runs, part.runs):",
+        "if False:",
+    ),
+    "packs stay where they were as well": (product.remove_units_from_holding, "without(runs, part.runs)", "runs"),
+    "cases nest too deep": (product.move_goods_to_new_holding, "depth > DEPTH_MAX", "depth > DEPTH_MAX + 1"),
     "a case stays where it was as well": (product._move, "if each != holding", ""),
     "open boxes are moved": (product._move, "if not entry.is_closed:", "if False:"),
     "a shipment is closed": (product._shipped, "is_closed=False", "is_closed=True"),
@@ -194,10 +198,10 @@ BUGS: dict[str, tuple[Callable[..., Any], str, str]] = {
         "self.transfer.until_ms - 86_400_000",
     ),
     "a pack in quarantine is given out": (product._fault, "holds(series.quarantined, number)", "False"),
-    "anybody takes back": (product.take_back_dispensed_unit, "or entry.dispensed.holder not in keys", ""),
-    "a pack comes back twice": (product.take_back_dispensed_unit, "replace(entry, dispensed=None)", "entry"),
+    "anybody takes back": (product.quarantine_returned_unit, "or entry.dispensed.holder not in keys", ""),
+    "a pack comes back twice": (product.quarantine_returned_unit, "replace(entry, dispensed=None)", "entry"),
     "a pack comes back as if nothing was": (
-        product.take_back_dispensed_unit,
+        product.quarantine_returned_unit,
         "if holds(series.quarantined, arguments.number)",
         "if True",
     ),

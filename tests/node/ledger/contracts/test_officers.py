@@ -20,7 +20,7 @@ from caretrace.protocol.members import (
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
 from node.ledger.contracts.members import OBJECTION_MS, VALIDATOR_OFFER_MS, check_reopened_members
 from node.ledger.execution.includable import BlockInvalidError
-from node.runtime.alerts import officer_alerts, vote_alerts
+from node.runtime.alerts import officer_appointment_alerts, pending_proposal_alerts
 from tests.support.governance_ledger import Council, card, organisation
 from tests.support.recoveries import new_keys, next_set
 from tests.support.small_ledger import Actor, service
@@ -133,7 +133,7 @@ def test_the_holder_of_a_key_that_was_called_lost_objects_within_the_week(counci
 def test_a_member_is_alarmed_from_the_proposal_until_it_objects(council: Council) -> None:
     def duties() -> list[str]:
         about = (council.ledger.state, "north", council.time_ms)
-        return [duty.kind for duty in (*vote_alerts(*about), *officer_alerts(*about))]
+        return [duty.kind for duty in (*pending_proposal_alerts(*about), *officer_appointment_alerts(*about))]
 
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, False))
     assert duties() == ["proposal_about_us"]
@@ -148,12 +148,12 @@ def test_a_member_is_alarmed_from_the_proposal_until_it_objects(council: Council
 def test_a_member_whose_key_was_stolen_is_alarmed_until_it_replaces_its_nodes_keys(council: Council) -> None:
     council.decide_by_quorum(Reappoint("north", TWO_OF_THREE, True))
     council.wait(1)
-    assert len([*officer_alerts(council.ledger.state, "north", council.time_ms)]) == 1
-    assert [*officer_alerts(council.ledger.state, "north", council.time_ms + WEEK_S * 1000)] == []
+    assert len([*officer_appointment_alerts(council.ledger.state, "north", council.time_ms)]) == 1
+    assert [*officer_appointment_alerts(council.ledger.state, "north", council.time_ms + WEEK_S * 1000)] == []
 
     assert rekey(council, "new node key", BOB, CEM) == "ok"
 
-    assert [*officer_alerts(council.ledger.state, "north", council.time_ms)] == []
+    assert [*officer_appointment_alerts(council.ledger.state, "north", council.time_ms)] == []
 
 
 def test_a_thief_who_objects_and_replaces_the_nodes_keys_loses_them_with_the_next_vote(council: Council) -> None:

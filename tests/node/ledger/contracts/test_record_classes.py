@@ -12,7 +12,7 @@ from caretrace.protocol.record import AmendRecord, Kinds, RegisterRecord, Reques
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.record_classes import DecisionsByClass
+from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import KINDS
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.views.access import check_consent
@@ -100,7 +100,7 @@ def test_a_holder_decides_by_class_as_about_each_record_alone() -> None:
         state = StateOverlay(chart.ledger.state)
         for record in chart.records[-3:]:
             state.apply(KINDS.put(Kinds(CATEGORIES, (), 2019, chart.chance.choice((2019, 2021))), record))
-        classes = DecisionsByClass[object](state, chart.ben.key, chart.pia.key, chart.time_s, is_holder=True)
+        classes = AccessDecisionCache[object](state, chart.ben.key, chart.pia.key, chart.time_s, is_holder=True)
         for record, known in chart.known.items():
             decide = partial(holders_decision, chart, state, record)
 
@@ -141,7 +141,7 @@ def test_a_disclosure_has_the_grounds_refusals_and_counts_of_a_request() -> None
 def test_a_grant_for_one_record_that_arrives_during_a_request_does_not_open_its_class() -> None:
     story = Story(version=6)
     records, state = (story.record, story.add_record("laboratory")), NewestState(story)
-    classes = DecisionsByClass[Any](state, story.ben.key, story.pia.key, story.time_s, is_holder=True)
+    classes = AccessDecisionCache[Any](state, story.ben.key, story.pia.key, story.time_s, is_holder=True)
     story.grant(provision(**FOR_SOUTH, records=records[:1]))
 
     checks = {each: partial(check_consent, state, story.ben.key, each, "TREAT", story.time_s) for each in records}

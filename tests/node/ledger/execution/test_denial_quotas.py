@@ -11,7 +11,7 @@ from node.ledger.execution.includable import (
     AdmissionError,
     BlockInvalidError,
     check_denial_limit,
-    check_room_for_refusal,
+    check_denial_quota_headroom,
     find_censored_transactions,
     select_transactions,
 )
@@ -147,7 +147,7 @@ def test_a_custodian_that_serves_in_vain_again_and_again_floods_no_trail() -> No
 def admitted(story: Story, transaction: Transaction) -> str:
     """Send a request as a node's client does; the code of its outcome, or of the node's rejection."""
     try:
-        check_room_for_refusal(transaction, story.ledger, story.genesis, story.time_ms + 1000)
+        check_denial_quota_headroom(transaction, story.ledger, story.genesis, story.time_ms + 1000)
     except AdmissionError as error:
         return error.code
     (code,) = ordered(story, [transaction])

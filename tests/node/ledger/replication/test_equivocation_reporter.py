@@ -15,7 +15,7 @@ from consensus.engine import ReportEquivocation
 from consensus.pbft.state import MESSAGE
 from consensus.votes import Vote
 from node.ledger.contracts.members import EVIDENCE
-from node.ledger.replication.system_transactions import REPORTS_PENDING_MAX, turn_to_report
+from node.ledger.replication.system_transactions import REPORTS_PENDING_MAX, equivocation_reporter_rank
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
 from tests.support.libp2p_members import until
@@ -53,7 +53,11 @@ def accusation(genesis: Genesis, height: int = 1) -> ReportEquivocation:
 def in_turn(nodes: Sequence[WiredNode], number: int, height: int = 1) -> WiredNode:
     """The node whose turn it is to report as the first, second or third."""
     name = evidence_id(SOUTH.key, height)
-    return next(node for node in nodes if turn_to_report(node.genesis.validators, node.name, "south", name) == number)
+    return next(
+        node
+        for node in nodes
+        if equivocation_reporter_rank(node.genesis.validators, node.name, "south", name) == number
+    )
 
 
 def convictions(node: WiredNode) -> list[EquivocationProven]:
@@ -129,7 +133,11 @@ async def test_what_is_pending_is_bounded(genesis: Genesis, make: Make) -> None:
 def test_every_validator_but_the_accused_has_a_turn_of_its_own_and_others_come_last(genesis: Genesis) -> None:
     for number in range(50):
         evidence = sha256(b"%d" % number).digest()
-        turns = {name: turn_to_report(genesis.validators, name, "south", evidence) for name in NAMES if name != "south"}
+        turns = {
+            name: equivocation_reporter_rank(genesis.validators, name, "south", evidence)
+            for name in NAMES
+            if name != "south"
+        }
 
         assert sorted(turns.values()) == [0, 1, 2]
-        assert turn_to_report(genesis.validators, "clinic", "south", evidence) == 3
+        assert equivocation_reporter_rank(genesis.validators, "clinic", "south", evidence) == 3

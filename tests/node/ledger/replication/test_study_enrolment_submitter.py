@@ -22,7 +22,7 @@ from caretrace.protocol.transaction import (
 )
 from node.ledger.contracts.entries import STUDIES
 from node.ledger.contracts.study import ENROLLING, ETHICS_BOARDS
-from node.ledger.replication.system_transactions import turn_to_enrol
+from node.ledger.replication.system_transactions import enrolment_submitter_rank
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
 from tests.support.governance_ledger import organisation
@@ -118,7 +118,9 @@ async def test_the_leading_members_node_has_everybody_enrolled_who_matches(genes
     assert sorted(each.patient for event in told for each in event.participants) == sorted(
         each.key for each in PATIENTS
     )
-    assert [turn_to_enrol(nodes[0].ledger.state, name, study) for name in ("south", "west", "east", "north")] == [
+    assert [
+        enrolment_submitter_rank(nodes[0].ledger.state, name, study) for name in ("south", "west", "east", "north")
+    ] == [
         0,
         1,
         2,

@@ -18,7 +18,7 @@ from caretrace.protocol.people import ChooseMember, RotateKey
 from caretrace.protocol.signatures import sign
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people import key_backups
-from node.hospital.people.key_backups import KeyBox, KeyBoxError, KeyBoxList
+from node.hospital.people.key_backups import KeyBackupError, KeyBox, KeyBoxList
 from node.hospital.records.patient_transfers import PatientTransferWorker
 from node.hospital.vault.errors import DiskMissingError, VaultFullError
 from tests.support.api_server import services_of
@@ -82,7 +82,7 @@ class Hospitals:
         for node in self.nodes.values():
             try:
                 answers.append((await node.key_boxes.find(place(name))).decode())
-            except KeyBoxError as error:
+            except KeyBackupError as error:
                 answers.append(error.code.removeprefix("key_box."))
         return answers
 
@@ -125,7 +125,9 @@ async def test_a_patient_signs_in_although_the_use_cannot_be_noted(
 ) -> None:
     await hospitals.connect()
     await hospitals.keep(box("sheet"))
-    monkeypatch.setattr(key_backups.KeyBoxStore, "record_use", Mock(side_effect=VaultFullError("the disk is full")))
+    monkeypatch.setattr(
+        key_backups.WrappedKeyBackupStore, "record_use", Mock(side_effect=VaultFullError("the disk is full"))
+    )
 
     assert await hospitals.north.find(place("sheet")) == b"sheet"
     assert "were not recorded: the disk is full" in caplog.text
@@ -262,7 +264,7 @@ async def test_a_hospital_cannot_replace_the_other_copy_and_a_third_gets_no_list
         encode((hospitals.north.address, ())),
     )
     assert not (await hospitals.east.show(PIA.key)).is_kept_here
-    with pytest.raises(KeyBoxError) as refused:
+    with pytest.raises(KeyBackupError) as refused:
         await hospitals.east.change(PIA.key, hospitals.signed([], by=NEW))
     assert refused.value.code == "key_box.other_hospital"
 
@@ -282,7 +284,7 @@ async def test_a_thief_who_uses_up_the_limit_does_not_block_the_new_key(
     monkeypatch.setattr(key_backups, "_HOUR_MS", 1 << 60)
     await hospitals.connect()
     await hospitals.keep(box("sheet"))
-    with pytest.raises(KeyBoxError) as refused:
+    with pytest.raises(KeyBackupError) as refused:
         await hospitals.keep(box("another"))
 
     hospitals.chain.do("identity.rotate_key", RotateKey(NEW.sealing_key), [PIA, NEW])

@@ -21,7 +21,7 @@ from node.hospital.records import fact_store, fetcher, identity_index, ingest_re
 from node.hospital.records import key_release as custody
 from node.hospital.records.held_records import transactions_at
 from node.hospital.records.uploads import RecordMetadata
-from node.hospital.sso.confirmations import ConfirmationOutbox
+from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.schemas import READINGS, ReadingRequest, Readings
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.rows import RECORD, row_kind
@@ -68,11 +68,11 @@ def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 
 @pytest.fixture
-def owed(monkeypatch: pytest.MonkeyPatch) -> list[ConfirmationOutbox]:
+def owed(monkeypatch: pytest.MonkeyPatch) -> list[ReadConfirmationBatcher]:
     """The confirmations of each node that has got one. They wait until the test does a step."""
-    found, add = list[ConfirmationOutbox](), ConfirmationOutbox.add
-    monkeypatch.setattr(ConfirmationOutbox, "gather_s", 10 * PATIENCE_S)
-    monkeypatch.setattr(ConfirmationOutbox, "add", lambda self, *rest: (found.append(self), add(self, *rest)))
+    found, add = list[ReadConfirmationBatcher](), ReadConfirmationBatcher.add
+    monkeypatch.setattr(ReadConfirmationBatcher, "gather_s", 10 * PATIENCE_S)
+    monkeypatch.setattr(ReadConfirmationBatcher, "add", lambda self, *rest: (found.append(self), add(self, *rest)))
     return found
 
 
@@ -246,10 +246,10 @@ async def test_a_custodian_submits_nothing_for_a_wrong_announcement(north, chain
     height = chain.kept.head.height
 
     await gatekeeper.serve_with_request(
-        "east" if fault == "member" else "south", read_messages.AnnouncedRead(wrong, height)
+        "east" if fault == "member" else "south", read_messages.ForwardedReadRequest(wrong, height)
     )
     after_wrong = blocks_after(chain, height)
-    await gatekeeper.serve_with_request("south", read_messages.AnnouncedRead(right, height))
+    await gatekeeper.serve_with_request("south", read_messages.ForwardedReadRequest(right, height))
 
     assert (after_wrong, blocks_after(chain, height)) == ([], [["access.request/2", "access.served"]])
 
@@ -333,7 +333,7 @@ async def test_a_confirmation_survives_a_restart_of_gateway_and_node(
         await south.ask("ito", "GET", f"/{record}")
     height = chain.kept.head.height
 
-    monkeypatch.setattr(ConfirmationOutbox, "gather_s", 0)
+    monkeypatch.setattr(ReadConfirmationBatcher, "gather_s", 0)
     async with gateway_of(nodes["south"], chain, provider, nodes["south"].folder):
         await until(lambda: chain.kept.head.height > height)
 
@@ -504,7 +504,7 @@ async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_k
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(
-            gatekeeper.serve_with_request, "south", read_messages.AnnouncedRead(request.envelope, height)
+            gatekeeper.serve_with_request, "south", read_messages.ForwardedReadRequest(request.envelope, height)
         )
         await until(lambda: gatekeeper._opened_early)
         chain.order(request)
@@ -525,7 +525,7 @@ async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_
 
     async def blocks_if_announced_by(member: str) -> int:
         await nodes["north"].gatekeeper.serve_with_request(
-            member, read_messages.AnnouncedRead(request.envelope, height)
+            member, read_messages.ForwardedReadRequest(request.envelope, height)
         )
         return chain.kept.head.height - height
 

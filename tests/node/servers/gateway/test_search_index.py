@@ -48,7 +48,7 @@ def counts(monkeypatch):
         monkeypatch.setattr(owner, name, lambda *given: (counted.update([label]), original(*given))[1])
 
     count(HeldRecords, "content", "opened")
-    count(search_index, "load_kinds", "listed")
+    count(search_index, "load_record_classification", "listed")
     count(record_search, "_position", "placed")
     return counted
 

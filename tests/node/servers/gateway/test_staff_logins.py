@@ -18,7 +18,7 @@ from caretrace.protocol.transaction import encode_envelope
 from node.config import ConfigError
 from node.formats.fhir.patient_matching import Demographics
 from node.home import Home, load_config
-from node.hospital.access_log.login_journal import find_login_proof, signatures_since
+from node.hospital.access_log.login_journal import find_login_proof, staff_signing_entries_since
 from node.metrics import Metrics
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient
@@ -289,7 +289,7 @@ async def test_each_signature_needs_a_fresh_login_is_logged_and_counts_against_a
     assert metrics.registry.get_sample_value("caretrace_office_signatures_refused_total") == 1
     logins = ward.node.folder / "logins"
     secrets = ward.node.custodian.encryption_secrets
-    line = signatures_since(logins, 0, secrets)[0]
+    line = staff_signing_entries_since(logins, 0, secrets)[0]
     assert not any(word in path.read_text() for path in logins.glob("*.jsonl") for word in ("Eva Lang", "staff-eva"))
     assert (line.name, line.method, line.transaction) == ("Eva Lang", "identity.register_patient", transaction)
     proof = find_login_proof(logins, bytes.fromhex(line.login), secrets)

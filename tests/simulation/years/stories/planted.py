@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from cli.commands.patient import export
 from node.hospital.ehr import client
-from node.hospital.ehr.coverage import CoverageReporter
+from node.hospital.ehr.coverage import SyncGapReporter
 from node.hospital.ehr.merges import MergeReconciler
 from node.hospital.people import unclaimed
 from node.hospital.people.linked_charts import ChartRelationStore, RelatedCharts
 from node.hospital.people.tombstone_exchange import TombstoneExchange
 from node.hospital.records.chart_holds import ChartHolds
-from node.hospital.records.release_policy import RecordReleasePolicy, ReleasePolicy
+from node.hospital.records.release_policy import RecordReleasePolicy, ReleasePolicyFactory
 from node.ledger.contracts.entries import AccessEntry
 from node.ledger.contracts.signers import is_unclaimed
 from node.servers.gateway import incomplete
@@ -62,14 +62,14 @@ def suppressed(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def stale(patch: pytest.MonkeyPatch) -> None:
     """Allergies come from an old copy, and the answer does not say so."""
-    real = CoverageReporter.of
+    real = SyncGapReporter.of
 
     async def of(*arguments: object) -> object:
         found = await real(*arguments)
         return replace(found, read_ms=tuple(each for each in found.read_ms if each[0] != "AllergyIntolerance"))
 
-    patch.setattr(CoverageReporter, "_to_reread", lambda *_: [])
-    patch.setattr(CoverageReporter, "of", of)
+    patch.setattr(SyncGapReporter, "_to_reread", lambda *_: [])
+    patch.setattr(SyncGapReporter, "of", of)
 
 
 @_bug
@@ -82,7 +82,7 @@ def second_file(patch: pytest.MonkeyPatch) -> None:
 def wrong_claim(patch: pytest.MonkeyPatch) -> None:
     """Records that have moved to the right patient still open in the wrong file."""
     patch.setattr(ChartHolds, "is_misfiled", lambda *_: False)
-    patch.setattr(ReleasePolicy, "_has_moved", lambda *_: False)
+    patch.setattr(ReleasePolicyFactory, "_has_moved", lambda *_: False)
 
 
 @_bug
@@ -94,9 +94,9 @@ def objection(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def own_file(patch: pytest.MonkeyPatch) -> None:
     """A patient's own look copies nothing from the EHR, and is not told."""
-    real = CoverageReporter.of
+    real = SyncGapReporter.of
     patch.setattr(
-        CoverageReporter, "of", lambda own, patient, question: real(own, patient, replace(question, is_own=False))
+        SyncGapReporter, "of", lambda own, patient, question: real(own, patient, replace(question, is_own=False))
     )
 
 
