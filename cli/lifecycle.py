@@ -27,9 +27,19 @@ def format_restart_command(home: Home) -> str:
 
 
 def restart_node(home: Home, service: SystemdService | None, arguments: Sequence[str]) -> None:
-    """Start a node, after stopping it if it runs. ``arguments`` are for a node without a service."""
+    """Start a node, after stopping it if it runs. ``arguments`` are for a node without a service.
+
+    Raises:
+        CareTraceError: its service cannot restart it.
+    """
     if service:
+        pid = running_pid(home)
         service.restart()
+        if pid and running_pid(home) == pid:
+            place = format_home_option(home.path)
+            detail = f"process {pid} has not restarted, because it runs outside the service {service.name}"
+            hint = f"caretrace stop {place}; caretrace start --background {place}"
+            raise CareTraceError("service.failed", detail, hint=hint)
     else:
         BackgroundProcess.of_node(home).restart(arguments)
 

@@ -31,6 +31,8 @@ from node.home import Home, load_config, load_http_certificate
 if TYPE_CHECKING:
     import subprocess
 
+    from cli.service import SystemdService
+
 
 class NodeFailure(msgspec.Struct, frozen=True):
     """The error that ended a node, and a hint if there is one."""
@@ -82,7 +84,7 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
     )
 
 
-def require_startable(home: Home, passphrase_file: Path | None) -> None:
+def require_startable(home: Home, service: "SystemdService | None", passphrase_file: Path | None) -> None:
     """Check what a node needs to start without a terminal: its settings, certificate, keys and passphrase.
 
     Raises:
@@ -91,7 +93,9 @@ def require_startable(home: Home, passphrase_file: Path | None) -> None:
     config, keys = load_config(home, os.environ), load_key_file(home.key_file)
     load_http_certificate(home, config)
     check_membership(home, config, keys)
-    passphrases = CliPassphraseSource(passphrase_file)
+    if service and service.has_encrypted_passphrase:
+        return
+    passphrases = CliPassphraseSource(service.passphrase_file if service else passphrase_file)
     if keys.is_sealed and not passphrases.is_given:
         detail = "a node in the background cannot ask for its passphrase"
         hint = "start it with --passphrase-file FILE, or set CARETRACE_PASSPHRASE"

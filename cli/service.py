@@ -39,6 +39,11 @@ class SystemdService:
         """The file from which the node's service reads its passphrase."""
         return Path(self.setting("LoadCredential=passphrase:"))
 
+    @property
+    def has_encrypted_passphrase(self) -> bool:
+        """Whether only systemd can read the node's passphrase, for example with a TPM."""
+        return any(self.setting(f"{each}CredentialEncrypted=passphrase") for each in ("Load", "Set"))
+
     def chown_folder(self, folder: Path) -> None:
         """Make the service's user the owner of a folder and its content."""
         _run("chown", "-R", f"{self.setting('User=')}:", str(folder))
@@ -48,10 +53,13 @@ class SystemdService:
         _run("chown", f"root:{self.setting('Group=')}", str(file))
         file.chmod(0o640)
 
-    def restart(self) -> None:
-        """Start the service with its current settings, now and at each boot."""
-        _run("systemctl", "daemon-reload")
+    def enable(self) -> None:
+        """Start the service at each boot. A machine with a standby must not, so a restart leaves this as it is."""
         _run("systemctl", "enable", self.name)
+
+    def restart(self) -> None:
+        """Start the service with its current settings."""
+        _run("systemctl", "daemon-reload")
         _run("systemctl", "restart", self.name)
 
     def stop(self) -> None:

@@ -40,7 +40,7 @@ def restart(home: Path | None, with_gateway: bool, timeout_s: float, force: bool
     place, service = home_and_service(home)
     arguments = [] if service else _find_arguments(place)
     given = dict(pairwise(arguments)).get("--passphrase-file")
-    require_startable(place, service.passphrase_file if service else Path(given) if given else None)
+    require_startable(place, service, Path(given) if given else None)
     gateway = find_gateway(place, service) if with_gateway else None
     if running_pid(place):
         warn_or_refuse_on_risks(

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from caretrace.client.errors import CareTraceError
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
@@ -58,7 +58,10 @@ def _start_in_background(home: Home, passphrase_file: Path | None, *, heals: boo
     if running_pid(home) is None:
         if service is None:
             refuse_root_in_others_home(home.path)
-        require_startable(home, service.passphrase_file if service else passphrase_file)
+        elif not heals:
+            hint = f"add it to ExecStart: systemctl edit {service.name}"
+            raise usage_error("--no-heal cannot be passed to a service", hint)
+        require_startable(home, service, passphrase_file)
         restart_node(home, service, node_arguments(home, passphrase_file) + ["--no-heal"] * (not heals))
     name, gateway = await_node(home, service, START_S, ready=False).name, find_gateway(home, service)
     if gateway and not gateway.is_listening():

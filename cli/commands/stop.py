@@ -46,16 +46,18 @@ def stop(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, f
     If the ledger would halt without this node, the command refuses in a terminal. In a script, it warns and stops.
     """
     place = home_of(home)
+    if (check or with_gateway) and not place.config_file.exists():
+        place, _ = home_and_service(home)
     pid = running_pid(place)
+    if check and (pid or place.config_file.exists()):
+        return _report_risks(place, pid)
     if pid is None:
-        if with_gateway and not check and _stop_gateway(place):
+        if with_gateway and not check and _stop_gateway_and_service(place):
             return CommandResult({"home": str(place.path), "pid": None}, "stopped: the gateway; no node was running")
         raise CareTraceError("node.not_running", f"no node is running in {place.path}", exit_code=Exit.UNREACHABLE)
-    if check:
-        return _report_risks(place, pid)
     if not force:
         warn_or_refuse_on_risks(find_stop_risks(place), force=False)
-    had_gateway = with_gateway and _stop_gateway(place)
+    had_gateway = with_gateway and _stop_gateway_and_service(place)
     if running_pid(place) == pid:  # It may have ended during the check.
         os.kill(pid, signal.SIGTERM)
     deadline = time.monotonic() + timeout_s
@@ -70,19 +72,21 @@ def stop(home: Path | None, timeout_s: float, check: bool, with_gateway: bool, f
     )
 
 
-def _stop_gateway(home: Home) -> bool:
-    home, node_service = home_and_service(home.path)
-    if node_service and (service := find_installed_service(GATEWAY)):
+def _stop_gateway_and_service(home: Home) -> bool:
+    """Tell whether there was a gateway. Only a stopped service keeps systemd from starting a failed node again."""
+    home, node = home_and_service(home.path)
+    gateway = find_installed_service(GATEWAY) if node else None
+    for service in filter(None, (gateway, node)):
         service.stop()
-        return True
-    return BackgroundProcess.of_gateway(home).stop()
+    return gateway is not None or BackgroundProcess.of_gateway(home).stop()
 
 
-def _report_risks(home: Home, pid: int) -> CommandResult:
-    risks = list(find_stop_risks(home))
+def _report_risks(home: Home, pid: int | None) -> CommandResult:
+    risks = list(find_stop_risks(home)) if pid else []
     listed = [{"code": each.code, "what": each.what, "do": each.remedy} for each in risks]
     fields = {"home": str(home.path), "pid": pid, "safe": not risks, "risks": listed}
     if not risks:
-        return CommandResult(fields, "safe to stop").with_sentence("The network can spare this node.")
+        sentence = "The network can spare this node." if pid else f"No node is running in {home.path}."
+        return CommandResult(fields, "safe to stop").with_sentence(sentence)
     text = "\n".join(each.what + (f"\n  do: {each.remedy}" if each.remedy else "") for each in risks)
     return CommandResult(fields, text, exit_code=Exit.UNHEALTHY).with_heading("Do not stop it now.", StatusMark.BAD)

@@ -103,6 +103,7 @@ class JoiningMember:
         """Start the node: as the service if it has one, else in the background."""
         if self.service:
             self.service.chown_folder(self.home.path)
+            self.service.enable()
             self.service.restart()
             # So the operator's next commands find this node without --home.
             if not os.path.lexists(link := default_node_home()) and os.access(link.parent, os.W_OK):

@@ -25,7 +25,7 @@ def install_systemd(root: Path) -> Path:
         "systemctl": f"""case $1 in
             cat) for file in {root}/$2.service {root}/etc/systemd/system/$2.service.d/*.conf
                 do [ ! -e $file ] || /bin/cat $file; done;;
-            restart) PYTHONPATH={ROOT} exec {sys.executable} -m {__name__} {root} $2;;
+            restart|stop) PYTHONPATH={ROOT} exec {sys.executable} -m {__name__} {root} $2 $1;;
             esac""",
     }
     for name, script in scripts.items():
@@ -42,16 +42,18 @@ def stop_services(root: Path) -> None:
         stop_by_pid_file(root / f"{name}.pid")
 
 
-def _restart(root: Path, name: str) -> None:
+def _start(root: Path, name: str) -> None:
     files = (root / f"{name}.service", *sorted(root.glob(f"etc/systemd/system/{name}.service.d/*.conf")))
     unit = "".join(each.read_text() for each in files).replace("\\\n", " ")
     unit = unit.replace("${CREDENTIALS_DIRECTORY}", str(root / "etc/caretrace"))
     environment = [f"PATH={os.environ['PATH']}", *re.findall("^Environment=(CARETRACE.*)", unit, re.MULTILINE)]
     command = shlex.split(re.findall("^ExecStart=(.*)", unit, re.MULTILINE)[-1])
-    stop_by_pid_file(root / f"{name}.pid")
     with (root / f"{name}.log").open("ab") as log:
         start_with_pid_file(root / f"{name}.pid", ["/usr/bin/env", "-i", *environment, *command], log, root)
 
 
 if __name__ == "__main__":
-    _restart(Path(sys.argv[1]), sys.argv[2])
+    folder, service, verb = sys.argv[1:]
+    stop_by_pid_file(Path(folder, f"{service}.pid"))
+    if verb == "restart":
+        _start(Path(folder), service)

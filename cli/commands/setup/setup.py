@@ -144,10 +144,9 @@ def _find_restarts(run: SetupWizard, parts: Collection[str], in_force: Config) -
     """Return which of "node" and "gateway" must start again. Both read a renewed certificate by themselves."""
     changed = {each.partition(".")[0] for each in find_changed_settings(in_force, run.config)}
     # The parts login and ehr also write secrets and CA certificates, which are read at the start.
-    node = changed & {"gateway", "log_sources"} or {"login", "ehr", "hl7"} & {*parts} or not running_pid(run.home)
-    gateway = run.config.gateway.url and (
-        "gateway" in changed or "login" in parts or run.gateway.has_changed or not run.gateway.is_listening()
-    )
+    both = changed & {"gateway", "log_sources"} or "login" in parts
+    node = both or {"ehr", "hl7"} & {*parts} or not running_pid(run.home)
+    gateway = run.config.gateway.url and (both or run.gateway.has_changed or not run.gateway.is_listening())
     return ["node"] * bool(node) + ["gateway"] * bool(gateway)
 
 
@@ -163,6 +162,9 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
         )
         steps += [f"Start node and gateway: caretrace start --background {format_home_option(home.path)}"]
         return CommandResult(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
+    for process, service in (("node", run.service), ("gateway", run.gateway.service)):
+        if service and process in restarts:
+            service.enable()
     if "node" in restarts and running_pid(home):
         try:
             warn_or_refuse_on_risks(find_stop_risks(home), force=force)
