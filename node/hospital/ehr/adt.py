@@ -334,7 +334,9 @@ class AdtCleanupWorker(SingleJobWorker):
     @override
     async def do(self) -> bool:
         """Look at each problem that has no patient."""
-        await in_thread(self._progress.histories.expire, self._context.wall_ms())
+        # If only this machine's clock jumps ahead, no visit is forgotten.
+        now_ms = min(self._context.wall_ms(), self._context.ledger.head.header.time_ms)
+        await in_thread(self._progress.histories.expire, now_ms)
         async with self._progress.change(HOSPITAL) as progress:
             progress.problems = await in_thread(lambda: [*filter(self._is_open, progress.problems)])
         return True

@@ -133,7 +133,13 @@ async def test_a_merge_that_is_repeated_after_its_undoing_is_not_carried_out_unt
         assert await send(town, each) == "AA"
     assert owner(town, "4800") is None
 
+    town.ahead_s = 366 * 86_400  # Only this machine's clock says so.
+    await town.source.upkeep.do()
+    town.ahead_s = 0
+    assert (await send(town, merge), owner(town, "4800")) == ("AA", None)
+
     town.chain.time_ms += 366 * 86_400_000
+    town.vote_for_treatments()  # Its block has the new time.
     await town.source.upkeep.do()
     assert (await send(town, merge), owner(town, "4800")) == ("AA", PIA.key)
 
