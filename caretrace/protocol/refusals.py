@@ -1337,6 +1337,11 @@ AT_THE_NODE: dict[str, Refusal] = {
         "with PID-30, or by a FHIR Patient with deceasedDateTime",
         "refused",
     ),
+    "recovery.patient_died": Refusal(
+        "this hospital has a record of the patient's death, so its desk cannot replace their key",
+        "check that this is the right chart. If the death was recorded by mistake, correct it in the EHR",
+        "refused",
+    ),
     "claim.not_checked": Refusal(
         "nobody at this hospital has checked the person's identity in the last hour",
         "check it at the registration desk: caretrace patient claim, or the desk's page",

@@ -38,6 +38,18 @@ def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_ex
     assert desk.refusal(f"consent end-exclusion {exclusion} --as-hospital", 4) == "guardian.rule_stays"
 
 
+def test_the_desk_does_not_replace_the_key_of_a_patient_who_has_died(desk: Desk) -> None:
+    desk.new_key("eva"), desk.new_key("phone")
+    desk("patient register --as eva")
+    eva = desk("patient name 9 --given Eva --family Roth --born 4.5.1938 --patient eva")["patient"]
+    desk("patient recover set --desk north --as eva")
+
+    desk.network.nodes["north"].patient_search.names.record_death(parse_did(eva), "yes")
+
+    starting = "patient recover desk 9 --new-key phone --seen photo-id --checked-by Carla --yes"
+    assert desk.refusal(starting, 4) == "recovery.patient_died"
+
+
 def test_a_parent_needs_a_court_order_to_act_beyond_the_18th_birthday(desk: Desk) -> None:
     born = datetime.now(UTC).date() - timedelta(days=18 * 365)
     desk(f"patient name 2 --given Tim --family Berg --born {born}")

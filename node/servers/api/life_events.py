@@ -1,4 +1,4 @@
-"""Checks what a hospital signs about guardians and delegates against the patient's age and death.
+"""Checks what a hospital signs about guardians, delegates and lost keys against the patient's age and death.
 
 The ledger knows neither, so only the hospital's own node can.
 """
@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import AppointGuardian, EndGuardianship
+from caretrace.protocol.people import AppointGuardian, EndGuardianship, StartRecovery
 from caretrace.protocol.transaction import Transaction
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.unclaimed import IdentityCheckStore
@@ -32,6 +32,10 @@ def life_event_refusal_code(
         if known and _outlasts_childhood(known.person.birth_date, now_s, payload.until_s):
             seen = [each.evidence for each in checks.of(payload.patient) if each.key == payload.delegate]
             return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
+    elif isinstance(payload, StartRecovery):
+        # The waiting period protects only a patient who can object.
+        known = names.by_did(payload.patient)
+        return "recovery.patient_died" if known and known.person.has_died else ""
     elif patient := _find_overruled_patient(transaction, state):
         known = names.by_did(patient)
         return "" if known and known.person.has_died else "delegation.patient_alive"
