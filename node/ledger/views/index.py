@@ -45,13 +45,14 @@ from node.ledger.contracts.signers import DELEGATES, load_key_owner
 from node.ledger.views.rendering import walk_linked_list
 from storage.blocks import height_key
 from storage.database import HistoryIncompleteError
-from storage.index_store import IndexDamagedError
+from storage.index_store import IndexDamagedError, IndexUnavailableError
 from storage.ledger import Ledger
 
 WORK_PER_TURN = 500
 """A turn ends after so many blocks, outcomes and entries of the state."""
 KEYS_AT_ONCE = 256
 CATCH_UP_S = 2.0
+LOCK_WAIT_S = 0.02
 _PATIENTS, _GRANTEES, _RECORDS, _BLOCKS = b"p", b"g", b"r", b"b"
 
 
@@ -104,23 +105,30 @@ class LedgerIndex:
     async def make_block_filter(self, member: str) -> Callable[[range], Iterator[int]]:
         """Return a function that leaves out the heights of blocks with no entry for a member's audit trail.
 
-        It leaves out nothing while the index is far behind, so that no audit waits until the index is built.
+        It leaves out nothing while the index is far behind, busy or unavailable, so that no audit depends on it.
         """
         height, names = self._ledger.head.height, member_and_predecessors(member, self._ledger.state)
-        with trio.move_on_after(CATCH_UP_S):
+        with trio.move_on_after(CATCH_UP_S), suppress(IndexUnavailableError):
             await self._catch_up()
         return partial(self._filter_blocks, names, height)
 
     def _filter_blocks(self, names: Sequence[str], as_of: int, heights: range) -> Iterator[int]:
         start = heights.start
         while start < heights.stop:
-            found, stop = self._find_blocks(names, as_of, start, heights.stop)
+            stop = min(start + KEYS_AT_ONCE, heights.stop)
+            found: Iterable[int] = range(start, stop)
+            # This runs on the loop of consensus, and a thread that builds the index hardly ever frees the lock.
+            if self._store.lock.acquire(timeout=LOCK_WAIT_S):
+                try:
+                    found, stop = self._find_blocks(names, as_of, start, heights.stop)
+                finally:
+                    self._store.lock.release()
             yield from found
             start = stop
 
     def _find_blocks(self, names: Sequence[str], as_of: int, start: int, stop: int) -> tuple[Iterable[int], int]:
         """Return the heights that may concern these members in the first part of a range, and the end of that part."""
-        with self._store.lock, suppress(IndexDamagedError):
+        with suppress(IndexDamagedError, IndexUnavailableError):
             position = self._load_position()
             if start < position.first:
                 stop = min(stop, position.first)
@@ -155,7 +163,7 @@ class LedgerIndex:
             yield
 
     async def _catch_up(self) -> None:
-        while await trio.to_thread.run_sync(self._advance):
+        while await trio.to_thread.run_sync(self._advance, abandon_on_cancel=True):  # type: ignore[call-arg]
             pass
 
     def _advance(self, *, with_history: bool = False) -> bool:

@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -102,6 +103,24 @@ async def test_an_audit_does_not_wait_for_an_index_that_is_behind(
     next(LedgerIndex(kept(story)).update())
 
     assert len(await audited_heights(kept(story), "west")) == kept(story).head.height
+
+
+async def test_an_audit_does_not_block_the_loop_while_a_thread_builds_the_index(
+    story: Story, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.ledger.views.index.CATCH_UP_S", 0.01)
+    lock = kept(story).index_store.lock
+    with ThreadPoolExecutor(1) as builder:
+        builder.submit(lock.acquire).result()
+        try:
+            assert len(await audited_heights(kept(story), "south")) == kept(story).head.height
+        finally:
+            builder.submit(lock.release)
+
+
+async def test_an_audit_is_complete_while_the_index_cannot_be_opened(story: Story) -> None:
+    with closing(Database.open(kept(story).index_store.path, create=True)):
+        assert len(await audited_heights(kept(story), "south")) == kept(story).head.height
 
 
 async def test_after_a_snapshot_the_index_begins_with_the_state_and_adds_the_old_blocks(
