@@ -403,6 +403,7 @@ class NodeComponents(ReplicaComponents):
         self.network.on_connected(self.gaps.on_connected)
         people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
         self.source: EhrConnector = EhrConnector(home, self.config, self.context, self.filing, *people, self.gaps)
+        self.clearance.permit_checks.append(self.source.coverage.refresh_before_release)
         self.linked.matches = self.source.matches.known_matches
         self.source.lost_mrns.backup_ms = _restored_backup_ms(home)
         self.network.on_connected(self.source.discovery.on_connected)

@@ -1,6 +1,8 @@
 """Reports how much of a chart this hospital has copied from its EHR, and schedules the rest."""
 
+import logging
 from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 import trio
 
@@ -10,6 +12,7 @@ from node.formats.fhir.search import DOCUMENT
 from node.hospital.ehr.client import EhrClient
 from node.hospital.ehr.gap_messages import (
     FRESH_KINDS,
+    REREAD_S,
     ChartSyncCoverage,
     CoverageGap,
     SyncCoverageQuery,
@@ -24,11 +27,26 @@ from node.hospital.ehr.sync import ChartSynchroniser
 from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, outdated_types, types_in_categories
 from node.hospital.ehr.workers import FullSyncWorker, PrioritySyncWorker
 from node.hospital.member.context import MemberContext
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.lru_cache import BoundedCache
+from node.ledger.contracts.entries import AccessEntry, RecordEntry
 
 STALE_PERIODS = 2
 """After this many periods of ``refresh_minutes`` without a sync, a reader waits for one, or sees a gap."""
 STALE_POLL_S = 0.025
 STUDY_POLL_S = 0.1
+AGE_CHECK_EVERY_MS = 60_000
+AGE_CHECKS_KEPT = 1024
+
+log = logging.getLogger("caretrace.source")
+
+
+class _AgeCheck(NamedTuple):
+    """The types of a chart that were stale at a key release. All its releases wait until one ``deadline`` at most."""
+
+    time_ms: int
+    stale: Sequence[str]
+    deadline: float
 
 
 class SyncGapReporter:
@@ -49,6 +67,7 @@ class SyncGapReporter:
         self._context, self._settings, self._ehr, self._pulls, self._progress = context, settings, ehr, pulls, progress
         self._first, self._files, self._inventories = first, files, inventories
         self.rereads = OnReadRefresher(context, pulls, settings.fresh_seconds)
+        self._age_checks = BoundedCache[bytes, _AgeCheck](AGE_CHECKS_KEPT)
 
     async def of(self, patient: bytes, question: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return a chart's gaps, and prioritise its sync. This covers consents that predate the EHR connection.
@@ -82,6 +101,42 @@ class SyncGapReporter:
             is_rereading=(bool(old) and not is_failing and self.rereads.is_worth_waiting(patient))
             or self._awaits_refresh(patient, wanted, progress, question),
         )
+
+    async def refresh_before_release(self, permit: AccessEntry, record: RecordEntry) -> None:
+        """Refresh an old copy, because a read by id asks for no gaps. The EHR may have moved or deleted the entry.
+
+        An emergency does not wait for that.
+        """
+        if not self._settings.fhir:
+            return
+        patient = record.patient
+        try:
+            check = self._age_checks.get(patient)
+            if check is None or abs(self._context.wall_ms() - check.time_ms) >= AGE_CHECK_EVERY_MS:
+                self._age_checks.put(patient, check := await self._check_age(patient))
+            kinds = [] if permit.case else types_in_categories([record.category], check.stale)
+            while kinds and trio.current_time() < check.deadline and await self._is_refreshing(patient, kinds):  # noqa: ASYNC110
+                await trio.sleep(STALE_POLL_S)
+        except VaultError as error:
+            log.error("cannot tell whether a patient's chart must be copied from the EHR again: %s", error)
+
+    async def _check_age(self, patient: bytes) -> _AgeCheck:
+        progress, stale = await self._progress.of(patient), list[str]()
+        if progress.outdated(progress.readings, 0, self._pulls.fresh_since_ms()):
+            wanted = await self._pulls.wanted_types(patient)
+            await self._request_sync(patient, wanted, progress)
+            stale = self._stale_types(self._due(wanted, progress), progress)
+        return _AgeCheck(self._context.wall_ms(), stale, trio.current_time() + REREAD_S)
+
+    async def _is_refreshing(self, patient: bytes, kinds: Sequence[str]) -> bool:
+        if self._ehr.outage or self._is_interrupted(patient):
+            return False
+        progress = await self._progress.of(patient)
+        return bool({*self._stale_types(kinds, progress)} - progress.failed_searches())
+
+    def _stale_types(self, kinds: Sequence[str], progress: ChartSyncState) -> list[str]:
+        since_ms = self._pulls.fresh_since_ms(STALE_PERIODS)
+        return [kind for kind, last in progress.readings.items() if kind in kinds and last.time_ms < since_ms]
 
     async def _request_sync(
         self, patient: bytes, wanted: Mapping[str, RequiredFreshness], progress: ChartSyncState

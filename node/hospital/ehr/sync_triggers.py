@@ -81,9 +81,15 @@ class SyncTriggers:
         times = demand.since_ms if with_demands and demand and now_ms < demand.until_ms else {}
         return {kind: RequiredFreshness(heights.get(kind, 0), times.get(kind, 0)) for kind in heights | times}
 
-    def is_treated(self, patient: bytes) -> bool:
-        """Tell whether any member has a current treatment or emergency of a patient."""
-        return next(_heights(self._context.state, patient, self._context.wall_ms()), None) is not None
+    def is_kept_current(self, patient: bytes) -> bool:
+        """Tell whether a chart is refreshed without a reader: in a treatment or an emergency, or for copies.
+
+        Other members serve their copies while this one is down, when no read can cause a refresh.
+        """
+        state, now_ms = self._context.state, self._context.wall_ms()
+        return next(_heights(state, patient, now_ms), None) is not None or any(
+            _lets_copy(each.provision, (), ()) for each in _consents(state, patient, now_ms)
+        )
 
     def demand(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> None:
         """Keep ``kinds`` synchronised for a while, and require a search of them no older than ``since_ms``."""
@@ -198,6 +204,14 @@ def _lets_add(provision: Provision, names: set[str], actions: tuple[str, ...], m
     if provision.effect == "permit" and "correct" in actions and not names.isdisjoint(members):
         return True
     return any(_lets_add(each, names, actions, members) for each in provision.provisions)
+
+
+def _lets_copy(provision: Provision, actions: tuple[str, ...], members: tuple[str, ...]) -> bool:
+    """Tell whether a provision or one within it may let a member hold copies. The arguments are as in ``_lets_add``."""
+    actions, members = provision.actions or actions, provision.members or members
+    if provision.effect == "permit" and members and (not actions or "share" in actions):
+        return True
+    return any(_lets_copy(each, actions, members) for each in provision.provisions)
 
 
 def _consents(state: StateReader, patient: bytes, now_ms: int) -> Iterator[ConsentEntry]:

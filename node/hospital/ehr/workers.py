@@ -114,7 +114,7 @@ class PrioritySyncWorker(Worker[bytes]):
 
 
 class PeriodicSyncWorker(Worker[bytes]):
-    """Refreshes the charts of patients in treatment, repeats failed requests, and checks that the EHR still responds.
+    """Refreshes treated and replicated charts, repeats failed requests, and checks that the EHR still responds.
 
     Each other chart is marked idle when its copy gets old. It then costs nothing until the next read or message.
     """
@@ -167,12 +167,12 @@ class PeriodicSyncWorker(Worker[bytes]):
                 self._ehr.outage = str(error)
 
     async def _refresh(self, patient: bytes) -> PullOutcome:
-        state, is_treated = await self._progress.of(patient), self._pulls.occasions.is_treated(patient)
+        state, is_kept_current = await self._progress.of(patient), self._pulls.occasions.is_kept_current(patient)
         now_ms, due = self._context.wall_ms(), await self._pulls.due_types(patient)
-        since_ms = self._pulls.fresh_since_ms() if is_treated else 0
+        since_ms = self._pulls.fresh_since_ms() if is_kept_current else 0
         kinds = [kind for kind in due or () if _needs_search(state, kind, since_ms, now_ms)]
         outcome = await self._pulls.pull(patient, kinds) if kinds or due is None else PullOutcome.DONE
-        if due and not (kinds or is_treated or state.problems):
+        if due and not (kinds or is_kept_current or state.problems):
             await self._progress.mark_idle(patient, state)
         self._schedule(patient, now_ms)
         return outcome
@@ -208,7 +208,7 @@ def _is_followed(state: ChartSyncState) -> bool:
 
 
 def _needs_search(state: ChartSyncState, kind: str, since_ms: int, now_ms: int) -> bool:
-    """Tell whether a type is searched although nobody reads it. ``since_ms`` is 0 unless the patient is treated."""
+    """Tell whether a type is searched although nobody reads it. ``since_ms`` is 0 unless it is kept current."""
     if kind in state.failed_ms and (state.retry_times_ms()[kind] <= now_ms or state.failed_ms[kind] < since_ms):
         return True
     if any(each.kind in (kind, WHOLE_CHART) for each in state.problems):
