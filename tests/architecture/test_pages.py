@@ -85,7 +85,7 @@ def test_every_button_and_page_that_a_guide_names_in_italics_is_in_the_web_pages
     guides = "".join(CODE.sub("", page.read_text("utf-8")) for page in files(ROOT / "docs" / "guide"))
     named = set(re.findall(r"(?<!\*)\*([A-Z][^*\n]+)\*(?!\*)", guides))
 
-    assert "Let somebody in" in named
+    assert "Activity" in named
     assert sorted(name for name in named if f"'{name}" not in words.replace("\\'", "'")) == []
 
 

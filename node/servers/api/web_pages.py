@@ -29,7 +29,7 @@ _LEFT_OUT = frozenset({"/package.json"})
 _POLICY = (
     "default-src 'none'; script-src 'self'; worker-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
     "manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-    "require-trusted-types-for 'script'; trusted-types lit-html caretrace inert-markup"
+    "require-trusted-types-for 'script'; trusted-types lit-html inert-markup caretrace"
 )
 _READER = "/js/reader.js"
 """The worker that reads codes with a compiled library. Only it may run such code, and it gets nothing but pictures."""
