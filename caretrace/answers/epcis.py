@@ -36,7 +36,7 @@ class CaptureStart(Struct, kw_only=True):
 
 
 class CaptureJob(CaptureStart, kw_only=True, rename="camel"):
-    """The progress of a capture, and in the end the result of each event."""
+    """The progress of a capture, and in the end the result of each event. ``leftOut`` names dropped XML attributes."""
 
     created_at: Time
     finished_at: Omittable[Time] = UNSET
@@ -47,3 +47,4 @@ class CaptureJob(CaptureStart, kw_only=True, rename="camel"):
     total: int
     done: int
     events: list[CaptureResult]
+    left_out: Omittable[list[str]] = UNSET

@@ -12,7 +12,7 @@ from caretrace.client.http import Json, response_field
 from caretrace.client.session import Session
 from caretrace.operations import product as operations
 from cli.command import CliCommand, CommandResult
-from cli.layout import format_table
+from cli.layout import format_table, printable
 from cli.options import FILE, reading_command, writing_command
 from cli.progress import Progress
 from cli.summary import format_count
@@ -55,8 +55,12 @@ def capture(session: Session, file: Path) -> CommandResult:
     notes = Counter(event.detail for event in job.events if event.detail and event.status != "refused")
     if notes:
         text += "\n\n" + format_table(["EVENTS", "NOTE"], [[str(count), note] for note, count in notes.items()], "")
+    fields: Json = {"capture": started, **counts, "events": events}
+    if job.left_out:
+        fields["left_out"] = job.left_out
+        text += f"\n\nLeft out, because GS1 does not define them: {printable(', '.join(job.left_out))}"
     exit_code = Exit.REFUSED if refused else Exit.OK
-    done = CommandResult({"capture": started} | counts | {"events": events}, head, exit_code=exit_code)
+    done = CommandResult(fields, head, exit_code=exit_code)
     return done.with_sentence(f"Read {format_count(len(events), 'event')}: {head}.").followed_by(text)
 
 

@@ -105,6 +105,7 @@ class EpcisRoutes:
             total=found["total"],
             done=found["done"],
             events=msgspec.convert(results, list[CaptureResult]),
+            left_out=found.get("leftOut") or UNSET,
         )
         return _reply(shown, headers={BEHAVIOUR: behaviour})
 

@@ -125,6 +125,7 @@ class CaptureService:
             "behaviour": behaviour,
             "total": len(document.events),
             "done": 0,
+            "leftOut": [*document.left_out],
         }
         self._jobs[job_id] = job
         try:

@@ -2,7 +2,6 @@
 
 import codecs
 import json
-import logging
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -35,9 +34,8 @@ from node.hospital.supply_chain.epcis.model import (
 # --- Reading and checking ---------------------------------------------------------------------------------------------
 
 
-log = logging.getLogger("caretrace.epcis")
-
 SCHEMA_VERSION = "2.0"
+LEFT_OUT_MAX = 20
 CONTEXT_NAME = "epcis-context.jsonld"
 CONTEXT = f"https://ref.gs1.org/standards/epcis/{CONTEXT_NAME}"
 _EXTENSION_POINTS = frozenset(
@@ -89,6 +87,8 @@ class EpcisDocument:
     events: tuple[Json, ...]
     prefixes: Mapping[str, str]
     context: Any
+    left_out: tuple[str, ...] = ()
+    """Some of the XML attributes that GS1 does not define, and that the events therefore lack."""
 
     def prefixes_of(self, event: Json) -> Mapping[str, str]:
         """Return the document's namespaces, with those that the event itself declares.
@@ -107,8 +107,9 @@ def read_document(data: bytes) -> EpcisDocument:
     Raises:
         EpcisError: it is neither JSON nor XML, or not an EPCIS document with events.
     """
+    left_out = set[str]()
     try:
-        content = _content(data)
+        content = _content(data, left_out)
         document = msgspec.convert(
             _without_extensions(content), _EventDocument | _QueryDocument, dec_hook=decode_pattern_string
         )
@@ -120,7 +121,8 @@ def read_document(data: bytes) -> EpcisDocument:
         raise EpcisError(f"schemaVersion: must be {SCHEMA_VERSION}; XML may also have 1.0 to 1.2")
     body = document.epcis_body
     events = (body if isinstance(body, _Events) else body.query_results.results_body).event_list
-    return EpcisDocument(tuple(map(normalise_event, events)), _standard_prefixes(document.context), document.context)
+    prefixes, named = _standard_prefixes(document.context), tuple(sorted(left_out)[:LEFT_OUT_MAX])
+    return EpcisDocument(tuple(map(normalise_event, events)), prefixes, document.context, named)
 
 
 def read_single_event(data: bytes) -> EpcisDocument:
@@ -161,10 +163,10 @@ def stored_event_namespaces(event: Json, context: Any) -> Mapping[str, str]:
     return _declared([part for each in contexts for part in (each if isinstance(each, list) else [each])])
 
 
-def _content(data: bytes) -> Json:
+def _content(data: bytes, left_out: set[str]) -> Json:
     text = _text_of(data).lstrip()
     if text.startswith("<"):
-        return _read_xml(text)
+        return _read_xml(text, left_out)
     if not text.startswith(("{", "[")):
         raise ValueError("it is neither JSON nor XML")
     content = msgspec.json.decode(text, type=Json | list[Json])
@@ -409,7 +411,7 @@ class _Element:
         self.text = ""
 
 
-def _read_xml(text: str) -> Json:
+def _read_xml(text: str, left_out: set[str]) -> Json:
     """Return a document in its JSON form.
 
     Raises:
@@ -425,8 +427,7 @@ def _read_xml(text: str) -> Json:
     if is_master_data and any(child.name == "EventList" for child in body.children):
         raise XmlError(f"{root.name}: must not contain events; send them in an EPCISDocument")
     listed = _only(body, "EventList").children if body.children and not is_master_data else []
-    if left_out := ", ".join(sorted(_drop_unknown_attributes(listed))):
-        log.warning("an EPCIS document has attributes that GS1 does not define; they are left out: %.200s", left_out)
+    left_out.update(_drop_unknown_attributes(listed))
     events = {"eventList": [_event_in(each) for each in listed]}
     version = root.attributes.get("schemaVersion", "1" if root.name == "QueryResults" else "")
     dated = {"creationDate": root.attributes.get("creationDate", "")}
@@ -445,7 +446,7 @@ def _drop_unknown_attributes(events: list[_Element]) -> set[str]:
     unknown = [(each, name) for each in pairs for name in each.attributes if name != "type"]
     for each, name in unknown:
         del each.attributes[name]
-    return {f"{each.name}/@{name}" for each, name in unknown}
+    return {f"{each.name:.100}/@{name:.100}" for each, name in unknown}
 
 
 def _unwrapped(root: _Element) -> _Element:

@@ -8,6 +8,7 @@ import httpx
 import pytest
 import trio
 
+from tests.node.hospital.supply_chain.epcis.test_vendor_attributes import SHIPMENT
 from tests.support.api_server import operating, services_of
 from tests.support.epcis_captures import MADE, Partners, units
 from tests.support.partner_documents import CONTEXT, document, object_event, xml_document
@@ -189,5 +190,13 @@ def test_what_cannot_be_answered_is_refused_as_the_standard_says(partners: Partn
         ):
             assert (answer.status_code, answer.json()["type"]) == (status, f"epcisException:{kind}Exception")
             assert answer.headers["content-type"] == "application/problem+json"
+
+    ask(partners, tmp_path, work)
+
+
+def test_a_job_names_the_attributes_that_were_left_out(partners: Partners, tmp_path: Path) -> None:
+    async def work(client: httpx.AsyncClient) -> None:
+        taken = await client.post("/epcis/capture", content=SHIPMENT, headers={"content-type": "application/xml"})
+        assert (await finished(client, taken.headers["location"]))["leftOut"] == ["bizTransaction/@date"]
 
     ask(partners, tmp_path, work)

@@ -10,8 +10,8 @@ SHIPMENT = b"""<e:EPCISDocument xmlns:e="urn:epcglobal:epcis:xsd:1" schemaVersio
 </bizTransactionList></ObjectEvent></EventList></EPCISBody></e:EPCISDocument>"""
 
 
-def test_the_date_of_a_transaction_is_left_out_and_logged(caplog):
+def test_the_date_of_a_transaction_is_left_out_and_named():
     document = read_document(SHIPMENT)
 
     assert read_event(document.events[0], document.prefixes).biz_transaction_list
-    assert "bizTransaction/@date" in caplog.text
+    assert document.left_out == ("bizTransaction/@date",)
