@@ -23,6 +23,7 @@ from node.formats.conversion.datatypes import (
     require_concept,
 )
 from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
+from node.formats.conversion.placeholders import encode_denial, is_uncoded_placeholder
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
 
@@ -66,6 +67,9 @@ _MEDICINE_STATUSES = {
     "suspended": "on-hold",
     "held": "on-hold",
 }
+_STATUS_NOTES = {"73425007": "Marked as inactive.", "392521001": "Marked as past.", "421139008": "Marked as on hold."}
+"""A status observation ends no medicine, because some vendors mark current ones as inactive too."""
+_NO_SCHEDULE = "The coded entry has no schedule. See the original document."
 _PROCEDURE_STATUSES = {"completed": "completed", "active": "in-progress", "aborted": "stopped", "cancelled": "not-done"}
 
 _EntryMapper = Callable[[Element, Element], None]
@@ -158,7 +162,7 @@ class _CdaMapper:
         return fact
 
     def _name(self, entry: Element, path: str, name: str = "text") -> Json:
-        return require_concept(self._values.read_concept(entry.find(path), entry.find(name)))
+        return _require_name(self._values.read_concept(entry.find(path), entry.find(name)))
 
     def _concepts(self, entry: Element, path: str) -> list[Json]:
         return [*filter(None, map(self._values.read_concept, entry.iterfind(path)))]
@@ -169,20 +173,31 @@ class _CdaMapper:
 
     def _has_ended(self, entry: Element) -> bool:
         end = read_time(entry, "effectiveTime/high")
-        return bool(build_period(read_time(entry), end)["end"]) and end.value[:10] < self._written.value[:10]
+        day = end.value[:10]  # A month or a year lasts until its last day.
+        return bool(build_period(read_time(entry), end)["end"]) and day < self._written.value[: len(day)]
 
-    def _clinical_status(self, entry: Element, concern: Element) -> str:
+    def _clinical_status(self, entry: Element, concern: Element, *, is_allergy: bool = False) -> str:
         """The entry's own ``statusCode`` only says that somebody has finished writing it."""
         stated = _related_value(entry, _CLINICAL_STATUSES) or _related_value(concern, _CLINICAL_STATUSES)
         is_active = concern is not entry and _status(concern) == "active"
+        # Some vendors write the time of recording as start and end. An allergy must not disappear in doubt.
+        if is_allergy and (is_active or read_time(entry) == read_time(entry, "effectiveTime/high")):
+            return stated
         return stated or ("inactive" if self._has_ended(entry) else "active" if is_active else "")
+
+    def _read_allergens(self, entry: Element) -> list[Json]:
+        agents = entry.iterfind("participant/participantRole/playingEntity")
+        found = [*filter(None, (self._values.read_concept(each.find("code"), each.find("name")) for each in agents))]
+        if len(found) == 1 and "text" not in found[0]:
+            # Nobody can read a bare code. The entry's text may name the substance, or only the kind of allergy.
+            texts = (self._values.read_text(entry.find(each)) for each in ("value/originalText", "text"))
+            if text := next(filter(None, texts), ""):
+                found[0]["text"] = f"{text} (code {concept_key(found[0])})"
+        return found
 
     def _map_allergy(self, entry: Element, concern: Element) -> None:
         _require_tag(entry, "observation")
-        agents = entry.iterfind("participant/participantRole/playingEntity")
-        allergens = [
-            *filter(None, (self._values.read_concept(each.find("code"), each.find("name")) for each in agents))
-        ]
+        allergens = self._read_allergens(entry)
         value, is_refuted = read_attribute(entry, "value", "code"), is_negated(entry)
         kind, category = _ALLERGY_TYPES.get(value, ("", ""))
         if is_refuted and not any("coding" in each for each in allergens):
@@ -191,7 +206,7 @@ class _CdaMapper:
             allergens, is_refuted = [build_no_known_allergy(category)], False
         elif not allergens and value and value not in _ALLERGY_TYPES:
             allergens = self._concepts(entry, "value")
-        reactions = [
+        reactions: list[Json] = [
             {
                 "manifestation": [sign],
                 "severity": _related_value(each, _SEVERITIES) or _related_value(entry, _SEVERITIES),
@@ -210,7 +225,7 @@ class _CdaMapper:
         resource = {
             "resourceType": "AllergyIntolerance",
             "clinicalStatus": build_hl7_concept(
-                "allergyintolerance-clinical", self._clinical_status(entry, concern) or "active"
+                "allergyintolerance-clinical", self._clinical_status(entry, concern, is_allergy=True) or "active"
             ),
             "verificationStatus": build_hl7_concept("allergyintolerance-verification", "refuted" if is_refuted else ""),
             "type": kind,
@@ -220,10 +235,15 @@ class _CdaMapper:
             "reaction": reactions,
             "note": self._notes(entry, *(f"Severity: {concept_name(each)}" for each in others)),
         }
+        signs = (each["manifestation"][0] for each in reactions)
+        if entry.get("nullFlavor") or all(map(is_uncoded_placeholder, signs)):
+            allergens = [each for each in allergens if not is_uncoded_placeholder(each)]
         if len(allergens) != 1:
             self._found.add_gap("an allergy does not name exactly one substance", "AllergyIntolerance")
         for allergen in allergens[:_ALLERGENS_MAX]:
-            self._add(entry, allergen, resource | {"code": allergen})
+            self._add(
+                entry, allergen, resource | {"code": allergen if "coding" in allergen else encode_denial(allergen)}
+            )
 
     def _map_problem(self, entry: Element, concern: Element, category: str = "problem-list-item") -> None:
         _require_tag(entry, "observation")
@@ -260,7 +280,7 @@ class _CdaMapper:
         product = "consumable/manufacturedProduct/manufacturedMaterial"
         named = self._values.read_concept(entry.find(f"{product}/code"), entry.find(f"{product}/name"))
         if named or entry.get("nullFlavor") or is_negated(entry):
-            return require_concept(named)
+            return _require_name(named)
         return self._name(
             entry, "consumable/*/manufacturedLabeledDrug/code", "entryRelationship/substanceAdministration/text"
         )
@@ -271,20 +291,25 @@ class _CdaMapper:
             return
         # Many vendors call every entry completed, and the chart folds completed medicines away.
         is_over = _status(entry) == "completed" and self._has_ended(entry)
+        marked = _related_value(entry, _STATUS_NOTES)
         status = "completed" if is_over else _MEDICINE_STATUSES.get(_status(entry), "unknown")
+        status = "unknown" if marked and status == "active" else status
         start, dosage = read_time(entry), read_dosage(self._values, entry)
         period = build_period(start, read_time(entry, "effectiveTime/high"))
         reasons = [
             each for each in entry.iterfind("entryRelationship[@typeCode='RSON']/observation") if not is_negated(each)
         ]
+        is_once = entry.get("moodCode") == "EVN" and bool(read_time(entry, "effectiveTime").value)
+        has_directions = drop_empty(dosage).keys() - {"route", "site", "doseAndRate"}
         resource: Json = {
             "resourceType": "MedicationStatement" if entry.get("moodCode") == "EVN" else "MedicationRequest",
             "medicationCodeableConcept": drug,
             "reasonCode": [found for each in reasons for found in self._concepts(each, "value")],
-            "note": self._notes(entry, start.note),
+            "note": self._notes(
+                entry, marked, start.note, "" if has_directions or is_once or is_refused else _NO_SCHEDULE
+            ),
         }
         if entry.get("moodCode") == "EVN":
-            is_once = bool(read_time(entry, "effectiveTime").value)
             resource |= {"status": "not-taken" if is_refused else status, "dosage": [dosage]}
             resource |= {"effectiveDateTime": start.value} if is_once else {"effectivePeriod": period}
         else:
@@ -429,6 +454,10 @@ def _statements_in(entry: Element) -> Iterator[Element]:
     paths = {"act": "entryRelationship/*", "organizer": "component/*"}
     inner = [each for each in entry.iterfind(paths[entry.tag]) if each.tag in _STATEMENTS] if entry.tag in paths else []
     yield from [each for each in inner if _code(each) not in _ANNOTATIONS] or [entry]
+
+
+def _require_name(concept: Json) -> Json:
+    return require_concept({} if is_uncoded_placeholder(concept) else concept)
 
 
 def _require_tag(entry: Element, *tags: str) -> None:

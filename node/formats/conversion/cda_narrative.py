@@ -9,6 +9,7 @@ from xml.etree.ElementTree import Element
 from node.formats.conversion.cda_values import find_rows_with_headings
 from node.formats.conversion.datatypes import build_hl7_concept, build_notes
 from node.formats.conversion.facts import Fact
+from node.formats.conversion.placeholders import encode_denial, is_placeholder
 from node.formats.xml_tree import render_text
 
 _ALLERGEN = re.compile(r"substan[cz]e?|allerg(en|y|ie)|agent", re.IGNORECASE)
@@ -18,9 +19,16 @@ _ORIGIN = "Copied from the text of an allergy section without coded entries."
 
 def copy_narrative_allergies(text: Element) -> list[Fact]:
     """Return a fact for each row of a plain table with a column for the allergen, or else one with the whole text."""
+    if is_placeholder(_read_without_headings(text)):
+        return []
     rows = find_rows_with_headings(text[0]) if len(text) == 1 and render_text(text) == render_text(text[0]) else []
     facts = [fact for row, headings in rows if (fact := _copy_row([*map(render_text, row)], headings))]
     return facts if facts and len(facts) == len(text.findall(".//tr[td]")) else [_build_fact(render_text(text))]
+
+
+def _read_without_headings(element: Element) -> str:
+    inner = (f"{'' if each.tag == 'thead' else _read_without_headings(each)} {each.tail or ''}" for each in element)
+    return " ".join((element.text or "", *inner))
 
 
 def _copy_row(cells: list[str], headings: list[str]) -> Fact | None:
@@ -35,7 +43,7 @@ def _build_fact(text: str, details: str = "", status: str = "active") -> Fact:
     resource = {
         "resourceType": "AllergyIntolerance",
         "clinicalStatus": build_hl7_concept("allergyintolerance-clinical", status),
-        "code": {"text": text},
+        "code": encode_denial({"text": text}),
         "note": build_notes((details, _ORIGIN)),
     }
     return Fact(resource, (text.casefold(),))

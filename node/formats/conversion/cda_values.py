@@ -39,7 +39,9 @@ class CdaValueReader:
     """Reads the values of one document."""
 
     def __init__(self, document: Element) -> None:
-        """Index the narrative. An ID that is used twice refers to nothing."""
+        """Index the narrative. An ID that is used twice refers to nothing. Struck-out text is removed."""
+        for each in document.findall(".//content[@revised='delete']"):
+            each.text, each[:] = "", []
         self._targets: dict[str, Element | None] = {}
         for each in document.iterfind(".//*[@ID]"):
             self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each

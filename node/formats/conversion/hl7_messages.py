@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator, Sequence
 from node.formats.conversion.datatypes import (
     build_coding,
     build_hl7_concept,
-    build_no_known_allergy,
     build_notes,
     build_period,
     concept_key,
@@ -16,21 +15,18 @@ from node.formats.conversion.datatypes import (
 from node.formats.conversion.facts import ANY_TYPE, Conversion, Fact, Json, StatementStage, UnconvertibleError
 from node.formats.conversion.hl7_results import build_attachments, map_results
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments, read_segments
+from node.formats.conversion.placeholders import encode_denial, is_placeholder
 from node.formats.hl7v2.parser import Hl7Message
 
-_DENIALS = {
-    **dict.fromkeys(("nka", "no known allergies", "no known allergy", "716186003"), ""),
-    **dict.fromkeys(("nkda", "nkma", "no known drug allergies", "no known drug allergy", "409137002"), "medication"),
-    **dict.fromkeys(("nkfa", "no known food allergies", "429625007"), "food"),
-}
 _ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
 _SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
 _VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
 _ORDER_CONTROLS = {
-    **dict.fromkeys(("DC", "OD", "DR"), "stopped"),
+    **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
     **dict.fromkeys(("CA", "OC", "CR"), "cancelled"),
     **dict.fromkeys(("HD", "OH", "HR"), "on-hold"),
 }
+_ACTIVE_CONTROLS = ("NW", "OK", "XO", "XX", "XR", "RL", "OE", "OR", "RO")
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -84,10 +80,10 @@ def _fact(resource: Json, key: tuple[str, ...], *, is_deleted: bool = False) -> 
 
 
 def _map_allergy(segment: Hl7Segment, _visit: str) -> Fact:
-    allergen, is_iam = require_concept(segment.concept(3)), segment.name == "IAM"
-    names = (concept_key(allergen).casefold(), concept_name(allergen).casefold())
-    allergen = next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)
+    allergen, is_iam = encode_denial(require_concept(segment.concept(3))), segment.name == "IAM"
     severity, signs = _SEVERITIES.get(segment.code(4), ""), segment.concepts(5)
+    if not (signs or severity) and is_placeholder(concept_name(allergen)):
+        raise UnconvertibleError("an allergy names no substance")
     degree = "" if severity and signs else severity or concept_name(segment.concept(4))
     resource = {
         "resourceType": "AllergyIntolerance",
@@ -190,10 +186,12 @@ def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) 
 
 def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     for order in group_segments(segments, "ORC"):
-        control, groups = find_segment(order, "ORC"), group_segments(order, "RXE")[1:]
+        control, (ordered, *groups) = find_segment(order, "ORC"), group_segments(order, "RXE")
         if control.name and not groups:
             found.add_gap("an order has no RXE segment", "MedicationRequest")
         for group in groups:
+            if not (find_segment(group, "TQ1").name or group[0].text(1)) and len(groups) == 1:
+                group.extend(each for each in ordered if each.name == "TQ1")
             with found.gap_on_failure("MedicationRequest"):
                 found.facts.append(_map_prescription(group, control))
 
@@ -204,7 +202,9 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
     status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
     steps = [each for each in group if each.name == "TQ1"]
     schedule = (
-        [*map(_describe_timing, steps)] or [*_describe_old_timing(order, 1)] or [*_describe_old_timing(control, 7)]
+        [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
+        or [*_describe_old_timing(order, 1)]
+        or [*_describe_old_timing(control, 7)]
     )
     dose = {"doseRange": {"low": low, "high": high}} if high and high != low else {"doseQuantity": low}
     amount = (
@@ -212,7 +212,8 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
     )
     rate = order.value(23) and f"rate {order.value(23)} {order.unit(24)}"
     per = order.value(22) and f"per {order.value(22)}"
-    is_simple = len(schedule) <= 1 and not per and all(each.value(2) in ("", "1") for each in steps)
+    counts = [each.value(2) for each in steps] or [order.value(1) if order.text(1) else control.value(7)]
+    is_simple = len(schedule) <= 1 and not per and counts[0].partition("&")[0] in ("", "1")
     dosage = {
         "text": "; ".join(filter(None, (amount, per, rate, *schedule, *map(concept_name, order.concepts(7))))),
         "timing": {"repeat": {"boundsPeriod": build_period(steps[0].time(7), steps[-1].time(8)) if steps else None}},
@@ -228,8 +229,9 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
     )
     resource = {
         "resourceType": "MedicationRequest",
-        "status": status or ("active" if control.code(1) in ("NW", "OK", "XO", "XX", "RL", "OE") else "unknown"),
+        "status": status or ("active" if control.code(1) in _ACTIVE_CONTROLS else "unknown"),
         "intent": "order",
+        "identifier": [{"value": control.value(2) or control.value(3)}],
         "medicationCodeableConcept": drug,
         "authoredOn": control.time(15, 9).value,
         "dosageInstruction": [dosage],
@@ -239,7 +241,7 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> Fact:
     return _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
 
 
-def _describe_timing(timing: Hl7Segment) -> str:
+def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
     """Return a TQ1 as text. Repeat patterns are local codes, which FHIR could only state by a guess."""
 
     def amount(number: int) -> str:
@@ -252,9 +254,11 @@ def _describe_timing(timing: Hl7Segment) -> str:
         "every {}": amount(5),
         "for {}": amount(6),
         "{} times in all": timing.value(14),
+        "from {}": timing.time(7).value if has_dates else "",
+        "until {}": timing.time(8).value if has_dates else "",
     }
     texts = (
-        "PRN" if timing.code(9) == "PRN" else "",
+        "PRN" if any(each[0].upper() == "PRN" for each in timing.repetitions(9)) else "",
         timing.text(10),
         timing.text(11),
         "then" if timing.code(12) == "S" else "",

@@ -1,5 +1,6 @@
 """Reads the data types in the fields of HL7 v2 segments."""
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
@@ -8,6 +9,8 @@ from node.formats.conversion.facts import Json
 from node.formats.hl7v2.parser import FieldReader, Hl7Message
 
 _NULL = '""'
+_POWER = re.compile(r".*(10\^-?[0-9].*|(?<![a-z])[cdmuµ]?m\^[23](/.*)?)", re.IGNORECASE)
+_OPAQUE_CODE = re.compile(r"[0-9]*|C[0-9]{4,}")
 
 
 @dataclass(slots=True, eq=False)
@@ -49,11 +52,13 @@ class Hl7Segment:
         return next((found for each in numbers for found in self.concepts(each)), {})
 
     def unit(self, number: int) -> str:
-        """Return a unit's code, or its text if the code is only a local number."""
-        code, text = self.value(number), self.value(number, 2)
-        if code.endswith("10") and text[:1].isdecimal():
-            return f"{code}^{text}"
-        return text if text and (not code or code.isdecimal()) else code
+        """Return a unit's code, or the text of a numeric code. The caret in ``mg/m^2`` separates nothing."""
+        code, *others = next(iter(self.repetitions(number)), ["", ""])
+        for each in others[:2]:
+            if not _POWER.fullmatch(f"{code.rpartition('^')[2][-8:]}^{each:.20}"):
+                break
+            code += f"^{each}"
+        return others[0] if others[0] and _OPAQUE_CODE.fullmatch(code) else code
 
     def quantity(self, amount: int, unit: int) -> Json:
         """Return the Quantity in two fields."""

@@ -198,7 +198,8 @@ def test_an_admission_gives_allergies_denials_and_provisional_diagnoses():
 
 
 @pytest.mark.parametrize(
-    ("control", "status"), [("NW", "active"), ("DC", "stopped"), ("HD", "on-hold"), ("RE", "unknown")]
+    ("control", "status"),
+    [("NW", "active"), ("DC", "stopped"), ("HD", "on-hold"), ("RU", "stopped"), ("RE", "unknown")],
 )
 def test_a_prescription_has_its_dose_and_the_status_of_its_order(control, status):
     (found,) = convert(
@@ -256,3 +257,83 @@ def test_no_odd_value_stops_a_conversion():
         changed = re.sub(rb'(?<==")[^":]*(?=")|(?<=\|)\w*', lambda old: chance.choice([*odd, *[old[0]] * 40]), content)
 
         assert "bug" not in str(convert_cda_or_hl7v2(changed)[0].gaps)
+
+
+def narrative_allergies(text):
+    return [each["code"]["text"] for each in convert(ccd((ALLERGIES, f"<text>{text}</text>")), ["AllergyIntolerance"])]
+
+
+@pytest.mark.parametrize("text", ["Not asked", "Allergies: unknown.", "No data available for this section", "N/A"])
+def test_a_placeholder_is_a_gap_and_no_allergy_or_medicine(text):
+    uncoded = f'<code nullFlavor="UNK"><originalText>{text}</originalText></code>'
+    allergy, medicine = (each("X").replace(cda_code("X"), uncoded) for each in (cda_allergy, cda_medicine))
+    table = f"<table><thead><tr><th>Substance</th></tr></thead><tbody><tr><td>{text}</td></tr></tbody></table>"
+
+    assert narrative_allergies(text) == narrative_allergies(table) == []
+    assert convert(ccd((ALLERGIES, allergy)), ["AllergyIntolerance"]) == []
+    assert convert(hl7_message("ADT^A08", f"AL1|1||^{text}"), ["AllergyIntolerance"]) == []
+    assert ids(ccd((MEDICINES, medicine))) == []
+
+
+@pytest.mark.parametrize("text", ["Latex, not reviewed", "Unknown medication", "NKDA. Peanut"])
+def test_a_text_that_may_name_an_allergy_is_kept(text):
+    assert narrative_allergies(text) == [text]
+
+
+@pytest.mark.parametrize(
+    ("end", "concern", "status"),
+    [("20200101", "completed", "active"), ("20220101", "active", "active"), ("20220101", "completed", "inactive")],
+)
+def test_an_allergy_ends_only_if_its_end_is_beyond_doubt(end, concern, status):
+    entry = cda_allergy("Heparin", more=every(f'<low value="20200101"/><high value="{end}"/>'))
+
+    (found,) = convert(ccd((ALLERGIES, entry.replace("<act>", f'<act><statusCode code="{concern}"/>'))))
+
+    assert found["clinicalStatus"]["coding"][0]["code"] == status
+
+
+def test_an_allergen_with_a_bare_code_is_named_by_its_entry():
+    entry = cda_allergy("5224", more="<text>Heparin</text>").replace('displayName="5224"', "")
+
+    assert convert(ccd((ALLERGIES, entry)))[0]["code"]["text"] == "Heparin (code 5224)"
+
+
+@pytest.mark.parametrize(
+    ("written", "element", "value"),
+    [
+        (
+            f"<entryRelationship>{observation(cda_code('73425007', 'value'))}</entryRelationship><text>Daily</text>",
+            "note",
+            [{"text": "Marked as inactive."}],
+        ),
+        (every('<high value="202603"/>'), "status", "unknown"),
+        ('<text><content revised="delete">10</content><content>20</content> mg</text>', "dosage", [{"text": "20 mg"}]),
+        (
+            '<doseQuantity value="1"/>',
+            "note",
+            [{"text": "The coded entry has no schedule. See the original document."}],
+        ),
+    ],
+)
+def test_a_medicine_has_the_status_and_the_directions_that_its_author_meant(written, element, value):
+    assert convert(ccd((MEDICINES, cda_medicine("A", written))))[0][element] == value
+
+
+def prescribed(*segments):
+    return convert(hl7_message("RDE^O11", "ORC|NW|7", *segments))[0]["dosageInstruction"][0]
+
+
+@pytest.mark.parametrize(
+    ("written", "unit"),
+    [("mg/m^2", "mg/m^2"), ("10^3/mm^3", "10^3/mm^3"), ("10^9/L^^L", "10^9/L"), ("C28253^mg", "mg"), ("gm^2", "gm")],
+)
+def test_a_unit_keeps_its_power(written, unit):
+    assert prescribed(f"RXE||^A|75||{written}")["doseAndRate"][0]["doseQuantity"]["unit"] == unit
+
+
+def test_a_prescription_keeps_its_schedule_wherever_it_stands():
+    drug, steps = "RXE||^A|5||mg", ("TQ1|1||BID|||||20260307", "TQ1|2||QD||||20260308")
+
+    assert prescribed("TQ1|1||Q1W||||||R~PRN", drug)["text"] == "5 mg; Q1W, PRN"
+    assert prescribed(drug, *steps)["text"] == "5 mg; BID, until 2026-03-07; QD, from 2026-03-08"
+    assert prescribed("RXE|2^BID|^A|5||mg") == {"text": "5 mg; quantity 2, BID"}

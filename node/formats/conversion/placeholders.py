@@ -1,0 +1,42 @@
+"""Recognises what senders write in place of a fact: "not asked" and "NKDA" are no allergens."""
+
+import re
+
+from node.formats.conversion.datatypes import build_no_known_allergy, concept_key, concept_name
+from node.formats.conversion.facts import Json
+
+_DENIALS = {
+    **dict.fromkeys(("nka", "no known allergies", "no known allergy", "716186003"), ""),
+    **dict.fromkeys(("nkda", "nkma", "no known drug allergies", "no known drug allergy", "409137002"), "medication"),
+    **dict.fromkeys(("nkfa", "no known food allergies", "429625007"), "food"),
+}
+_UNKNOWN = re.compile(r"((allergies|allergy status|allergien) )?(unknown|unk|n a|unbekannt|)")
+_NEGATIONS, _RECORDING, _FILLERS = (
+    frozenset(each.split())
+    for each in (
+        "no not none unable keine nicht",
+        """applicable asked assess assessed available data documented entered file information obtain obtained provided
+        recorded reviewed angabe angaben erfragt erhoben""",
+        """about allergien allergies allergy are be been could for has have history is medication medications on patient
+        problem problems procedure procedures section status the there this to was were yet""",
+    )
+)
+
+
+def is_placeholder(text: str) -> bool:
+    """Tell whether a text only says that nothing was recorded. Any other word may name a substance."""
+    words = re.findall(r"\w+", text.casefold())
+    said = {*words} - _FILLERS
+    is_unrecorded = said & _NEGATIONS and said & _RECORDING and said <= _NEGATIONS | _RECORDING
+    return bool(is_unrecorded or _UNKNOWN.fullmatch(" ".join(words)))
+
+
+def is_uncoded_placeholder(concept: Json) -> bool:
+    """Tell whether a concept has neither a code nor a real name."""
+    return "coding" not in concept and is_placeholder(concept_name(concept))
+
+
+def encode_denial(allergen: Json) -> Json:
+    """Return the coded "no known allergy" if an allergen says just that, and else the allergen."""
+    names = (each.casefold().rstrip(".") for each in (concept_key(allergen), concept_name(allergen)))
+    return next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)
