@@ -31,8 +31,10 @@ from node.formats.analysis.classification import (
     is_unread_content_warning,
     sort_strictest_first,
 )
+from node.formats.analysis.contents import is_hl7
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import CDA_ID, RENDERED_TEXT, is_markup, parse_resource, xml_to_resource
+from node.formats.hl7v2.digest import digest_message
 
 # --- References between records ---------------------------------------------------------------------------------------
 
@@ -433,7 +435,10 @@ def identity_keys_of_content(
     """Return the identity keys of a content. ``resource`` is what it holds, and ``url`` its ``fullUrl``."""
     if resource is None or "resourceType" not in resource or isinstance(resource.get("data"), bytes):
         return DeduplicationKeys(
-            content=new_content_hasher(content).hexdigest(), address=ResourceOrigin(system=system), names=_set(url)
+            content=new_content_hasher(content).hexdigest(),
+            address=ResourceOrigin(system=system),
+            names=_set(url),
+            holds=_set(digest_message(content) if resource and is_hl7(content) else ""),
         )
     facts = identity_keys_of(resource, system, url)
     # A Composition that was converted from XML, above all from CDA, does not have everything that the document says.

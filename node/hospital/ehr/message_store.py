@@ -6,7 +6,6 @@ A stored message is an original, which ``node.hospital.records.conversion`` conv
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from hashlib import blake2b
 
 import msgspec
 import trio
@@ -17,7 +16,7 @@ from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.facts import ANY_TYPE
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import FhirError
-from node.formats.hl7v2.events import msh_fields_of
+from node.formats.hl7v2.digest import digest_message
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
 from node.hospital.ehr.mllp import Hl7MessageError
 from node.hospital.ehr.patient_index import MasterPatientIndex
@@ -74,7 +73,7 @@ class Hl7MessageStore:
         is_wanted = kind in map(str.upper, self._settings.mllp_store)
         if (self._settings.fhir and not is_wanted) or not (types := await in_thread(_clinical_types, message)):
             return
-        mrns, name = {each for some in patients for each in some}, _name_of(message)
+        mrns, name = {each for some in patients for each in some}, f"urn:caretrace:message:{digest_message(message)}"
         try:
             outcome = await (self._store(message, name, kind, patients) if is_wanted else self._discard(kind))
         except Hl7MessageError:
@@ -196,14 +195,3 @@ def _clinical_types(message: bytes) -> list[str]:
     conversions = convert_cda_or_hl7v2(message) if _CLINICAL.search(message) else []
     types = {fact.type for each in conversions for fact in each.facts}
     return sorted(types.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
-
-
-def _name_of(message: bytes) -> str:
-    """Name a message by its content. A resend may have another id and time, and a mended PID."""
-    header = msh_fields_of(message)
-    segments = (each.strip() for each in message.strip().splitlines()[1:])
-    said = [each for each in segments if each and not each.startswith(b"PID")]
-    # Without a time of its own, only the time of sending tells a second hold of an order from a resend of the first.
-    has_time = any(each.startswith((b"EVN", b"OBR", b"RXA")) for each in said)
-    named = (header[2:4], header[8], "" if has_time else header[6], said)
-    return f"urn:caretrace:message:{blake2b(repr(named).encode(), digest_size=16).hexdigest()}"

@@ -184,6 +184,9 @@ class ConversionPlanner:
                 elif fact.stage >= StatementStage.CORRECTED and self._fits_other_result(delivery.facts, sender, taken):
                     why = "a correction fits an earlier result of its order, but not that result's time; both are shown"
                     conversion.gaps.append(ConversionGap(fact.type, why))
+                elif fact.type == "MedicationRequest" and self._has_other_product(delivery.facts, sender, taken):
+                    why = "an order names another product than before; both are shown, and one may have ended"
+                    conversion.gaps.append(ConversionGap(fact.type, why))
             history = self._open_history(names[fact], sender)
             statement = self._build_statement(conversion, fact, delivery.facts)
             if fact.stage == StatementStage.PRELIMINARY and self._is_confirmed(history, statement):
@@ -255,6 +258,11 @@ class ConversionPlanner:
         )
         fitting = (each.record for each in of_order if each and tests & (each.described.codes | each.described.words))
         return bool(self._first_free(fitting, sender, taken))
+
+    def _has_other_product(self, keys: DeduplicationKeys, sender: str, taken: set[str]) -> bool:
+        chart = self._chart
+        of_order = (each for name in keys.names for each in chart.stored.records(("name", chart.digest(name))))
+        return bool(self._first_free(of_order, sender, taken))
 
     def _first_free(self, records: Iterable[str], sender: str, taken: set[str]) -> str:
         """Return the first of some records' facts that is this sender's, and that the original does not state."""

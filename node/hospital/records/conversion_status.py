@@ -19,7 +19,7 @@ from node.hospital.records.derivation_table import (
     SourceConversionState,
     type_of_fact,
 )
-from node.hospital.records.release_policy import DAMAGED, SILENT
+from node.hospital.records.release_policy import DAMAGED, IN_DOUBT, SILENT
 from node.hospital.records.search_index import SearchIndexEntry
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor, member_and_predecessors
@@ -96,9 +96,12 @@ class ConversionStatusReader:
         return msgspec.structs.replace(fields, unsearched=self._unconverted_types(row, (kind,)))
 
     def is_orphan(self, record: bytes) -> bool:
-        """Tell whether a derived record is refused because its rows are lost. A search must not hide that."""
-        is_derived = ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, record))
-        return is_derived and self._refusal(record) == DAMAGED
+        """Tell whether a record is refused because its rows are lost or unfinished. A search must not hide that."""
+        role = self._table.role_of(RECORDS.get(self._state, record))
+        if ConversionRoleFlags.ORIGINAL in role:
+            row = self._find(record)
+            return not (row and row.is_done and row.version == record) and self._refusal(record) == IN_DOUBT
+        return ConversionRoleFlags.DERIVED in role and self._refusal(record) == DAMAGED
 
     def status_of(self, entries: Sequence[SearchIndexEntry]) -> ConversionStatus:
         """Return the status of this member's originals among a chart's records."""

@@ -88,6 +88,13 @@ def is_erasure_requested(state: StateReader, version: bytes) -> bool:
     return entry is not None and load_holders(state, version, entry).requested_ms is not None
 
 
+def walk_chart(state: StateReader, patient: bytes) -> Iterator[bytes]:
+    """Yield all versions of a patient's records, the newest first."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_record if isinstance(person, Patient) else None
+    return (version for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize))
+
+
 class DerivationTable:
     """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
 
@@ -173,9 +180,7 @@ class DerivationTable:
 
     def adopt_chart(self, predecessor: "DerivationTable", state: StateReader, patient: bytes) -> None:
         """Copy what a predecessor's table has about a patient's records."""
-        person = PEOPLE.get(state, patient)
-        newest = person.newest_record if isinstance(person, Patient) else None
-        for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize):
+        for version in walk_chart(state, patient):
             self._adopt_version(predecessor, version)
 
     def _adopt_version(self, predecessor: "DerivationTable", version: bytes) -> None:

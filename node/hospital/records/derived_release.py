@@ -11,14 +11,16 @@ from node.hospital.records.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
     is_erasure_requested,
+    walk_chart,
 )
-from node.hospital.records.held_records import AccessFactsReader
+from node.hospital.records.held_records import AccessFactsReader, denied_records
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_state import load_versions, merge_record_facts
 
 ERASED, MISFILED, DAMAGED = "record.erased", "record.misfiled", "record.damaged"
+IN_DOUBT = "record.in_doubt"
 
 
 class DerivedRecordRestrictions(NamedTuple):
@@ -48,6 +50,7 @@ class DerivedRestrictionReader:
         self._state, self._member, self._table = state, member, DerivationTable(data_keys)
         self._is_misfiled, self._converted = cache(is_misfiled), cache(self._table.find_original)
         self._known = cache(AccessFactsReader(state, data_keys, member).known)
+        self._hides_facts = dict[bytes, bool]()
 
     def limits_of(self, record: bytes, entry: RecordEntry, known: RecordFacts) -> DerivedRecordRestrictions:
         """Return the limits on a version. Only its custodian knows any."""
@@ -57,14 +60,25 @@ class DerivedRestrictionReader:
         if ConversionRoleFlags.DERIVED in role:
             return self._of_derived(record, known)
         # An original of an earlier release has no role, but is linked to its derived records.
-        converted = self._converted(load_versions(self._state, record)[0]) if role or known.together else None
+        versions = load_versions(self._state, record) if role or known.together else ()
+        converted = self._converted(versions[0]) if versions else None
+        is_pending = not (converted and converted.is_done and converted.version == versions[-1])
+        if role and is_pending and self._has_hidden_fact(entry.patient):
+            return DerivedRecordRestrictions(IN_DOUBT)  # Only its conversion shows whether it repeats that fact.
         if converted is None:
             return NO_LIMITS
         parts = (each for each in known.together if is_erasure_requested(self._state, each))
-        has_erased_fact = any(
-            ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, each)) for each in parts
-        )
-        return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", has_erased_fact)
+        return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", any(map(self._is_derived, parts)))
+
+    def _is_derived(self, version: bytes) -> bool:
+        return ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, version))
+
+    def _has_hidden_fact(self, patient: bytes) -> bool:
+        """Tell whether a patient has erased a derived record, or excluded one by its id."""
+        if patient not in self._hides_facts:
+            erased = (each for each in walk_chart(self._state, patient) if is_erasure_requested(self._state, each))
+            self._hides_facts[patient] = any(map(self._is_derived, (*denied_records(self._state, patient), *erased)))
+        return self._hides_facts[patient]
 
     def _of_derived(self, record: bytes, known: RecordFacts) -> DerivedRecordRestrictions:
         if self._table.has_tombstone(record):

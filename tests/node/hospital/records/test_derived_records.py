@@ -2,18 +2,21 @@
 
 import pytest
 
+from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
+from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.records.conversion import RecordConverter
 from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
-from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, oru
+from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
-from tests.support.fhir_gateways import PIA
+from tests.support.fhir_gateways import PIA, PROGRAMS, gateway_of
 from tests.support.mock_ehr import SYSTEM
 from tests.support.small_ledger import Actor
+from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
 ALLERGY, MEDICINE, RESULT = "AllergyIntolerance", "MedicationStatement", "Observation"
 HEPARIN, RAMIPRIL = ("48765-2", cda_allergy("Heparin")), ("10160-0", cda_medicine("Ramipril"))
@@ -296,3 +299,52 @@ async def test_forgetting_an_erased_original_removes_the_digests_of_its_facts(to
 
     assert (town.north.known.find(allergy).facts, [*town.north.held.derivations.histories_of(original)]) == (None, [])
     assert await town.search(ALLERGY) == []
+
+
+@slow
+@pytest.mark.parametrize("is_erased", [True, False])
+async def test_beside_a_hidden_fact_a_new_original_is_withheld_as_a_gap_until_it_is_converted(town, is_erased):
+    await town.ingest(ccd(RAMIPRIL))
+    medicine = await town.record_of(MEDICINE, "Ramipril")
+    if is_erased:
+        await town.erase(medicine)
+    else:
+        town.exclude(records=(medicine,))
+    town.stop()
+
+    repeating, other = await town.ingest(ccd(RAMIPRIL, own_id="2")), await town.ingest(oru(("K", 4.1, "F")))
+    assert (await town.can_read(repeating), await town.search(RESULT)) == (False, ["gap"])
+    await town.start()
+
+    assert (await town.can_read(repeating), await town.can_read(other)) == (False, True)
+
+
+@slow
+async def test_an_erased_message_is_not_imported_again_with_another_id_or_encoding(town):
+    await town.erase(await town.ingest(oru(("K", 6.8, "F"))))
+    resent = oru(("K", 6.8, "F"), sent="20260302080000")
+
+    made = await town.ingest_together([resent, resent.decode().replace("\r", "\r\n").encode("utf-16")])
+
+    assert ([each.answer for each in made], await town.search(RESULT)) == (["ask", "ask"], [])
+
+
+@slow
+async def test_an_order_that_changes_its_product_is_a_gap(town):
+    for control, drug, found in [("NW|7", "A", ["A"]), ("NW|8", "B", ["A", "B"]), ("XO|7", "C", [*"ABC", "gap"])]:
+        await town.ingest(hl7_message("RDE^O11", f"ORC|{control}", f"RXE||^{drug}|5||mg"))
+
+        assert await town.search("MedicationRequest") == found
+
+
+@slow
+@pytest.mark.parametrize(("scope", "found"), [("system/*.c", ["Heparin"]), ("system/DocumentReference.c", ["gap"])])
+async def test_a_service_clients_document_is_converted_only_if_it_may_create_the_facts(town, scope, found):
+    sent = letter(ccd(HEPARIN)) | {"subject": {"identifier": {"system": URI_SYSTEM, "value": encode_did(PIA.key)}}}
+    async with gateway_of(town.north, town.chain, town.town.gateway.provider, town.north.folder) as north:
+        form = token_form(scope=scope, iat=town.chain.time_s, exp=town.chain.time_s + 60)
+        token = (await north.client.post(TOKEN_URL, data=form)).json()["access_token"]
+        response = await north.client.post(f"{PROGRAMS}/DocumentReference", json=sent, headers=bearer(token))
+    await town.settle()
+
+    assert (response.status_code, await town.search(ALLERGY)) == (201, found)
