@@ -267,6 +267,7 @@ def test_setup_keeps_the_command_that_stops_the_node_in_one_line(monkeypatch: py
     monkeypatch.setattr(setup.BackgroundProcess, "of_node", lambda _: Mock(running_arguments=list))
     home = Path("/srv", "hospital" * 8)
 
-    shown = setup._apply(Mock(service=None, home=Mock(path=home))).text
+    monkeypatch.setattr(setup, "running_pid", lambda _: 1)
+    shown = setup._apply(Mock(service=None, home=Mock(path=home)), ["node"], force=False).text
 
-    assert f"  caretrace stop --home {home}" in shown.splitlines()
+    assert f"caretrace stop --all --home {home}\n" in shown

@@ -157,10 +157,9 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     is_managed = bool(run.service or arguments)
     fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": is_managed and bool(restarts)}
     if restarts and not is_managed:
-        steps = [f"Stop node and gateway: caretrace stop --all {format_home_option(home.path)}"] * bool(
-            running_pid(home)
-        )
-        steps += [f"Start node and gateway: caretrace start --background {format_home_option(home.path)}"]
+        option = format_home_option(home.path)
+        steps = [f"Stop node and gateway: caretrace stop --all {option}"] if running_pid(home) else []
+        steps.append(f"Start node and gateway: caretrace start --background {option}")
         return CommandResult(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
     for process, service in (("node", run.service), ("gateway", run.gateway.service)):
         if service and process in restarts:

@@ -463,7 +463,7 @@ def refused_read_to_problem(asked: FhirRequest, refused: RefusedRead) -> Problem
 
 
 def _patient_in(read: ReadRecord, found: Readings) -> LocalPatient:
-    return LocalPatient(read.patient, found.patients.get(read.patient, ""))
+    return LocalPatient(patient=read.patient, id=found.patients.get(read.patient, ""))
 
 
 async def _opened(asked: FhirRequest, read: ReadRecord, patient: LocalPatient) -> RecordContent:

@@ -45,7 +45,9 @@ async def cross_reference(asked: FhirRequest) -> Response:
         detail = f"{', '.join(matches.unanswered)} has not named the patient's other charts yet; try again"
         raise ProblemError(503, "custodian.unreachable", detail)
     charts = [patient]
-    charts += [await find_patient(asked, patient=each.patient) or LocalPatient(each.patient) for each in matches.linked]
+    charts += [
+        await find_patient(asked, patient=each.patient) or LocalPatient(patient=each.patient) for each in matches.linked
+    ]
     parameters = [
         {"name": "targetIdentifier", "valueIdentifier": each}
         for chart in charts
@@ -94,7 +96,7 @@ def _grade_of(match: PatientMatch, owner: str) -> str:
 
 async def _match_entry(asked: FhirRequest, grade: str, match: PatientMatch) -> Json:
     did = match.patient or ""
-    patient = await find_patient(asked, patient=did) or LocalPatient(did)
+    patient = await find_patient(asked, patient=did) or LocalPatient(patient=did)
     stated = {"name": [{"text": match.name}], "birthDate": match.birth_date, "address": [{"text": match.address}]}
     return {
         "fullUrl": f"{asked.base}/Patient/{patient.id}",

@@ -50,7 +50,7 @@ _BY_ID = re.compile(r"(?:Patient/)?([A-Za-z0-9.-]{1,64})(?:/_history/[A-Za-z0-9.
 _BY_NUMBER = "Patient?identifier="
 
 
-class LocalPatient(msgspec.Struct, frozen=True):
+class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
     """A patient of this hospital: DID, id of the Patient resource, and MRNs (``numbers``, as ``system|value``).
 
     ``named_by`` are the MRNs by which a new record names the patient. If such a link is wrong, the record moves.
@@ -235,7 +235,7 @@ async def _by_number(asked: FhirRequest, number: str) -> LocalPatient:
 
 
 async def _by_did(asked: FhirRequest, did: str) -> LocalPatient:
-    return await find_patient(asked, patient=did) or LocalPatient(did)
+    return await find_patient(asked, patient=did) or LocalPatient(patient=did)
 
 
 def _with_system(number: str) -> str:
@@ -368,7 +368,7 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
         raise ProblemError(409, "patient.another", detail, field="identifier", hint=hint)
     if did and is_linked:
         await _require_registered(asked, did)
-        patient = LocalPatient(did)
+        patient = LocalPatient(patient=did)
     else:
         patient = await _patient_with(asked, [*(f"{URI_SYSTEM}|{each}" for each in dids), *own])
     if is_linked:
