@@ -45,10 +45,10 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetw
         phone.see("#said", "You are signed in")
         phone.press("nav a", "Sharing")
         asked = phone.see(".request", SAID)
-        assert "Dr Ben Osei asks to read your patient summary" in asked
+        assert "Dr Ben Osei asks to read your records with all letters and notes" in asked
         check(phone)
         phone.press(".request .yes")
-        phone.see("[data-consent]", "Dr Ben Osei may read your patient summary")
+        phone.see("[data-consent]", "Dr Ben Osei may read your records with all letters and notes")
         check(phone)
 
         find_the_patient(ward, r"/v1/records\?patient=.* 403")
@@ -79,7 +79,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
         his.press(".request .yes")
         his.see("[data-consent]", "A physician at South Hospital may read all your records")
         his.press("#let-in")
-        his.see("#grant", "Patient summary")
+        his.see("#grant", "Everything except images")
         check(his, NOT_CLOSE)
     (consent,) = network.ask("consent", "list", "--patient", "vera", "--node", "north")["consents"]
     assert (consent["patient"], consent["delegate"]) == (vera, tim)

@@ -50,7 +50,7 @@ def request_access_at_another_hospital(pc: Browser, phone: Browser, doors: dict[
     pc.press("#ask button")
     pc.see("#not-let-in", "You asked")
     phone.press("nav a", "Sharing")
-    phone.see("[data-request]", "patient summary")
+    phone.see("[data-request]", "records with all letters and notes")
     phone.press("[data-request] .main")
 
     pc.press("#open-summary")

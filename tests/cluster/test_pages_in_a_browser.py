@@ -382,7 +382,7 @@ def let_the_physician_in(phone: Browser) -> None:
     check(phone)
     phone.press("#grant button")
     phone.see("#said", "Done")
-    phone.see("[data-consent]", "Dr Ben Osei may read your patient summary")
+    phone.see("[data-consent]", "Dr Ben Osei may read your records with all letters and notes")
     check(phone)
 
 

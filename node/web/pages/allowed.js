@@ -7,7 +7,7 @@ import { answerRequest, requestsOf, wordsOfRequest } from '../js/requests.js';
 import { day, listed, time, words, wordsWith } from '../words/words.js';
 import { closing } from './close_file.js';
 import { actorsOf, endOf, isStanding, isToRead } from './names.js';
-import { formatScope } from './scope.js';
+import { consentNotice, formatScope } from './scope.js';
 import { naming } from './naming.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
@@ -248,7 +248,7 @@ async function requestCard(here, request) {
   const places = { who: h('strong', {}, person.name), what: formatScope(categories), day: day(until) };
   return h('article', { class: 'card stack request', 'data-request': request.request },
     h('div', { class: 'tight' }, h('p', {}, wordsWith(categories.length ? 'ask.some' : 'ask.all', places)),
-      h('p', { class: 'soft' }, person.about), h('p', {}, purposeWords([request.purpose])),
+      h('p', { class: 'soft' }, person.about), h('p', {}, purposeWords([request.purpose])), h('p', { class: 'soft' }, consentNotice(request.purpose)),
       here.patient !== me.did && h('p', {}, whose(here, here.patient))),
     said && h('blockquote', {}, said),
     h('div', { class: 'row' }, h('button', { class: 'main yes', onclick: answer(true) }, words('seen.allow')),

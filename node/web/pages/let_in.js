@@ -8,7 +8,7 @@ import { codeField } from './codes.js';
 import { hasRead, namedKinds } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
-import { USUAL } from './scope.js';
+import { USUAL, consentNotice } from './scope.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 const DAY_S = 86_400;
@@ -138,5 +138,5 @@ export async function show(here) {
   return [h('h1', {}, words('page.let-in')), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },
     h('div', { class: 'part' }, who, summary(words('letIn.other'), h('div', { class: 'stack' }, byName.fields, byCode('code', words('letIn.take'), take)))), leaving,
     h('div', { class: 'part' }, what), h('div', { class: 'part' }, howLong), preview,
-    h('p', { class: 'soft' }, words('letIn.purpose')), h('button', { class: 'main wide' }, words('letIn.sign')))];
+    h('p', { class: 'soft' }, `${consentNotice('TREAT')} ${words('letIn.purpose')}`), h('button', { class: 'main wide' }, words('letIn.sign')))];
 }

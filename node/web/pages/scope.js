@@ -5,5 +5,8 @@ import { namedKinds } from './names.js';
 /** The sections of the International Patient Summary. Alerts are documents, and its social history is among the notes. */
 export const USUAL = ['condition', 'medication', 'allergy', 'laboratory', 'vital-signs', 'procedure', 'immunization', 'device', 'note', 'document'];
 
+/** @type {(purpose: string) => string} What a patient must know before signing, whatever the categories. */
+export const consentNotice = (purpose) => [words('letIn.sensitive'), ...purpose === 'TREAT' ? [words('letIn.contacts')] : []].join(' ');
+
 /** @param {string[]} categories */
-export const formatScope = (categories) => (String([...categories].sort()) === String([...USUAL].sort()) ? words('named.summary') : namedKinds(categories));
+export const formatScope = (categories) => (String([...categories].sort()) === String([...USUAL].sort()) ? words('named.usual') : namedKinds(categories));

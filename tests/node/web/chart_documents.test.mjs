@@ -37,6 +37,13 @@ test('the result in a document or message is in sight, until it has become a rec
   }
 });
 
+test('a dispensed or administered dose that did not become a record is among the medicines', async () => {
+  for (const [segment, type] of [['RXD|1', 'MedicationDispense'], ['RXA|0|1||', 'MedicationAdministration']]) {
+    const page = await pageOf([{ content: `MSH|^~\\&|PHARMACY\rPID|1\r${segment}|^Warfarin`, unconverted: [type] }]);
+    assert.match(entriesIn(page, 'medicines').join(), /Warfarin/);
+  }
+});
+
 test('a scanned letter offers its PDF', async () => {
   const content = cda(`<nonXMLBody><text mediaType="application/pdf" representation="B64">\n${btoa('%PDF-1.3')}\n</text></nonXMLBody>`);
   assert.match(entriesIn(await pageOf([{ content }]), 'notes')[0], /^Letter.*Open PDF$/);

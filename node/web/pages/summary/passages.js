@@ -5,6 +5,7 @@ import { flatten, readBlocks } from '../../js/markup.js';
 import { words } from '../../words/words.js';
 import { newestFirst } from './dates.js';
 import { alike, hasCode, line, list, string, unique } from './entries.js';
+import { MEDICINES } from './medicines.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./elements.js').Fhir} Fhir */
@@ -59,8 +60,11 @@ function inMessage({ text = '' }, names) {
 export function passages(id, documents) {
   const { categories = [], segments = [] } = SUBJECTS[id] ?? {};
   const types = DOCUMENT_SECTIONS.filter((each) => categories.includes(each.category) && !each.types.includes('FamilyMemberHistory'));
-  const found = documents.filter(({ unconverted }) => types.some((each) => each.types.some((type) => unconverted?.includes(type) ?? true)))
-    .flatMap((entry) => [...inDocument(entry, types), ...inMessage(entry, segments)].map((each) => ({ ...entry, ...each, passage: flatten(each.blocks) })));
+  const resourceTypes = id === 'medicines' ? MEDICINES : types.flatMap((each) => each.types);
+  /** @type {(entry: Entry) => string[]} Outside a vaccination message, RXA is a dose of a medicine. */
+  const segmentsOf = ({ unconverted }) => (id === 'medicines' && unconverted?.includes('MedicationAdministration') ? [...segments, 'RXA'] : segments);
+  const found = documents.filter(({ unconverted }) => resourceTypes.some((type) => unconverted?.includes(type) ?? true))
+    .flatMap((entry) => [...inDocument(entry, types), ...inMessage(entry, segmentsOf(entry))].map((each) => ({ ...entry, ...each, passage: flatten(each.blocks) })));
   return alike(found, (/** @type {typeof found[0]} */ { title, passage, hospital }) => [title, passage, hospital])
     .sort(([a], [b]) => newestFirst(a, b) || a.record.localeCompare(b.record)).map((same) => {
       const [{ title, passage, blocks, isOutdated }] = same;
