@@ -431,7 +431,7 @@ class DirectPeers:
         if node is None:
             raise PeerUnreachableError("connection refused")
         services: dict[str, Handler] = collect_peer_handlers(*vars(node).values(), *node.study_data.answering) | {}
-        if service in ("custody.request", "custody.messages", "custody.message-waits", "custody.recalls"):
+        if service.startswith(("custody.request", "custody.message", "custody.recalls", "custody.withdrawn")):
             services |= collect_peer_handlers(*node.messages.answering)
         if service.startswith("identity."):
             services |= collect_peer_handlers(*node.source.answering)

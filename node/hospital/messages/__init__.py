@@ -6,5 +6,6 @@
 | ``exchange`` | takes patients' requests and shows them their messages, also through another member's node |
 | ``announcements`` | tells each reader's own hospital that messages wait here, which then sends an e-mail |
 | ``notices`` | writes the notices that need no officer: recalls, and charts that may be a patient's |
+| ``recall_lookup``, ``withdrawn_corrections`` | tell a chart of recalled products, and of disputes that have ended |
 | ``wiring`` | connects them |
 """

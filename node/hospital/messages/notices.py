@@ -108,7 +108,9 @@ class RecallNoticeWorker(SingleJobWorker):
             product = recall.product
             name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
-                details = MessageDetails(about=name[:512], reference=recall.lot, is_uncertain=did in recall.possibly)
+                details = MessageDetails(
+                    about=name[:512], reference=recall.lot, is_uncertain=did in recall.possibly, level=recall.level or 0
+                )
                 subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain)
                 await self._store.add(
                     parse_did(did), build_notice("recall", details, self._context.wall_ms(), *subject)

@@ -32,6 +32,7 @@ class MessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         time: when the access happened.
         reference: the id of the access, or the recalled lot.
         is_uncertain: a recall names single devices, and the patient's may be one of them.
+        level: the class of a recall, 1 the most serious; 0 if it is unknown.
     """
 
     words: MessageText = ""
@@ -39,6 +40,7 @@ class MessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     time: _Line = ""
     reference: _Line = ""
     is_uncertain: bool = False
+    level: Annotated[int, msgspec.Meta(ge=0, le=3)] = 0
     answer: MessageText = ""
 
 

@@ -7,6 +7,7 @@ from node.hospital.messages.exchange import MessageExchange
 from node.hospital.messages.notices import ListRecalls, RecallNoticeWorker, VerdictNoticeWorker, build_notice
 from node.hospital.messages.recall_lookup import RecallLookup
 from node.hospital.messages.store import MessageDetails, MessageStore
+from node.hospital.messages.withdrawn_corrections import WithdrawnCorrectionLookup
 from node.hospital.records.chart_holds import ChartHolds
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.records.record_search import RecordSearchService
@@ -40,7 +41,8 @@ class MessagingComponents:
         self.recall_notices = RecallNoticeWorker(context, self.store, list_recalls)
         self.verdict_notices = VerdictNoticeWorker(context, self.store)
         self.recall_lookup = RecallLookup(context, self.store, records)
-        self.answering = (self.exchange, self.announcements, self.recall_lookup)
+        self.withdrawn_corrections = WithdrawnCorrectionLookup(context, self.store)
+        self.answering = (self.exchange, self.announcements, self.recall_lookup, self.withdrawn_corrections)
 
     async def notify_of_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs."""

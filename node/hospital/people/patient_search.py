@@ -5,7 +5,7 @@ asked too, and before a consent request they confirm an exact match. Each hospit
 """
 
 import logging
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from typing import Annotated, Protocol
@@ -45,6 +45,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed
 from node.ledger.contracts.treatment import TREATING
+from node.ledger.views.access import PractitionerAccess
 
 log = logging.getLogger("caretrace.custody")
 
@@ -53,6 +54,7 @@ REQUEST_TIMEOUT_S = 3.0
 FOUND_MAX = 10
 PATIENTS_MAX = 100
 NUMBERS_PER_HOUR = 120
+DISCOVERIES_PER_HOUR = 60
 _HOUR_MS = 3_600_000
 _FOUND_FOR_MS = 12 * _HOUR_MS
 
@@ -171,6 +173,7 @@ class PatientSearch:
         self._found: dict[tuple[bytes, bytes], tuple[int, MatchedPatient]] = {}
         self._hour = 0
         self._tried = defaultdict[bytes, set[str]](set)
+        self._discoveries = Counter[bytes]()
 
     @property
     def today(self) -> date:
@@ -245,12 +248,15 @@ class PatientSearch:
             raise PatientSearchError("search.birth_date", detail, "birth_date")
         if isinstance(who, bytes) and not query.birth_date:
             # Attack: somebody tries one MRN after the other, and so lists all patients.
-            if self._hour != self._context.wall_ms() // _HOUR_MS:
-                self._hour, self._tried = self._context.wall_ms() // _HOUR_MS, defaultdict(set)
+            self._renew_quotas()
             if query.number not in self._tried[who] and len(self._tried[who]) >= NUMBERS_PER_HOUR:
                 detail = f"you have tried {NUMBERS_PER_HOUR} MRNs in this hour; add the patient's birth date"
                 raise PatientSearchError("search.too_many", detail, "birth_date")
             self._tried[who].add(query.number)
+
+    def _renew_quotas(self) -> None:
+        if self._hour != (hour := self._context.wall_ms() // _HOUR_MS):
+            self._hour, self._tried, self._discoveries = hour, defaultdict(set), Counter()
 
     def close_matches(self, query: PatientQuery) -> list[MatchedPatient]:
         """Return the patients who fit a search as closely as another hospital requires. This blocks on the disk."""
@@ -332,7 +338,7 @@ class PatientSearch:
 
     async def contacts(self, patient: bytes, who: bytes) -> list[PhoneContact]:
         """Return whom to telephone, as all hospitals tell the clinician who treats the patient."""
-        treated = await in_thread(self._treated, who, [patient])
+        treated = await in_thread(self._treated_now, who, [patient])
         answers = {"": await in_thread(self.own_contacts, treated)}
 
         async def ask(member: str, request: _Request) -> None:
@@ -376,6 +382,15 @@ class PatientSearch:
         person = PEOPLE.get(state, who)
         assert isinstance(person, Practitioner), "the caller has checked the practitioner"
         return {each for each in patients if self._treats(state, who, person, each, now_ms)}
+
+    def _access(self, who: bytes, patient: bytes) -> PractitionerAccess:
+        person = PEOPLE.get(self._context.state, who)
+        assert isinstance(person, Practitioner), "the caller has checked the practitioner"
+        return PractitionerAccess(self._context.state, who, person, patient, self._context.wall_ms())
+
+    def _treated_now(self, who: bytes, patients: Iterable[bytes]) -> set[bytes]:
+        """Like ``_treated``, without the emergencies that have ended or that an exclusion forbids."""
+        return {each for each in self._treated(who, patients) if self._access(who, each).is_treating}
 
     def _remember(self, who: bytes, found: Iterable[MatchedPatient]) -> None:
         """Let the headings of the next pages name the patients whom a clinician has found."""
@@ -492,7 +507,7 @@ class PatientSearch:
         if not await self._is_peers_clinician(peer, request):
             return None
         try:
-            treated = await in_thread(self._treated, request.practitioner, request.patients[:1])
+            treated = await in_thread(self._treated_now, request.practitioner, request.patients[:1])
             return await in_thread(self.own_contacts, [did for did in treated if await self._files.is_listed(did)])
         except VaultError as error:
             log.error("cannot answer the request of %s for a patient's contacts: %s", peer, error)
@@ -503,13 +518,19 @@ class PatientSearch:
         """Confirm the exact matches who have a key, and so can answer a consent request. This registers nobody."""
         if not await self._is_peers_clinician(peer, request) or TREATING.get(self._context.state, peer) is False:
             return None
+        # Attack: somebody tries one birth date after the other, or a list of people.
+        self._renew_quotas()
+        self._discoveries[request.practitioner] += 1
+        if self._discoveries[request.practitioner] > DISCOVERIES_PER_HOUR:
+            log.warning("a clinician of %s has exceeded %d patient searches an hour", peer, DISCOVERIES_PER_HOUR)
+            return None
         name, born = sanitise_text(request.name), sanitise_text(request.birth_date)
         try:
             found = {
                 each.did: each
                 for each in await in_thread(self.close_matches, PatientQuery("", name, born))
                 if each.is_exact and each.did and not is_unclaimed(self._context.state, each.did)
-                if await self._files.is_listed(each.did)
+                if await self._files.is_listed(each.did) and not self._access(request.practitioner, each.did).is_blocked
             }
             await self._note(request.practitioner, peer, [*found.values()], name=name, birth_date=born)
         except VaultError as error:

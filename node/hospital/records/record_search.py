@@ -305,9 +305,19 @@ class RecordSearchService:
         is_offered, known = self._offer(request), self._held.knowledge().known
         own = [each for each in self.index.entries_of(request.patient) if each.custodian in names]
         wanted = (each.record for each in own if categories.issuperset(each.categories))
-        # Only the release policy knows of holds, objections, and the exclusions of linked charts.
+        if not own:
+            return False
+        # Only the release policy knows of holds, objections, protections and the person's other charts.
+        chart = self._clearance.for_request()(own[0].record, None)
+        access_to = partial(PractitionerAccess, state, request.reader, reader, time_ms=now_ms)
+        access, others = access_to(request.patient), chart.other_files
+        if chart.objected_ms is not None or chart.protection != "open":
+            with_emergencies = chart.objected_ms is None and chart.protection == "emergency"
+            access = access.by_consent(with_emergencies=with_emergencies, since_ms=chart.objected_ms or 0)
         return (
-            PractitionerAccess(state, request.reader, reader, request.patient, now_ms).covers_all_of(categories)
+            access.covers_all_of(categories)
+            and not others.unanswered
+            and not any(access_to(each).has_exclusions for each in (*others.linked, *others.possible))
             and any(is_offered(each.record, known) for each in own)
             and all(is_offered(each, known) for each in wanted if load_versions(state, each)[-1] == each)
         )
@@ -327,6 +337,11 @@ class RecordSearchService:
             for member in {current_member_name(name, state) for name in CUSTODIANS.get(state, patient)}:
                 nursery.start_soon(ask, member)
         return ConversionStatus.join(answers)
+
+    async def local_conversions(self, patient: bytes) -> ConversionStatus:
+        """Return the status of this member's originals, for the patient's own chart."""
+        reader = ConversionStatusReader(self._context, self._held.derivations, lambda _: "")
+        return await in_thread(lambda: reader.status_of(self.index.entries_of(patient)), reads_only=True)
 
     @CONVERSION_SERVICE.handler
     async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:

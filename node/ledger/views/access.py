@@ -505,8 +505,25 @@ class PractitionerAccess:
             return False
         return any(categories <= opened for opened in self._emergencies) or any(
             "TREAT" in grant.purposes and categories <= set(grant.categories or categories)
-            for grant in self._grants
-            if not (grant.tags or grant.records or grant.days.start or grant.days.end)
+            for grant in (entry.provision for _, entry in self._consents)
+            if grant in self._grants and not (grant.tags or grant.records or grant.days.start or grant.days.end)
+        )
+
+    @property
+    def has_exclusions(self) -> bool:
+        """Whether the patient has an exclusion that may apply to the practitioner."""
+        return any(entry.is_exclusion for _, entry in self._consents)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether an exclusion forbids the practitioner every read for a treatment."""
+        return self._is_shut_out("TREAT")
+
+    @property
+    def is_treating(self) -> bool:
+        """Whether the practitioner may now read for a treatment, or in an emergency that no exclusion forbids."""
+        return "TREAT" in self.purposes or (
+            self.is_emergency and not self._is_shut_out(EMERGENCY_PURPOSE, is_emergency=True)
         )
 
     @property
@@ -524,9 +541,11 @@ class PractitionerAccess:
         """The purposes for which consents let the practitioner read something."""
         return sorted(purpose for purpose in self._purposes if not self._is_shut_out(purpose))
 
-    def _is_shut_out(self, purpose: str) -> bool:
+    def _is_shut_out(self, purpose: str, *, is_emergency: bool = False) -> bool:
         """Tell whether an exclusion forbids the practitioner everything, not only some records."""
-        exclusions = [each for each in self._consents if each[1].is_exclusion]
+        exclusions = [
+            each for each in self._consents if each[1].is_exclusion and (each[1].emergency or not is_emergency)
+        ]
         asked = replace(self._asked, purpose=purpose)
         return any(evaluate_consents(exclusions, each).reason == "excluded" for each in (asked, *asked.at_holder(None)))
 

@@ -551,6 +551,8 @@ class PatientNameRoutes:
             deaths = await self._search.deaths(dids, asked.caller.did) if wanted.details else []
             if wanted.details and len(dids) == 1:
                 contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], asked.caller.did)]
+            if contacts:
+                await self._services.listings.log_listing(dids[0], asked.caller.did)
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
         return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)

@@ -249,6 +249,8 @@ async def _show_overview(
     """
     kinds = defaultdict[str, list[Record]](list)
     conversions = await services.catalogue.conversions(patient, reader) if reader else ConversionStatus()
+    if reader is None and listed != "counts":
+        conversions = await services.catalogue.local_conversions(patient)
     originals = {IdKind.RECORD.id(each.record): each for each in conversions.originals}
     withheld = {*map(IdKind.RECORD.id, conversions.withheld)}
     for each in records:
@@ -262,6 +264,8 @@ async def _show_overview(
     named = {kind: same for kind, same in kinds.items() if listed in ("summary", kind)}
     relevances = await _relevances(services, patient, reader, named) if reader else {}
     summary = [each for kind in SUMMARY_COUNTS for each in _for_summary(kind, kinds.get(kind, []), relevances)]
+    shown = summary if listed == "summary" else kinds.get(listed, [])
+    disputes = await _find_disputes(services, shown)
     return RecordOverview(
         kinds=[
             CategoryCount(
@@ -282,20 +286,23 @@ async def _show_overview(
                 category=each.category,
                 waits_until=each.waits_until,
                 earlier=each.versions[:-1],
-                dispute=_dispute_of(services, each) or UNSET,
+                dispute=disputes.get(each.record, UNSET),
                 paperwork=relevances.get(each.record) == "paperwork" or UNSET,
                 unconverted=[*originals[each.record].unconverted] if each.record in originals else UNSET,
                 outdated=(each.record in originals and originals[each.record].is_outdated) or UNSET,
             )
-            for each in (summary if listed == "summary" else kinds.get(listed, []))
+            for each in shown
         ],
     )
 
 
-def _dispute_of(services: NodeServices, record: Record) -> str:
-    """Return the state of the patient's request to correct a current version; empty if there is none."""
-    entry = CORRECTIONS.get(services.ledger.state, IdKind.RECORD.parse(record.record))
-    return "" if entry is None else "open" if entry.refusal is None else "declined"
+async def _find_disputes(services: NodeServices, records: Sequence[Record]) -> dict[str, str]:
+    """Return the state of each request to correct one of some current versions, unless it is withdrawn."""
+    state, ids = services.ledger.state, (IdKind.RECORD.parse(each.record) for each in records)
+    entries = {record: entry for record in ids if (entry := CORRECTIONS.get(state, record))}
+    pending = [record for record, entry in entries.items() if entry.refusal is None]
+    withdrawn = await services.messages.withdrawn_corrections.find(pending)
+    return {IdKind.RECORD.id(each): "open" if each in pending else "declined" for each in entries.keys() - withdrawn}
 
 
 async def _relevances(

@@ -248,6 +248,43 @@ async def test_an_accepted_correction_stays_in_the_inbox_and_marks_its_record(of
     assert (await office.officers["north"].get("/v1/officer/inbox")).json()["requests"] == 1
 
 
+async def test_a_withdrawn_correction_marks_its_record_at_no_hospital_until_it_is_requested_again(
+    office: Office,
+) -> None:
+    async def disputes() -> list[str | None]:
+        path = f"/v1/records?patient={HERSELF}&overview=note"
+        answers = [await office.people[at].get(path, auth=By(who)) for at, who in (("north", PIA), ("south", DORA))]
+        return [each.json()["records"][0].get("dispute") for each in answers]
+
+    office.chain.enrol(DORA, "south")
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    record, key = await office.record(), office.north.custodian.encryption_key
+    first, second = (office.request("correction", to="north", record=IdKind.RECORD.id(record)) for _ in range(2))
+    await office.send(first)
+    words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
+    office.chain.do("record.request_correction", RequestCorrection(record, (words,)), [PIA])
+
+    await office.send(office.request("withdrawal", to="north", id=first["id"]))
+    assert await disputes() == [None, None]
+    await office.send(second)
+    assert await disputes() == ["open", "open"]
+
+
+async def test_an_exclusion_in_the_persons_other_chart_hides_a_recall(office: Office) -> None:
+    other, path = Actor("other chart"), f"/v1/patient-recalls?patient={HERSELF}"
+    office.chain.register(other)
+    office.chain.enrol(DORA, "south")
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    await office.record()
+    await office.north.messages.store.add(PIA.key, build_notice("recall", MessageDetails(reference=LOT), 0))
+    office.north.clearance.other_files.add_source(PIA.key, other.key)
+    assert (await office.people["south"].get(path, auth=By(DORA))).json()["recalls"]
+
+    office.chain.do("consent.exclude", Exclude(provision("deny", categories=("medication",)), False, None), [other])
+
+    assert (await office.people["south"].get(path, auth=By(DORA))).json()["recalls"] == []
+
+
 async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(office: Office) -> None:
     async def lots() -> Any:
         answer = (await office.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
@@ -355,7 +392,11 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
         await north.recall_notices.step()
         await counter.recall(GTIN, LOT, packs(["1"]), 1)
         await north.recall_notices.step()
-        return [await north.store.of(each.key) for each in (PIA, DORA)]
+        told = [await north.store.of(each.key) for each in (PIA, DORA)]
+        await counter.recall(GTIN, LOT, [], 2)
+        await north.recall_notices.step()
+        assert [each.details.level for each in await north.store.of(DORA.key)] == [2]
+        return told
 
     try:
         (hers,), others = world.run(story)

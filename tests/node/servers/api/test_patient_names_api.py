@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -11,13 +11,16 @@ import httpx
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.keys.encryption import Words, seal_words
 from caretrace.protocol.codec import typed_id
-from caretrace.protocol.emergency import OpenEmergency
+from caretrace.protocol.consent import Exclude
+from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import EnrolPractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
-from node.hospital.people.patient_search import NUMBERS_PER_HOUR, PatientQuery, PatientSearchError
+from node.hospital.people.patient_search import DISCOVERIES_PER_HOUR, NUMBERS_PER_HOUR, PatientQuery, PatientSearchError
+from node.ledger.contracts.access import is_listing_logged
 from node.servers.api.record import SUMMARY_COUNTS
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -309,6 +312,48 @@ async def test_a_search_for_a_consent_request_finds_only_exact_matches_who_are_n
     assert [await found(name) for name in ("Weiß", "Otto Weisz", "Keyless Weiß")] == [[], [], []]
     hospitals.nodes["north"].registrar.protections.set_flags(["urn:north|4712"], {"ARV": True})
     assert await found("Otto Weiß") == []
+
+
+async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_blocked_the_clinician(
+    hospitals: Hospitals,
+) -> None:
+    search, query = hospitals.nodes["south"].patient_search, PatientQuery("", "Otto Weiß", "9.2.1951")
+    async with hospitals.desk() as desk:
+        await desk.type("urn:north|4712")
+    hospitals.chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), False, None), [OTTO])
+
+    answers = [await search.find_for_consent(query, BEN.key) for _ in range(DISCOVERIES_PER_HOUR + 1)]
+    hospitals.chain.time_ms += 3_600_000
+    answers.append(await search.find_for_consent(query, BEN.key))
+
+    assert [(found, "north" in silent) for found, silent in answers[-3:]] == [([], False), ([], True), ([], False)]
+
+
+@pytest.mark.parametrize("end", ["expiry", "exclusion"])
+async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_it_permits_reads(
+    tmp_path: Path, end: str
+) -> None:
+    hospitals = Hospitals(tmp_path, version=1)
+    with closing(hospitals.chain) as chain:
+        async with hospitals.desk() as desk:
+            await desk.file(
+                "http://north.example/mrn|4712",
+                OTTO,
+                name=[{"family": "Weiß"}],
+                telecom=[{"system": "phone", "value": "555-0100"}],
+            )
+        key = hospitals.nodes["north"].custodian.encryption_key
+        words = SealedWords(key, seal_words(key, "unconscious", Words(chain.genesis.chain_id, OTTO.key, BEN.key)))
+        chain.do("access.emergency", OpenEmergency(OTTO.key, "OVRER", (), (words,)), [BEN], "south")
+        assert "contacts" in await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
+        assert is_listing_logged(chain.kept.state, OTTO.key, BEN.key, chain.time_ms)
+
+        if end == "expiry":
+            chain.time_ms += 5 * 3_600_000
+        else:
+            chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), True, None), [OTTO])
+
+        assert await hospitals.nodes["south"].patient_search.contacts(OTTO.key, BEN.key) == []
 
 
 async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes_it_back(hospitals: Hospitals) -> None:
