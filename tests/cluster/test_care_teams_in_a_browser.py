@@ -35,12 +35,15 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
         phone.see("#said", "Your team is there")
         check(phone)
         phone.press("#grant > button")
-        phone.see("[data-consent]", "Your care team (A physician at South Hospital) may read your records with all")
+        phone.see(
+            "[data-consent]",
+            "Your care team (A physician at South Hospital) may read your records with all letters and notes",
+        )
         check(phone)
         assert decision() == "permit"
 
         phone.press("a", "My care team")
-        phone.see("[data-team]", "may read your records with all")
+        phone.see("[data-team]", "may read your records with all letters and notes")
         check(phone)
         phone.press("[data-team] button", "Take out")
         phone.press("[data-team] .grave")
