@@ -629,7 +629,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "not_found",
     ),
     "recovery.parties": Refusal(
-        "these people cannot recover the patient's key",
+        "the list of trusted contacts for key recovery is invalid",
         "choose two to five people other than the patient, each once",
         facts={"least": "at least {least} others are required"},
     ),

@@ -1,6 +1,7 @@
 """The files of this tree as git would see them, and the syntax trees of its Python."""
 
 import ast
+import gc
 from collections.abc import Iterator
 from fnmatch import fnmatch
 from functools import cache
@@ -43,7 +44,9 @@ def text_files() -> Iterator[tuple[Path, str]]:
 
 @cache
 def syntax_of(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
+    tree = ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
+    gc.freeze()  # Else every later collection in this worker would visit millions of cached nodes.
+    return tree
 
 
 def shown(path: Path, line: int | None = None) -> str:

@@ -478,7 +478,7 @@ def statement(
     """
     pairs = [each.partition("=") for each in addresses]
     if bad := next((member for member, sign, _ in pairs if not sign), None):
-        raise usage_error(f"{bad!r} names no address", "--address 'MEMBER=NAME, STREET, CITY'")
+        raise usage_error(f"--address {bad!r} must begin with MEMBER=", "--address 'MEMBER=NAME, STREET, CITY'")
     shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
     steps = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
     # Goods that were sent back, or not accepted in time, have not changed hands.

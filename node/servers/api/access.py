@@ -363,7 +363,7 @@ def read_error_to_problem(error: WithheldError | CustodianUnreachableError) -> P
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
         detail = f"{error}; unreachable since {format_time_ms(error.since_ms)}"
-        hint = "try again before the permit expires"
+        hint = "retry before the permit expires"
         return ProblemError(503, error.code, detail, hint=hint, retry_after_s=RETRY_AFTER_S)
     return ProblemError(_STATUSES.get(error.code, 403), error.code, str(error), hint=hint_for_code(error.code))
 

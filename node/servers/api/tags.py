@@ -16,7 +16,7 @@ _TAGS = {
     "research": r"\w+ /v1/(studies|research|ethics-boards)\b.*",
     "messages": r"\w+ /v1/messages\b.*",
     "audit": r"\w+ /v1/(audit|looks|officer|login-proofs)\b.*",
-    "products": r"\w+ /(v1/products|v1/counter|verify|checkConnectivity)\b.*",
+    "products": r"\w+ /(v1/products|v1/counter|v1/patient-recalls|verify|checkConnectivity)\b.*",
     "epcis": r"\w+ /epcis\b.*",
 }
 

@@ -234,7 +234,9 @@ async def test_the_desk_separates_namesakes_and_a_later_search_does_not_join_the
     shown = await town.ask("south", "POST", "/v1/patient-files/separations", json=wish)
     await town.search()
 
-    assert shown["files"] == [{"patient": encode_did(VERA.key), "member": "north", "separated_by": "Dan"}]
+    assert shown["files"] == [
+        {"patient": encode_did(VERA.key), "member": "north", "separated_by": "Dan", "grade": "distinct"}
+    ]
     assert await town.reads(town.hiv) == ["ok"]
 
 
