@@ -21,6 +21,8 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3600 * 1000
 
 

@@ -10,6 +10,8 @@ from tests.support.operated_nodes import Operated
 from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = ROOT.parent / "shared" / "data" / "fhir-r4-pcf-basic"
 
 

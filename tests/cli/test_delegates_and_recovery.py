@@ -3,6 +3,8 @@ import pytest
 from caretrace.client.times import rfc3339
 from tests.support.operated_nodes import Operated
 
+pytestmark = pytest.mark.slow
+
 WAIT_MS = 7 * 24 * 3600 * 1000
 
 

@@ -24,6 +24,8 @@ from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.program import PATIENCE_S
 from tests.support.small_ledger import Actor
 
+pytestmark = pytest.mark.slow
+
 PIA = encode_did(Actor("pia").key)
 
 

@@ -24,6 +24,8 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.small_ledger import of_member
 from tests.support.studies import result
 
+pytestmark = pytest.mark.slow
+
 STUDIED, PLANTED = "MONDO:0005148", "MONDO:0090417"
 HOMES = {"pia": "north", "ada": "north", "eli": "north", "max": "north", "ida": "south", "leo": "south"}
 PARTICIPANTS = sorted(set(HOMES) - {"max"})

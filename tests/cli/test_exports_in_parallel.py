@@ -10,6 +10,8 @@ from caretrace.client import many_reads
 from caretrace.client.reading import read_record
 from tests.support.operated_nodes import Operated
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def patient_file(network: Operated) -> Path:

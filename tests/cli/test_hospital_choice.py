@@ -14,6 +14,8 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Operated]:

@@ -9,6 +9,8 @@ from node.hospital.people.mrn_index import DESK_SYSTEM
 from tests.cli.test_claiming_charts import CHECKED, Desk
 from tests.support.operated_nodes import operated
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:

@@ -18,6 +18,8 @@ from tests.support.invented_hospital import SERVICES, Habits, Hospital
 from tests.support.operated_nodes import Operated, operated
 from tests.support.patience import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 SMALL = Habits(lines=5000, wards=6, ward_staff=10, service_staff=6, consults=0.02, curious=15, hunted=70)
 
 

@@ -17,6 +17,8 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import service
 from tests.support.studies import IDENTIFIERS, LOINC, NAMED_RECORD, Studies, concept
 
+pytestmark = pytest.mark.slow
+
 VIEW = {
     "resourceType": "Observation",
     "subject": {"type": "Patient"},

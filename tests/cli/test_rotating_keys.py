@@ -1,9 +1,13 @@
 import os
 from pathlib import Path
 
+import pytest
+
 from caretrace.keys.did import parse_did
 from caretrace.keys.keyfile import create_key_file, new_secrets
 from tests.support.operated_nodes import Operated
+
+pytestmark = pytest.mark.slow
 
 
 def grant(network: Operated, *more: str) -> tuple[str, ...]:

@@ -29,7 +29,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if tier := config.getoption("--tier"):
         items[:] = [item for item in items if tier_of(item.nodeid, markers[item]) == tier]
         config.hook.pytest_deselected(items=list(markers.keys() - items))
-    items.sort(key=lambda item: not markers[item] & {"cluster", "simulation"})
+    items.sort(key=lambda item: not markers[item] & {"cluster", "simulation", "smoke"})
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -34,6 +34,8 @@ from testnet.cluster import (
 from tests.support.operated_nodes import operated
 from tests.support.program import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 def place_in(folder: Path, name: str = "north") -> ClusterNode:
     home = folder / name

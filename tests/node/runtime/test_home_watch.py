@@ -44,6 +44,8 @@ from tests.support.store_damage import damage_row, flip
 from tests.support.vectors import vector_bytes
 from tests.support.wired_nodes import make_genesis
 
+pytestmark = pytest.mark.slow
+
 GENESIS = make_genesis()
 CONFIG = Config(name="north", listen=("/ip4/127.0.0.1/tcp/0",))
 MONTH = f"own_log/{month_file_name(wall_ms())}"

@@ -96,6 +96,7 @@ def samples(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
+@pytest.mark.smoke
 def test_both_implementations_agree(samples: Path) -> None:
     program = require_nodejs()
     environment = {**os.environ, "VECTORS": str(FOLDER), "SAMPLES": str(samples)}

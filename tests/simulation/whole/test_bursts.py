@@ -10,7 +10,7 @@ from tests.simulation.whole.bursts import VALIDATORS, Burst, live_through_burst,
 from tests.simulation.whole.costs import MBIT, Hardware
 from tests.simulation.whole.replay_whole import first_cause
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 MEASURED = dict.fromkeys(VALIDATORS, Hardware(1, 100 * MBIT))
 SLOW_CORES = dict.fromkeys(VALIDATORS, Hardware(8, 100 * MBIT))

@@ -20,7 +20,7 @@ from tests.simulation.whole.forged_blocks import forge_blocks
 from tests.simulation.whole.many_members import ManyMembers
 from tests.support.small_ledger import of_member, service
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 # A message takes up to 5 ms here.
 PROMPT_S = 0.05

@@ -21,6 +21,8 @@ from node.hospital.backup.snapshots import open_frozen_database
 from tests.support.backup_home import CHAIN, NOW, Hospital, ignored
 from tests.support.store_damage import flip
 
+pytestmark = pytest.mark.slow
+
 MONTH, DAY_MINUTES = "own_log/2026-11.db", 24 * 60
 
 

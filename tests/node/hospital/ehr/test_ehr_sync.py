@@ -20,6 +20,8 @@ from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 
+pytestmark = pytest.mark.slow
+
 ALLERGY, MEDICINE = "AllergyIntolerance", "MedicationRequest"
 PENICILLIN = entry(ALLERGY, "a1", "Penicillin")
 BEN, MAX = Actor("ben"), Actor("max")

@@ -11,6 +11,8 @@ from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
 from tests.support.small_ledger import Actor
 
+pytestmark = pytest.mark.slow
+
 ALLERGY = "AllergyIntolerance"
 OWN, BRUNO, NAMESAKE = (
     patient("p1", "4711"),

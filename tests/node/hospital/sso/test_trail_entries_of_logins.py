@@ -18,6 +18,8 @@ from tests.support.json_views import audit
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]:

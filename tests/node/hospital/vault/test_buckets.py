@@ -12,6 +12,8 @@ from node.hospital.vault.vault import Vault
 from tests.support.object_store import ACCESS_KEY_ID, SECRET_ACCESS_KEY, ObjectStore, free_port, object_store
 from tests.support.patience import pause
 
+pytestmark = pytest.mark.slow
+
 CREDENTIALS = S3Credentials(ACCESS_KEY_ID, SECRET_ACCESS_KEY)
 
 

@@ -12,7 +12,7 @@ from node.ledger.network.transport import STREAM_ENDS
 from tests.support.libp2p_members import TOPIC, VOTE
 from tests.support.virtual_sites import WORDS, Sites, virtual_sites, within
 
-pytestmark = pytest.mark.network
+pytestmark = [pytest.mark.network, pytest.mark.slow]
 
 
 def via(sites: Sites) -> str | None:

@@ -17,6 +17,8 @@ from tests.support.fhir_gateways import LABORATORY, PROGRAMS, Hospital, gateway_
 from tests.support.ingest_cases import CASES_FOLDER, Json, Play, hospital
 from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
+pytestmark = pytest.mark.slow
+
 BASE = "https://ehr.example/fhir"
 MEDICINES = ("Warfarin 5 mg", "Insulin isophane", "Biktarvy")
 TAKEN = {

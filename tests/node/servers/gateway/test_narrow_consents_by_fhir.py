@@ -2,12 +2,16 @@
 
 from typing import Any
 
+import pytest
+
 from caretrace.protocol.consent import Grant, Period
 from tests.node.servers.gateway.test_searching_by_fhir import LETTER, OF_SOUTH, result, search, store, values
 from tests.support.fhir_gateways import DID, PIA, Hospital, code_of
 from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
 from tests.support.sso_hospital import AUDIT
+
+pytestmark = pytest.mark.slow
 
 OF_WINTER = provision(members=("south",), purposes=("TREAT",), days=Period(2025_01_01, 2025_02_28))
 
