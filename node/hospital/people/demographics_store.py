@@ -244,10 +244,10 @@ class DemographicsStore:
 
     def _adopt(self, old: "DemographicsStore", member: str, found: NamedPatient) -> None:
         with self._changing:
-            for number in found.numbers:
-                renamed = self.adopted_mrn(old, member, number)
+            names = {number: self.adopted_mrn(old, member, number) for number in found.numbers}
+            for number, renamed in names.items():
                 if found.did:
-                    self._numbers.adopt(old._numbers, found.did, number, renamed, traits_of([found.person.resource()]))
+                    self._numbers.adopt(old._numbers, found.did, number, names, traits_of([found.person.resource()]))
                 known = self.by_mrn(renamed)
                 newest = self._newest(known.numbers if known else ())
                 if self._entry(renamed) is None:

@@ -7,7 +7,7 @@ The index also stores which records arrived under each MRN. So the node can chec
 given patient, and correct a wrong link. For this, it compares names and birth dates as keyed digests.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import reduce
 from itertools import count
@@ -265,10 +265,17 @@ class MrnIndex:
         found = (load_patient_value(self._data_keys, _DELIVERY + record, _Delivery) for record in records)
         return {record: each.numbers for each in found if each for record in each.records}
 
-    def adopt(self, old: "MrnIndex", patient: bytes, number: str, renamed: str, traits: IdentityTraits) -> None:
-        """Link a predecessor's ``number`` of a patient with some traits, under the name that it has here."""
+    def adopt(
+        self, old: "MrnIndex", patient: bytes, number: str, names: Mapping[str, str], traits: IdentityTraits
+    ) -> None:
+        """Link a predecessor's ``number`` of a patient with some traits. ``names`` has their MRNs as written here."""
+        renamed = names[number]
         with self._changing:
+            is_new = self.owner(renamed) is None
             self._link(patient, [renamed], None)
+            if is_new:
+                came_with = tuple(names[each] for each in old._about(number).came_with if each in names)
+                self._keep(_ABOUT + _number(renamed), _MrnInfo(came_with))
             self.store_traits(patient, [renamed], traits)
             if renamed == number and (former := old._about(number).replaces):
                 self.record_renumbering(former, number)
