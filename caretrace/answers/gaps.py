@@ -16,6 +16,7 @@ _CAUSES = {
     "matching": "{member} is still asking other hospitals for this patient, so {what} may be missing",
     "possible_match": "{member} knows a chart that may be this patient's, with more {what}; ask the registration desk",
     "not_permitted": "{member} has {what} of this patient that need another consent, treatment or break-glass access",
+    "converted": "{member} has {what} in C-CDA documents or HL7 v2 messages, which studies do not get",
     "lost": "{member} has lost {what}, or they are damaged; ask that hospital",
     "left": "{member} has left the network, and no other hospital has these {what}",
 }
@@ -26,7 +27,7 @@ class RecordGap(Struct, kw_only=True):
     """A response may lack data that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
-    ``linked``, ``matching``, ``possible_match``,
+    ``linked``, ``matching``, ``possible_match``, ``converted``,
     ``lost``, ``left``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none mean all.
     ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.
     """

@@ -68,7 +68,7 @@ MISFILED = "record.misfiled"
 FROZEN = "file.frozen"
 DAMAGED = "record.damaged"
 DERIVED = "derived"
-"""Why a copy is refused. The requester gets only its message."""
+"""Why a copy or a study does not get a converted fact. They get a message or a gap, and not this code."""
 IN_DOUBT = "record.in_doubt"
 SILENT = frozenset({DENIED, MISFILED, ERASED})
 """The refusals that a response need not mention. After any other, it is incomplete."""
@@ -197,8 +197,13 @@ class RecordReleasePolicy:
         def permits(known: RecordFacts) -> bool:
             return not decide_for_study(state, self.entry.patient, asked, None, known)[0]
 
-        if self.through_originals or self.is_for_patient_only or self.closed == ERASED:
+        if self.is_for_patient_only or self.closed == ERASED:
             return DENIED
+        if self.through_originals:
+            # A study of results must learn of those in a summary, whose other categories it does not cover.
+            narrowed = tuple(replace(each, categories=self.known.categories) for each in self.through_originals)
+            policy = dataclasses.replace(self, through_originals=narrowed)
+            return policy._by_any_original(lambda each: each.for_study(state, asked)) or DERIVED
         if self.closed or not permits(self.known):
             return self.closed or self._denial(permits)
         if self._is_objected(state, asked):

@@ -13,7 +13,7 @@ from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
-from node.hospital.records.release_policy import DAMAGED
+from node.hospital.records.release_policy import DAMAGED, DERIVED
 from node.hospital.research.criteria import age_band, eligibility_facts, meets_criterion
 from node.hospital.research.deidentify import UNIT_PREFIX, Deidentifier, Resource
 from node.hospital.research.encrypted_extracts import (
@@ -46,6 +46,8 @@ PART_MS_MAX = 8000
 """A chunk takes no further patient after this time, because an object store may be slow."""
 PATIENT_VIEWS_MAX = 10_000
 _DAMAGED = "damaged records"
+_CONVERTED = "facts from C-CDA documents and HL7 v2 messages"
+_GAP_CAUSES = {_DAMAGED: "lost", _CONVERTED: "converted"}
 NAMES_MAX = 1000
 SHARING_MIN = 5
 """A hospital's name for a code passes only if so many patients have it. Then it does not name one of them."""
@@ -99,9 +101,10 @@ class ExportChunkBuilder:
                 cause = self._records.gap_cause(patient.did)
                 one, deidentifier, count = self._locked(state, study_id, study, patient, is_closed=bool(cause))
                 locked.append(one)
-                cause = cause or ("lost" if deidentifier.left_out[_DAMAGED] else "")
-                own = RecordGap(member=self._context.member, cause=cause, types=[])
-                gaps.append([*patient.gaps, own] if cause else patient.gaps)
+                omitted = (each for reason, each in _GAP_CAUSES.items() if deidentifier.left_out[reason])
+                causes = [cause] if cause else [*omitted, *self._records.other_chart_causes(patient.did)]
+                own = (RecordGap(member=self._context.member, cause=each, types=[]) for each in causes)
+                gaps.append([*patient.gaps, *own])
                 names.update(deidentifier.names)
                 records, size_bytes = records + 1 + count, size_bytes + 512 + len(one.locked)
         return ExportChunk(nonce, after, None, tuple(locked), _shared(names) + encode_gap_counts(gaps))
@@ -147,13 +150,16 @@ class ExportChunkBuilder:
             kept = self._records.kept(record)
             # Excluded records are not counted: the study must not learn of an exclusion.
             refusal = self._records.refusal(state, study_id, record, entry, kept)
-            if refusal not in ("", DAMAGED):
+            if refusal not in ("", DAMAGED, DERIVED):
                 continue
-            source = self._records.source(state, study_id, record, entry, kept) if is_own and not refusal else None
+            is_readable = is_own and refusal != DAMAGED
+            source = self._records.source(state, study_id, record, entry, kept) if is_readable else None
             if source and self._records.may_be_private(state, study_id, record, entry, source):
                 continue
             if source is None:
                 by.left_out[_DAMAGED if is_own else "records of a hospital that has left the network"] += 1
+            elif refusal == DERIVED:
+                by.left_out[_CONVERTED] += 1
             elif source.get("resourceType") != "Medication" and (
                 view := by.view(load_versions(state, record)[0], source)
             ):

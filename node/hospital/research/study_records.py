@@ -13,7 +13,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import WithheldError
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.records.held_records import HeldRecords, StoredRecordInfo
-from node.hospital.records.release_policy import DENIED, FROZEN, ReleasePolicyFactory
+from node.hospital.records.release_policy import DENIED, DERIVED, FROZEN, ReleasePolicyFactory
 from node.hospital.research.deidentify import (
     RECORD_BYTES_MAX,
     Deidentifier,
@@ -74,6 +74,11 @@ class StudyRecordReader:
         code = self._clearance.chart_block_reason(patient)
         return "identity" if code == FROZEN else "lost" if code else ""
 
+    def other_chart_causes(self, patient: bytes) -> list[str]:
+        """Return the causes of the gaps that a person's other charts leave: a research rule covers only one chart."""
+        grades = {each.grade for each in self._clearance.other_files.relations(patient).graded}
+        return ["linked"] * ("match" in grades) + ["possible_match"] * ("possible" in grades)
+
     def kept(self, record: bytes) -> StoredRecordInfo | None:
         """Look a record up once, for ``refusal`` and ``source``. They do that themselves if they do not get it."""
         return self._held.kept(record)
@@ -121,7 +126,7 @@ class StudyRecordReader:
         if not may_have_sensitive_code(source):
             return False
         asked, clearance = self._request(state, study_id, record, entry), self._clearance.for_request()(record, None)
-        if any(clearance.other_files) and clearance.as_sensitive().for_study(state, asked):
+        if any(clearance.other_files) and clearance.as_sensitive().for_study(state, asked) not in ("", DERIVED):
             return True
         exclusions = [each for each in applicable_consents(state, entry.patient, asked) if each[1].is_exclusion]
         tags = tuple(tag for _, exclusion in exclusions for tag in _tags_in(exclusion.provision))
