@@ -50,6 +50,11 @@ class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
         """Whether a desk has decided it."""
         return bool(self.by) or self.is_confirmed_there
 
+    @property
+    def is_own_match(self) -> bool:
+        """Whether it is a match by this hospital's EHR or desk, and not by another hospital's word or traits."""
+        return self.grade == "match" and not (self.is_confirmed_there or self.traits)
+
 
 class ProvenLink(Value, frozen=True):
     """A patient's link with its decrypted content: the other DID, its key, and that key's signature."""

@@ -84,12 +84,13 @@ from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, current_member_name, former_hospitals
+from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.access import AccessHistory, with_export_action
 from node.ledger.views.delegates import DelegateViewer
 from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import LedgerViewer, show_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
-from node.servers.api.authorization import viewer_of
+from node.servers.api.authorization import caller_acts_for_patient, caller_did, viewer_of
 from node.servers.api.delegates import caller_if_records_hidden, refuse_limited_delegate, viewer_if_trail_filtered
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
@@ -435,6 +436,8 @@ class _Person(NamedTuple):
 
     ids: list[str]
     passes: dict[str, str]
+    is_partial: bool = False
+    """This member cannot read which charts it has merged with theirs."""
 
 
 class _Part(NamedTuple):
@@ -551,8 +554,26 @@ class AccessHistoryRoutes:
         for did in dids:
             dids += {link.other for link in list_patient_links(services, did) if link.other and link.other not in dids}
         dids = [did for did in dids if not await caller_if_records_hidden(request, services, did)]
-        passes = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
-        return _Person([*map(encode_did, dids)], {encode_did(did): each for did, each in passes if did})
+        # What is hidden from a delegate is known only for the chart for which they were appointed.
+        is_delegate = caller_did(request) != first and caller_acts_for_patient(request, first)
+        merged = dids if is_delegate else await in_thread(self._add_merged_charts, dids, reads_only=True)
+        signed = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
+        passes = {encode_did(did): each for did, each in signed if did}
+        return _Person([*map(encode_did, merged or dids)], passes, is_partial=merged is None)
+
+    def _add_merged_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
+        """Return charts with the unclaimed ones that this hospital has merged with them; None if it cannot tell."""
+        relations, mrns_of = self._services.clearance.other_files.relations, self._services.patient_numbers.mrns_of
+        charts = [*dids]
+        try:
+            for chart in charts:
+                links = (each for each in relations(chart).graded if each.is_own_match and each.chart not in charts)
+                unclaimed = (each.chart for each in links if is_unclaimed(self._ledger.state, each.chart))
+                charts += [each for each in unclaimed if mrns_of(each) and mrns_of(chart)]
+        except VaultError as error:
+            log.error("an access history lacks the patient's merged charts: %s", error)
+            return None
+        return charts
 
     def _viewer(self, request: Request, who: _Person, patient: str) -> LedgerViewer | None:
         """Return the viewer if they may see only what concerns their member of this patient."""
@@ -627,7 +648,7 @@ class AccessHistoryRoutes:
             found = await self._ask(who, member, patient, query, EntriesResponse)
         except LogUnavailableError:
             found = None
-        if found is None:
+        if found is None or (who.is_partial and member == self._member):
             about.state = "no-answer"
             return about, _Part([])
         if found.period:

@@ -16,7 +16,7 @@ from caretrace.protocol.people import FinishRecovery, LinkIdentity, UnlinkIdenti
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import PeerUnreachableError, WithheldError
-from node.hospital.people.linked_charts import ChartRelationStore, ProvenLink, copy_predecessor_relations
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, ProvenLink, copy_predecessor_relations
 from node.hospital.people.links import LINKS_SERVICE, ChartLinkNotice
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.people.patient_search import PatientQuery
@@ -175,6 +175,23 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
     assert "south" in {
         each.member for each in town.north.patient_search.notes.read(*[town.north.patient_search.today] * 2)
     }
+
+
+async def test_a_patients_list_has_the_reads_of_a_duplicate_only_while_her_hospital_has_merged_it(town: Town) -> None:
+    duplicate = (await town.north.registrar.register(["urn:north|2"], PERSON)).did
+    record = await town.add("allergy", patient=duplicate, at="north")
+    assert await town.reads(record, patient=duplicate, at="north") + await town.reads(town.allergy) == ["ok", "ok"]
+
+    async def charts_read_after(link: ChartLink) -> set[str]:
+        town.north.clearance.other_files.set_link(town.chain.kept.state, VERA.key, link)
+        looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
+        return {each["patient"] for each in looks if each["action"] == "read"}
+
+    assert not await charts_read_after(ChartLink(town.second, "match")), "it is another hospital's"
+    assert not await charts_read_after(ChartLink(duplicate, "possible"))
+    assert not await charts_read_after(ChartLink(duplicate, "match", is_confirmed_there=True))
+    assert await charts_read_after(ChartLink(duplicate, "match")) == {encode_did(duplicate)}
+    assert not await charts_read_after(ChartLink(duplicate, "distinct"))
 
 
 async def test_sensitive_records_stay_closed_until_every_hospital_has_answered_once(town: Town) -> None:
