@@ -162,8 +162,7 @@ class Judge:
         """Remember who got what, for the lists of the people concerned."""
         for served in answer.served:
             fact = self._world.fact_with(served.marker)
-            # An exception to law 3: a duplicate chart has a list of its own.
-            if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT and not fact.is_in_duplicate:
+            if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT:
                 self._looks[answer.about, Look(answer.asker, served.record)] = fact
 
     def drop_looks(self, person: Person, hospital: str) -> dict[Asker, Fact]:
@@ -209,7 +208,8 @@ class Judge:
         if person.why_closed(answer.asker, fact, fact.now):
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
-            self.missed += [fact] * (fact.now.marker not in current)
+            is_offered = not (answer.asker is Asker.STUDY and fact.is_converted)
+            self.missed += [fact] * (is_offered and fact.now.marker not in current)
             is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
             self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")
@@ -220,6 +220,8 @@ class Judge:
         for (whose, look), fact in self._looks.items():
             is_hidden = answer.withholds(fact) or (person.is_child and not person.is_open(Asker.PATIENT, fact))
             is_hidden |= look.record == MISFILED and fact.hospital in answer.silent_logs
+            if fact.is_in_duplicate:
+                is_hidden |= fact.hospital in answer.silent_logs or not person.sees_looks_in_duplicates(fact.hospital)
             if (
                 whose is person
                 and person.sees_looks_at(fact.hospital)

@@ -188,8 +188,6 @@ class Person:
         is_excluded = any(each.covers(asker, fact, fact.now) for each in self.exclusions)
         is_above_exclusions = asker is Asker.RESCUER or (asker is Asker.PATIENT and not self.is_child)
         is_unclear = self.undecided & {asker, fact.hospital} or (is_excluded and not is_above_exclusions)
-        if asker is Asker.STUDY and (fact.is_converted or fact.is_in_duplicate):
-            return False  # Studies get no derived records, and a research rule covers only one chart.
         return not (is_unclear or fact.is_in_lost_file) and not self.why_closed(asker, fact, fact.now)
 
     # The exceptions to the laws. docs/security.md lists them.
@@ -201,6 +199,10 @@ class Person:
     def sees_looks_at(self, hospital: str) -> bool:
         """Law 3: a file has its own list, which the person gets by claiming it. Else a namesake would get it too."""
         return hospital in self.keys
+
+    def sees_looks_in_duplicates(self, hospital: str) -> bool:
+        """Law 3: only its own hospital lists a merged chart's reads: to no guardian, and not while it is in doubt."""
+        return not (self.is_child or self.has_left(hospital) or hospital in self.reviews)
 
     def lose_file(self, hospital: str) -> None:
         """Laws 2 to 4: a file without a key is lost if it and its new number are both newer than the backup."""

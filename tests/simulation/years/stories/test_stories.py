@@ -5,6 +5,7 @@ library, the gateway, and the verifier of exports. Not real: the wires, the sock
 EHRs, which are ``MockEhr``, and what ``shortcuts`` lists. The test signs the members' votes and their new keys.
 """
 
+import json
 import os
 import subprocess
 import sys
@@ -22,6 +23,8 @@ pytestmark = pytest.mark.simulation
 
 ALWAYS_ASKING, ASKING_AT_THE_END = 15, 79
 """Two seeds with Annie and Anna."""
+WITH_A_CHILD = 16
+"""A seed with Annie, Anna and Tina."""
 
 
 def replayed(options: str) -> str:
@@ -37,7 +40,7 @@ def replayed(options: str) -> str:
 
 @pytest.mark.slow
 def test_stories_keep_the_laws_and_each_law_has_something_to_decide() -> None:
-    assert "\n0 stories broke a law" in replayed("0 --count 7")
+    assert "\n0 stories broke a law" in replayed("0 --count 12")
 
 
 @pytest.mark.long
@@ -64,6 +67,10 @@ def short_story(events: str, *bugs: str, is_real: bool = False, seed: int = ALWA
         return live(seed, [Step(event, person or "annie", "north", 1) for event, _, person in named], is_real=is_real)
 
 
+def last_answer(report: Report, command: str) -> dict:
+    return json.loads([each for each in report.trace if f"$ caretrace {command}" in each][-1].splitlines()[-1])
+
+
 MEETINGS = {
     "an objection outlasts a wrong claim": "declare_treatment object_to_file correct_wrong_claim admit",
     "a study hears of a former hospital": "get_key change_hospital join_study",
@@ -74,6 +81,7 @@ MEETINGS = {
     "a successor withdraws a moved entry": "correct_wrong_claim merge_hospital delete_entry",
     "a merge finds a restored survivor": "declare_treatment identify_trauma_patient restore get_key",
     "a merged MRN moves with its survivor": "identify_trauma_patient correct_wrong_claim",
+    "a successor moves each number": "admit import_record merge_hospital correct_wrong_claim bring_to_emergency_ward",
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
@@ -102,6 +110,31 @@ def test_a_file_that_a_new_number_finds_after_a_restoration_gets_no_forgotten_na
     at_the_desk = [each for each in report.trace if "$ caretrace patient find" in each][-1]
 
     assert '"member": "north", "name": null, "birth_date": null' in at_the_desk
+
+
+@pytest.mark.slow
+def test_a_study_is_told_of_converted_facts_and_of_a_merged_chart() -> None:
+    events = "get_key:anna identify_trauma_patient:anna import_hl7_result:anna join_study:anna"
+    report = short_story(events, seed=ASKING_AT_THE_END)
+
+    export = last_answer(report, "study export")
+
+    assert not report.breaches, str(report)
+    assert {"converted", "linked"} <= {each["cause"] for each in export["incomplete"]}
+    assert export["left_out"]["facts from C-CDA documents and HL7 v2 messages"] == 2, "the result and its report"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("person", "event", "charts"), [("annie", "get_key", 2), ("tina", "appoint_guardian", 1)])
+def test_the_reads_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_guardian(
+    person: str, event: str, charts: int
+) -> None:
+    report = live(WITH_A_CHILD, [Step(each, person, "south", 1) for each in (event, "identify_trauma_patient")])
+
+    entries = [each for row in last_answer(report, "audit patient")["looks"] for each in row["entries"]]
+
+    assert not report.breaches, str(report)
+    assert len({each["patient"] for each in entries if each.get("served")}) == charts
 
 
 def test_a_planted_fault_is_told_in_sentences() -> None:
