@@ -106,17 +106,18 @@ class CheckedList {
   }
 
   /** What was checked, and what was found. */
-  note(isOpen) {
+  note(isOpen, hasOtherCharts = false) {
+    const hasLinks = this.#hasLinks || hasOtherCharts;
     const { names, hospitals } = this.#here;
     const trail = this.#trail;
     const keep = html`<p class="no-print"><button id="save-trail" @click=${doing(() => this.#save())}>${words('check.save')}</button></p>`;
     const [wrong, clock] = [misstatedCard(this.#here, this.misstated) || omitted, clockWarning(trail)];
     if (clock) return html`${wrong}${clock}${keep}`;
     // The page shows only the days that the loaded part of a long trail covers.
-    const isWhole = !this.#hasLinks && (this.hasOlder || isFromStart(trail));
+    const isWhole = !hasLinks && (this.hasOlder || isFromStart(trail));
     return html`${wrong}${checkLine({ id: 'checked', title: checkedTitle(trail, isWhole), hasPassed: isWhole, isOpen }, html`
       <p>${extent(trail)}</p>
-      ${this.#hasLinks ? html`<p>${words('check.linked')}</p>` : omitted}
+      ${hasLinks ? html`<p>${words('check.linked')}</p>` : omitted}
       ${!isFromStart(trail) && this.#status.history_from > 0 ? html`<p>${words('seen.newer')}</p>` : omitted}
       <p>${words('check.how', { hospitals: names.hospitals(trail.head.signedBy) })}</p>
       <p>${words('check.limits', { hospital: names.hospital(hospitals.member) })}</p>
