@@ -24,7 +24,7 @@ from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.migration import unpack_store_to_files
 from node.hospital.vault.mounts import MountedFolder, mount_guards
-from node.hospital.vault.rows import DATABASE
+from node.hospital.vault.rows import DATABASE, DERIVED_MARK
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import STORE, StorePaths
 from node.hospital.vault.vault import Vault
@@ -96,10 +96,12 @@ def downgrade_store_to_files(home: Home, environment: Mapping[str, str], encrypt
     Raises:
         HomeInUseError: the node runs.
         RegistrationsPendingError: the ledger has not decided about all accepted records.
-        VaultError: a row is damaged, or a disk is full or missing.
+        VaultError: a row is damaged, a disk is full or missing, or the home has derived records.
     """
     config = load_config(home, environment)
     with lock_home(home), closing(CustodyStore(StorePaths.of(home, config))) as store:
+        if store.get(DERIVED_MARK):
+            raise VaultError("this home has derived records, and earlier releases would serve them despite exclusions")
         if count := len([*store.items(PENDING_ROW_KIND)]):
             raise RegistrationsPendingError(
                 f"the ledger has not registered all accepted records; pending transactions: {count}"

@@ -190,6 +190,8 @@ def _write_set(
     )
     if stored:
         content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
+        if stored.has_derived_records:
+            content = replace(content, schema="caretrace.backup-set/3")
         copied, damaged = copied + stored.copied, damaged | stored.damaged
     damaged |= {name_in_home(entry): why for entry, why in lacks.items()}
     if missing := read_record_ids(home.path / MISSING_RECORDS) - read_record_ids(home.path / LOST_RECORDS):

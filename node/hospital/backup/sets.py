@@ -97,10 +97,13 @@ class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """One set: its member, the checksum of its encrypted (``sealed``) archive, and the length of each ciphertext.
 
     ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. A set
-    with a ``store`` has the second schema, which releases up to 0.5.0 refuse.
+    with a ``store`` has the second schema, which releases up to 0.5.0 refuse. One with derived records has the
+    third, which 0.7.0 refuses.
     """
 
-    schema: Literal["caretrace.backup-set/1", "caretrace.backup-set/2"] = "caretrace.backup-set/1"
+    schema: Literal["caretrace.backup-set/1", "caretrace.backup-set/2", "caretrace.backup-set/3"] = (
+        "caretrace.backup-set/1"
+    )
     member: MemberName
     chain_id: _Digest
     sealed_bytes: _Size

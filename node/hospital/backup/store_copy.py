@@ -35,6 +35,7 @@ from node.hospital.vault.errors import RowDamagedError
 from node.hospital.vault.folder import shred_files
 from node.hospital.vault.rows import (
     BLOB,
+    DERIVED_MARK,
     FIRST_SLOT,
     KEY_BYTES,
     NAMES_KEY,
@@ -54,6 +55,7 @@ from node.hospital.vault.store_files import (
     StorePaths,
     bind_database_to_key_file,
     create_database,
+    has_row,
     key_slots_to_shred,
     read_store_metadata,
     translate_store_errors,
@@ -78,6 +80,7 @@ class CopiedStore(NamedTuple):
     copy: StoreCopy
     copied: int
     damaged: dict[str, str]
+    has_derived_records: bool
 
 
 def copy_store(
@@ -110,6 +113,7 @@ def copy_store(
                 rows.find_unlisted(dead)
                 cache = ChunkCache(database, chunk_slots, _join_recipients(recipients), {*copied})
                 records, blobs = cache.count_records(rows.last)
+                has_derived_records = has_row(database, files.keys, DERIVED_MARK)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, known=copied, skipped=cache.skipped)
         rows.check_keys(pieces)
     copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
@@ -119,7 +123,7 @@ def copy_store(
         with suppress(sqlite3.Error, OSError), SCHEMA.transaction(place.database) as database:
             _record_set(database, copy)
             cache.save(database, [piece.content for piece in pieces])
-    return CopiedStore(copy, rows.blobs, rows.damaged)
+    return CopiedStore(copy, rows.blobs, rows.damaged, has_derived_records)
 
 
 def _set_to_continue(database: sqlite3.Connection, backups: BackupFolder, damaged: set[str]) -> StoreCopy | None:

@@ -18,7 +18,8 @@ from node.formats.conversion.facts import ConversionGap
 from node.hospital.records.derivation_rules import Statement
 from node.hospital.records.identity_index import FACTS, VersionFacts
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.rows import DERIVED_MARK
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
 from node.ledger.contracts.record_state import load_holders, load_versions
 from node.ledger.views.rendering import walk_linked_list
@@ -131,7 +132,15 @@ class DerivationTable:
 
     def store_history(self, history: FactHistory) -> None:
         """Replace the statements about a fact."""
+        self._mark_store()
         self._data_keys.put_value(self._history_row(history.name), msgspec.msgpack.encode(history))
+
+    def _mark_store(self) -> None:
+        with suppress(RowDamagedError):
+            if self._data_keys.store.get(DERIVED_MARK):
+                return
+        kind, _, name = DERIVED_MARK.partition("-")
+        self._data_keys.rows(kind).put(bytes.fromhex(name), b"\x01")
 
     def _history_row(self, name: str) -> bytes:
         return _HISTORY + self._data_keys.digest(name).encode()

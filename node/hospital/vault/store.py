@@ -31,6 +31,7 @@ from node.hospital.vault.errors import (
 from node.hospital.vault.folder import shred_files
 from node.hospital.vault.rows import (
     BLOB,
+    DERIVED_MARK,
     NAME,
     RowKeyFile,
     decrypt_row,
@@ -46,6 +47,7 @@ from node.hospital.vault.store_files import (
     StorePaths,
     is_store_unused,
     key_slots_to_shred,
+    mark_version_if_derived,
     open_store_accepting_loss,
     read_store_metadata,
     translate_store_errors,
@@ -598,6 +600,8 @@ def _commit(
             database.executemany("INSERT OR IGNORE INTO dead VALUES (?)", old)
             database.executemany("DELETE FROM items WHERE slot = ?", old)
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
+        if DERIVED_MARK in changes:
+            mark_version_if_derived(database, keys)
         commits = read_store_metadata(database, "commits") + 1
         if sync:
             write_store_metadata(database, "commits", commits)

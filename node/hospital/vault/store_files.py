@@ -24,6 +24,7 @@ from node.hospital.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_K
 from node.hospital.vault.rows import (
     BLOB,
     DATABASE,
+    DERIVED_MARK,
     ERASING,
     FIRST_SLOT,
     NO_KEY,
@@ -135,6 +136,12 @@ def has_row(database: sqlite3.Connection, keys: RowKeyFile, name: str) -> bool:
     return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (row_tag(keys.index_key, name),)).fetchall())
 
 
+def mark_version_if_derived(database: sqlite3.Connection, keys: RowKeyFile) -> None:
+    """Make release 0.7.0 refuse a store with derived records. It would serve the facts of excluded documents."""
+    if has_row(database, keys, DERIVED_MARK):
+        database.execute(f"PRAGMA user_version = {SCHEMA.marked_version}")
+
+
 def key_slots_to_shred(database: sqlite3.Connection, keys: RowKeyFile) -> list[int]:
     """Return the slots whose keys must be overwritten. A damaged number must not destroy the key of another row."""
     query = "SELECT slot FROM dead WHERE slot >= ? AND slot < ? AND slot NOT IN (SELECT slot FROM items)"
@@ -164,6 +171,7 @@ def bind_database_to_key_file(database: sqlite3.Connection, keys: RowKeyFile) ->
     with database:
         for name, value in (("identity", keys.identity), ("commits", commits), ("overwritten", 0)):
             write_store_metadata(database, name, value)
+        mark_version_if_derived(database, keys)
     keys.write_commit_count(commits)
     keys.sync()
 

@@ -14,7 +14,7 @@ from nacl.utils import random
 
 from node.hospital.vault.errors import DatabaseDamagedError, RowDamagedError
 from node.hospital.vault.rows import FIRST_SLOT, NAMES_KEY, NO_KEY, SCHEMA, TAG_BYTES, RowKeyFile, decrypt_row, row_tag
-from node.hospital.vault.store_files import StorePaths, write_store_metadata
+from node.hospital.vault.store_files import StorePaths, mark_version_if_derived, write_store_metadata
 from storage.sqlite import is_corruption_error
 
 # --- Checking that a row is absent ------------------------------------------------------------------------------------
@@ -81,6 +81,7 @@ def rebuild_database(place: StorePaths) -> None:
             new.execute("PRAGMA journal_mode = OFF")
             with new:
                 _Salvage(old, new, keys).run()
+                mark_version_if_derived(new, keys)
             new.backup(old)
     finally:
         _remove(path)

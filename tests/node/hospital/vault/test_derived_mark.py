@@ -1,0 +1,58 @@
+"""Release 0.7.0 refuses a store with derived records and its backups, and no others."""
+
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from node.home import Home
+from node.hospital.records.derivation_table import DerivationTable, FactHistory
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.store_repair import rebuild_database
+from node.runtime.vaults import downgrade_store_to_files
+from tests.support.backup_home import Hospital
+from tests.support.past_release import VERSION_5, past_release
+
+IN_OLD_RELEASE = """
+from pathlib import Path
+from node.backup.sets import BackupError, Backups
+from node.vault.errors import VaultError
+from node.vault.store import Store
+from node.vault.store_files import StorePlace
+
+def attempt(call, *arguments):
+    try:
+        call(*arguments)
+    except (VaultError, BackupError) as error:
+        return "too-new" if "newer release" in str(error) else error.code
+    return "ok"
+
+for home in ("before", "north", "restored", "repaired"):
+    store = Store(StorePlace(Path(home, "vault", "store"), Path(home, "datakeys")))
+    print(home, *{attempt(store.get, "names.key"), attempt(store.change, {"a-00": b"a"}), attempt(store.mend, [])})
+backups = Backups(Path("backups"))
+print(*(attempt(backups.load, name) for name in backups.names()))
+"""
+
+
+@pytest.mark.slow
+def test_the_mark_survives_a_restore_and_a_repair_and_stops_only_the_old_release(tmp_path):
+    north, history = Hospital(tmp_path), FactHistory("Observation/1", "sender")
+    with closing(north.book), closing(north.store):
+        north.restore(north.back_up().name, Home(tmp_path / "before"))
+        DerivationTable(north.data_keys(north.home)).store_history(history)
+        marked = north.back_up(day=1).name
+        assert north.bad() == north.not_opening() == {}
+    for name in ("restored", "repaired"):
+        north.restore(marked, Home(tmp_path / name))
+    repaired = north.data_keys(Home(tmp_path / "repaired"))
+    rebuild_database(repaired.store.place)
+
+    command = [past_release(VERSION_5).python, "-I", "-c", IN_OLD_RELEASE]
+    told = subprocess.check_output(command, cwd=tmp_path, text=True).splitlines()
+
+    assert told == ["before ok", "north too-new", "restored too-new", "repaired too-new", "ok backup.damaged"]
+    with closing(repaired.store):
+        assert DerivationTable(repaired).find_history(history.name) == history
+    with pytest.raises(VaultError, match="derived records"):
+        downgrade_store_to_files(north.home, {}, ())
