@@ -1,5 +1,6 @@
 """Sorts a patient's resources into the sections of an International Patient Summary (IPS), and writes their texts."""
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from html import escape
 from typing import Any, NamedTuple
@@ -15,8 +16,11 @@ _COLUMNS = ("Entry", "Details", "Status", "Date", "Hospital")
 _DETAILS = (
     *("valueQuantity", "valueCodeableConcept", "valueString", "valueInteger", "valueBoolean", "valueDateTime"),
     *("valueRange", "valueRatio", "dataAbsentReason", "interpretation", "conclusion", "reaction.manifestation"),
-    *("dosageInstruction.text", "dosage.text", "note.text"),
+    "note.text",
 )
+_DOSAGE_GROUPS = ("doseAndRate", "timing", "repeat")
+_TYPE_SUFFIX = re.compile("(?<!Per)(Quantity|Range|Ratio|Period|Duration|Boolean|CodeableConcept)$")
+_TIME_UNITS = {"s": "second", "min": "minute", "h": "hour", "d": "day", "wk": "week", "mo": "month", "a": "year"}
 _STATUSES = ("status", "lifecycleStatus", "clinicalStatus", "verificationStatus")
 
 
@@ -112,7 +116,8 @@ def _format_table(entries: Sequence[SummaryEntry]) -> str:
 
 def _format_cells(entry: SummaryEntry) -> tuple[str, ...]:
     resource, elements = entry.resource, R4_TYPES[entry.resource["resourceType"]]
-    details = [_format_values(resource, *_DETAILS)]
+    dosages = (*values_at(resource, "dosageInstruction"), *values_at(resource, "dosage"))
+    details = [*map(_format_dosage, dosages), _format_values(resource, *_DETAILS)]
     details += [f"criticality {each}" for each in values_at(resource, "criticality")]
     for part in values_at(resource, "component"):
         details.append(f"{_format_values(part, 'code')}: {_format_values(part, *_DETAILS)}")
@@ -124,6 +129,34 @@ def _format_cells(entry: SummaryEntry) -> tuple[str, ...]:
         next(filter(None, dates), ""),
         entry.hospital,
     )
+
+
+def _format_dosage(element: Any) -> str:
+    """Format every element of a Dosage, or of a part of it. Its text alone often lacks the dose or the maximum."""
+    if not isinstance(element, dict):
+        return str(element)
+    parts, done = [_format_values(element, "text")], {"id", "text"}
+    if "period" in element:
+        times, period = (_format_span(element, name) for name in ("frequency", "period"))
+        unit = _format_values(element, "periodUnit")
+        unit = _TIME_UNITS[unit] + "s" * (period != "1") if unit in _TIME_UNITS else unit
+        parts.append(f"{'once' if times in ('', '1') else f'{times} times'} every {period} {unit}")
+        done |= {"frequency", "frequencyMax", "period", "periodMax", "periodUnit"}
+    for name in (name for name in element if name not in done and element[name] is not False):
+        label = re.sub("(?=[A-Z])", " ", _TYPE_SUFFIX.sub("", name)).lower()
+        if name in _DOSAGE_GROUPS:
+            # Several entries state one dose in several ways. They never add up.
+            parts.append(", also stated as ".join(map(_format_dosage, values_at(element, name))))
+        elif element[name] is True:
+            parts.append(label)
+        else:
+            parts.append(f"{label} {_format_values(element, name) or '(see the entry)'}")
+    return ", ".join(filter(None, parts))
+
+
+def _format_span(repeat: Json, name: str) -> str:
+    least, most = _format_values(repeat, name), _format_values(repeat, f"{name}Max")
+    return f"{least or 'up'} to {most}" if most else least
 
 
 def _format_values(element: Json, *paths: str) -> str:

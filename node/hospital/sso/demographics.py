@@ -17,8 +17,9 @@ async def find_demographics(services: NodeServices, who: LoggedInPerson, did: st
     named, unanswered = await search.names_of([patient], who.did)
     if not named:
         return PatientDemographics(is_incomplete=bool(unanswered))
-    await services.listings.log_listing(patient, who.did)
-    (match, *_), deaths = await search.with_details(named, who.did), await search.deaths([patient], who.did)
+    (match, *_), deaths = await search.with_details(named, who.did), await search.deaths(readable, who.did)
+    for chart in sorted({patient, *(each for each, _, _ in deaths)}):
+        await services.listings.log_listing(chart, who.did)
     own = await in_thread(search.names.by_did, patient)
     return PatientDemographics(
         name=match.name,

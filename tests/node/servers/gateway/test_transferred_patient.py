@@ -83,6 +83,16 @@ async def test_a_search_of_the_trail_by_her_mrn_does_not_hide_her_other_chart(no
 
 
 @in_region
+async def test_her_patient_resource_has_a_death_that_only_the_other_hospital_has_recorded(north, south):
+    ada, gateway, _ = await link_and_admit(north, south)
+
+    north.node.patient_search.names.record_death(ada.key, "2026-12-20")
+
+    (found,) = (await gateway.ask("ito", "GET", f"/Patient?{BY_MRN}"))["entry"]
+    assert found["resource"]["deceasedDateTime"] == "2026-12-20"
+
+
+@in_region
 async def test_her_summary_has_her_name_after_the_discharge(north, south):
     ada, gateway, _ = await link_and_admit(north, south)
     await south.report("A03", "901")

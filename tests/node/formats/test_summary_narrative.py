@@ -1,0 +1,32 @@
+"""The narrative of a patient summary states each medicine's whole dosage."""
+
+import pytest
+
+from node.formats.fhir.patient_summary import SummaryEntry, build_sections
+
+DOSE, DAY = {"value": 7.5, "unit": "mg"}, {"value": 1, "unit": "day"}
+
+
+@pytest.mark.parametrize(
+    ("dosage", "text"),
+    [
+        (
+            {"doseAndRate": [{"doseQuantity": DOSE}], "timing": {"repeat": {"period": 1, "periodUnit": "wk"}}},
+            "dose 7.5 mg, once every 1 week",
+        ),
+        (
+            {"timing": {"repeat": {"frequencyMax": 2, "period": 4, "periodMax": 6, "periodUnit": "h", "count": 9}}},
+            "up to 2 times every 4 to 6 hours, count 9",
+        ),
+        (
+            {"asNeededBoolean": True, "maxDosePerPeriod": {"numerator": DOSE, "denominator": DAY}, "text": "For pain"},
+            "For pain, as needed, max dose per period 7.5 mg : 1 day",
+        ),
+        ({"asNeededBoolean": False, "modifierExtension": [{"url": "urn:x"}]}, "modifier extension (see the entry)"),
+    ],
+)
+def test_a_structured_dosage_is_in_the_narrative(dosage, text):
+    for kind, name in (("MedicationRequest", "dosageInstruction"), ("MedicationStatement", "dosage")):
+        entry = SummaryEntry({"resourceType": kind, "id": "1", name: [dosage]}, "A medicine", "north")
+
+        assert f"<td>{text}</td>" in str([*build_sections([entry], {})])
