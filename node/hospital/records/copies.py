@@ -37,6 +37,7 @@ from node.hospital.member.custodian import (
 )
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
+from node.hospital.records.derivation_table import ConversionRoleFlags, DerivationTable
 from node.hospital.records.erasure import destroy_record
 from node.hospital.records.held_records import ALL_READ, PartLinkService
 from node.hospital.records.key_release import KeyReleaseService
@@ -44,8 +45,8 @@ from node.hospital.records.release_policy import DENIED, refusal_message
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, is_member_or_successor
-from node.ledger.contracts.record import must_destroy_copy
+from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, current_member_name, is_member_or_successor
+from node.ledger.contracts.record import may_have_copy, must_destroy_copy
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, serving_members
 
 log = logging.getLogger("caretrace.custody")
@@ -58,6 +59,10 @@ DETAILS_OFFSET = UINT_MAX
 """With this offset, a holder sends the details of a record's location instead of ciphertext."""
 INTACT_OFFSET = UINT_MAX - 1
 """With this offset, a holder that gives up its copy asks another one to confirm that it has the record."""
+ROLE_OFFSET = UINT_MAX - 2
+"""With this offset, a member that is no holder yet asks the custodian whether a record is derived."""
+ROLE_TIMEOUT_S = 3.0
+_IS_DERIVED = CiphertextChunk(0, b"derived")
 _Day = Annotated[str, msgspec.Meta(pattern=r"\A([0-9]{4}-[0-9]{2}-[0-9]{2})?\Z")]
 
 
@@ -224,6 +229,8 @@ class RecordCopyService:
         """Send the key, or a chunk of ciphertext, to a member that should hold a record."""
         try:
             await self._gatekeeper.wait_until_ready(request.height)
+            if request.offset == ROLE_OFFSET:
+                return self._tell_role(peer, request.record)
             held = self._held(request.record, peer, must_be_permitted=request.offset != INTACT_OFFSET)
             # A custodian that has lost its record also gets it from a copy that was taken back.
             is_rescue = is_member_or_successor(peer, held.entry.custodian, self._context.state)
@@ -257,6 +264,20 @@ class RecordCopyService:
         except VaultError as error:
             log.error("cannot send a record copy to %s: %s", peer, error)
             return PeerRefusal("record.not_held", "this member does not have the record's content or key")
+
+    def _tell_role(self, peer: str, record: bytes) -> CiphertextChunk:
+        state, entry = self._context.state, RECORDS.get(self._context.state, record)
+        is_permitted = entry is not None and may_have_copy(state, peer, record, entry, self._context.now_s())
+        is_derived = is_permitted and ConversionRoleFlags.DERIVED in DerivationTable(self._data_keys).role_of(entry)
+        return _IS_DERIVED if is_derived else CiphertextChunk(0, b"")
+
+    async def is_derived_elsewhere(self, record: bytes) -> bool:
+        """Tell whether another member says that its record is derived, and so gives no copy. False if it is silent."""
+        context, entry = self._context, RECORDS.get(self._context.state, record)
+        if entry is None or (custodian := current_member_name(entry.custodian, context.state)) == context.member:
+            return False
+        request = CopyRequest(record, context.ledger.head.header.height, ROLE_OFFSET)
+        return await COPY_SERVICE.try_request(context.peers, custodian, request, ROLE_TIMEOUT_S) == _IS_DERIVED
 
     def _check(self, record: bytes, location: Location) -> int:
         """Return the length of a record's ciphertext, if it and its key are here. This blocks on the disk."""

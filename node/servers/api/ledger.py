@@ -25,7 +25,7 @@ from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.ids import IdKind, kind_of_id
 from caretrace.protocol.people import StartRecovery
 from caretrace.protocol.receipt import RECEIPT, verify_receipt
-from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.record import HoldRecord, RequestErasure
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import (
@@ -43,7 +43,7 @@ from node.hospital.access_log.verification import LogVerificationReport
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
 from node.hospital.records.held_records import IntegrityReport
-from node.hospital.records.release_policy import FROZEN
+from node.hospital.records.release_policy import DERIVED, FROZEN, refusal_message
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
@@ -270,6 +270,10 @@ class TransactionRoutes:
         known = services.ledger.state, services.patient_search.names, services.registrar.checks
         if code := await in_thread(life_event_refusal_code, transaction, *known, now_s):
             raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
+        payload = transaction.arguments
+        if isinstance(payload, HoldRecord) and await services.copies.is_derived_elsewhere(payload.record):
+            hint = "at its custodian, caretrace record show names the original"
+            raise ProblemError(403, "record.not_permitted", refusal_message(DERIVED), field="record", hint=hint)
         request.scope["change"] = CHANGING_METHODS.get(transaction.method.name, "")
         return answers.MemberSignature(signature=signature.hex())
 

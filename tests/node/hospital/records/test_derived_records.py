@@ -3,7 +3,10 @@
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import HoldRecord
+from caretrace.protocol.transaction import encode_body
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.records.conversion import RecordConverter
@@ -11,10 +14,12 @@ from node.hospital.records.derivation_table import DerivationTable
 from node.hospital.records.ingest import IngestService
 from node.hospital.records.misfiled import MixupReviewer, MrnMover, MrnMoveRequest
 from node.hospital.records.release_policy import DERIVED
+from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, hl7_message, letter, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA, PROGRAMS, gateway_of
 from tests.support.mock_ehr import SYSTEM
+from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
@@ -287,6 +292,23 @@ async def test_no_other_hospital_gets_a_copy_of_a_derived_record(town):
     policy = town.north.clearance.for_request()(await town.record_of(ALLERGY, "Heparin"), None)
 
     assert policy.for_copy(town.chain.kept.state, "south", town.chain.time_s) == DERIVED
+
+
+@slow
+async def test_a_node_signs_no_hold_of_a_record_that_its_custodian_calls_derived(town, tmp_path):
+    chain, south = town.chain, town.town.south
+    original, derived = await town.ingest(ccd(HEPARIN)), await town.record_of(ALLERGY, "Heparin")
+    assert not await south.copies.is_derived_elsewhere(derived), "without a consent, north says nothing"
+    chain.grant(PIA, provision(members=("south",), actions=("share",), purposes=("TREAT",)))
+    head = chain.genesis.chain_id, bytes(16), chain.time_s + 60, "south", [south.custodian.service_key]
+
+    async with operating(services_of(south, chain), tmp_path / "s") as client:
+        client.headers["content-type"] = "application/msgpack"
+        bodies = [encode_body(*head, "record.hold", HoldRecord(each)) for each in (original, derived)]
+        signed, refused = [(await client.post("/v1/sponsor", content=encode((each, ())))).json() for each in bodies]
+
+    assert "signature" in signed
+    assert (refused["code"], "original instead" in refused["detail"]) == ("record.not_permitted", True)
 
 
 @slow
