@@ -378,7 +378,14 @@ class NodeComponents(ReplicaComponents):
         )
         self.guardian_limits = GuardianLimits(self.context, self.held, data_keys, names, self.config.private_from_age)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
-        self.patient_search = PatientSearch(self.context, names, notes, has_care_relationship, self.registrar)
+        self.patient_search = PatientSearch(
+            self.context,
+            names,
+            notes,
+            has_care_relationship,
+            self.registrar,
+            self.clearance.other_files.restricting_charts,
+        )
         files, tell = self.clearance.other_files, self.file_notices.log_possible_match
         self.namesakes = UnclaimedChartMatchWorker(self.context, files, self.patient_search, tell)
         self.network.on_connected(self.namesakes.on_connected)

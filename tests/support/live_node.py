@@ -311,7 +311,14 @@ class MemberNode:
         )
         self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
-        self.patient_search = PatientSearch(self.context, names, notes, has_care_relationship, self.registrar)
+        self.patient_search = PatientSearch(
+            self.context,
+            names,
+            notes,
+            has_care_relationship,
+            self.registrar,
+            self.clearance.other_files.restricting_charts,
+        )
         self.namesakes = UnclaimedChartMatchWorker(
             context, self.clearance.other_files, self.patient_search, self.notices.log_possible_match
         )

@@ -1,9 +1,9 @@
-"""Logs notices for a patient: reads of their records in a wrong chart, and a chart that may be theirs.
+"""Logs notices for a patient: reads in a wrong chart, a chart that may be theirs, and lookups for a recall.
 
 They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.access import AccessServed
@@ -15,6 +15,8 @@ from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import PEOPLE, Practitioner
 from node.ledger.views.trail import trail_outcomes
 
+_DAY_MS = 86_400_000
+
 
 class ChartNoticeLogger:
     """Adds such entries to the access log. Methods block, and raise ``AccessLogError`` if they store nothing."""
@@ -24,6 +26,24 @@ class ChartNoticeLogger:
         self._context = context
         self._own_log = own_log
         self._staff = staff
+        self._day, self._lookups = 0, set[tuple[bytes, str]]()
+
+    def log_recall_lookups(self, pharmacist: bytes, patients: Iterable[str]) -> None:
+        """Tell patients, once a day, that a pharmacist or else the operator was shown their telephone numbers.
+
+        A listing on the ledger would show all members who got the recalled lot.
+        """
+        now_ms, member = self._context.wall_ms(), self._context.member
+        if self._day != now_ms // _DAY_MS:
+            self._day, self._lookups = now_ms // _DAY_MS, set()
+        if new := sorted({each for each in patients if (pharmacist, each) not in self._lookups}):
+            who, name, role = "operator", "operator", ""
+            if pharmacist:
+                who, role = encode_did(pharmacist), "pharmacist"
+                name = self._staff.name_of(pharmacist, member) or f"staff of {member}"
+            line = _line(now_ms, who, name, "read", "telephone numbers for a recall", "")
+            self._own_log.ingest([Access(each, line, role) for each in new], now_ms, is_delivery=False)
+            self._lookups.update((pharmacist, each) for each in new)
 
     def log_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that matches their name and birth date."""

@@ -289,6 +289,11 @@ class ChartRelationStore:
         undiscovered = own.to_ask - own.discovered_at if is_unclaimed(state, patient) else frozenset()
         return RelatedCharts(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered | undiscovered, own.moved)
 
+    def restricting_charts(self, state: StateReader, patient: bytes) -> tuple[bytes, ...]:
+        """Return the DIDs of the ``related_charts``."""
+        related = self.related_charts(state, patient)
+        return (*related.linked, *related.possible)
+
 
 def has_exclusion(state: StateReader, patient: bytes) -> bool:
     """Tell whether a patient has an exclusion that nobody has ended."""

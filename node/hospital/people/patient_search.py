@@ -157,6 +157,7 @@ class PatientSearch:
         notes: PatientSearchLog,
         treats: Treats,
         files: EmergencyRegistrar,
+        restricting_charts: Callable[[StateReader, bytes], Iterable[bytes]],
     ) -> None:
         """Search ``names``, and log each search in ``notes``."""
         self._context = context
@@ -164,6 +165,7 @@ class PatientSearch:
         self.notes = notes
         self._treats = treats
         self._files = files
+        self._restricting_charts = restricting_charts
         self.look_up: Callable[[PatientQuery], Awaitable[bool]] | None = None
         """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
         self.on_move: Callable[[bytes], None] = lambda _: None
@@ -208,6 +210,9 @@ class PatientSearch:
             field = "birth_date" if query.name else "name"
             raise PatientSearchError("search.incomplete", "give the name and the birth date", field)
         self._check(query, who, everywhere=True)
+        if not self._take_discovery_quota(who):
+            detail = f"other hospitals answer {DISCOVERIES_PER_HOUR} of your searches an hour; try in the next hour"
+            raise PatientSearchError("search.quota", detail, "for_consent")
         request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
         others, silent = await self._ask(dict.fromkeys(self.hospitals(), request), DISCOVERY_SERVICE)
         found = _once([*others, *await in_thread(self._matches, query, False)])
@@ -253,6 +258,11 @@ class PatientSearch:
                 detail = f"you have tried {NUMBERS_PER_HOUR} MRNs in this hour; add the patient's birth date"
                 raise PatientSearchError("search.too_many", detail, "birth_date")
             self._tried[who].add(query.number)
+
+    def _take_discovery_quota(self, who: bytes) -> bool:
+        self._renew_quotas()
+        self._discoveries[who] += 1
+        return self._discoveries[who] <= DISCOVERIES_PER_HOUR
 
     def _renew_quotas(self) -> None:
         if self._hour != (hour := self._context.wall_ms() // _HOUR_MS):
@@ -390,7 +400,14 @@ class PatientSearch:
 
     def _treated_now(self, who: bytes, patients: Iterable[bytes]) -> set[bytes]:
         """Like ``_treated``, without the emergencies that have ended or that an exclusion forbids."""
-        return {each for each in self._treated(who, patients) if self._access(who, each).is_treating}
+        treated = self._treated(who, patients)
+        return {each for each in treated if self._access(who, each).is_treating(*self._other_accesses(who, each))}
+
+    def _other_accesses(self, who: bytes, patient: bytes) -> list[PractitionerAccess]:
+        return [self._access(who, each) for each in self._restricting_charts(self._context.state, patient)]
+
+    def _is_blocked(self, who: bytes, patient: bytes) -> bool:
+        return any(each.is_blocked for each in (self._access(who, patient), *self._other_accesses(who, patient)))
 
     def _remember(self, who: bytes, found: Iterable[MatchedPatient]) -> None:
         """Let the headings of the next pages name the patients whom a clinician has found."""
@@ -519,9 +536,7 @@ class PatientSearch:
         if not await self._is_peers_clinician(peer, request) or TREATING.get(self._context.state, peer) is False:
             return None
         # Attack: somebody tries one birth date after the other, or a list of people.
-        self._renew_quotas()
-        self._discoveries[request.practitioner] += 1
-        if self._discoveries[request.practitioner] > DISCOVERIES_PER_HOUR:
+        if not self._take_discovery_quota(request.practitioner):
             log.warning("a clinician of %s has exceeded %d patient searches an hour", peer, DISCOVERIES_PER_HOUR)
             return None
         name, born = sanitise_text(request.name), sanitise_text(request.birth_date)
@@ -530,7 +545,8 @@ class PatientSearch:
                 each.did: each
                 for each in await in_thread(self.close_matches, PatientQuery("", name, born))
                 if each.is_exact and each.did and not is_unclaimed(self._context.state, each.did)
-                if await self._files.is_listed(each.did) and not self._access(request.practitioner, each.did).is_blocked
+                if await self._files.is_listed(each.did)
+                if not await in_thread(self._is_blocked, request.practitioner, each.did)
             }
             await self._note(request.practitioner, peer, [*found.values()], name=name, birth_date=born)
         except VaultError as error:

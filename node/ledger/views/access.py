@@ -519,11 +519,11 @@ class PractitionerAccess:
         """Whether an exclusion forbids the practitioner every read for a treatment."""
         return self._is_shut_out("TREAT")
 
-    @property
-    def is_treating(self) -> bool:
-        """Whether the practitioner may now read for a treatment, or in an emergency that no exclusion forbids."""
-        return "TREAT" in self.purposes or (
-            self.is_emergency and not self._is_shut_out(EMERGENCY_PURPOSE, is_emergency=True)
+    def is_treating(self, *other_charts: "PractitionerAccess") -> bool:
+        """Tell whether the practitioner may now read for a treatment or an emergency, and no chart forbids that."""
+        return ("TREAT" in self.purposes and not any(each.is_blocked for each in other_charts)) or (
+            self.is_emergency
+            and not any(each._is_shut_out(EMERGENCY_PURPOSE, is_emergency=True) for each in (self, *other_charts))
         )
 
     @property

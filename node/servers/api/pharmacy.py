@@ -24,6 +24,7 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.goods import Receive, Unpack
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
+from node.hospital.access_log.notices import ChartNoticeLogger
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import Unit, is_placeholder
@@ -333,24 +334,28 @@ class PharmacyNoticeRoutes:
         """Use a node's components."""
         self._services = services
         self._trade = services.trade
+        self._access_log = ChartNoticeLogger(services.context, services.own_log, services.staff)
 
     @route("GET /v1/counter/notices", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
-    async def notices(self) -> CounterNotices:
+    async def notices(self, request: Request) -> CounterNotices:
         """Recalls that concern this member's stock or patients, and packs that were dispensed but are not reported."""
         since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
         gone = (each for each in self._trade.book.unreported() if each.refusal is None or each.time_s >= since_s)
         unreported = list(map(self._unreported, gone))
-        recalls = await trio.to_thread.run_sync(self._recalls_with_contacts)
+        recalls = await trio.to_thread.run_sync(self._recalls_with_contacts, _pharmacist(request))
         return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
 
-    def _recalls_with_contacts(self) -> list[RecallNotice]:
-        """Return the recalls. A task has a patient's telephone numbers only until it is done."""
+    def _recalls_with_contacts(self, pharmacist: bytes) -> list[RecallNotice]:
+        """Return the recalls. A task has a patient's telephone numbers only until it is done, and if that is logged."""
         recalls = self._trade.recall_work.listed()
+        tasks = [task for recall in recalls for task in recall.tasks if task.kind == "patient" and not task.done]
+        search = self._services.patient_search
         try:
-            for task in (task for recall in recalls for task in recall.tasks):
-                if task.kind == "patient" and task.who and not task.done:
-                    known = self._services.patient_search.own_contacts([parse_did(task.who)])
-                    task.contacts = [PatientContact(*each) for each in known]
+            known = {task.who: search.own_contacts([parse_did(task.who)]) for task in tasks if task.who}
+            self._access_log.log_recall_lookups(pharmacist, filter(known.get, known))
+            for task in tasks:
+                if task.who:
+                    task.contacts = [PatientContact(*each) for each in known[task.who]]
         except VaultError as error:
             log.error("recalls are listed without telephone numbers: %s", error)
         return recalls
@@ -377,7 +382,8 @@ class PharmacyNoticeRoutes:
     async def mark_task(self, request: Request) -> CounterNotices:
         """Mark a recall task as done, or reopen it. Only this node stores that."""
         wish = decode_json(await request.body(), TaskState)
-        if not any(task.task == wish.task for recall in (await self.notices()).recalls for task in recall.tasks):
+        recalls = await trio.to_thread.run_sync(self._trade.recall_work.listed)
+        if not any(task.task == wish.task for recall in recalls for task in recall.tasks):
             raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")
         if wish.done:
             self._trade.book.mark_task_done(
@@ -385,4 +391,4 @@ class PharmacyNoticeRoutes:
             )
         else:
             self._trade.book.reopen_task(bytes.fromhex(wish.task))
-        return await self.notices()
+        return await self.notices(request)

@@ -322,14 +322,40 @@ async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_bloc
         await desk.type("urn:north|4712")
     hospitals.chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), False, None), [OTTO])
 
-    answers = [await search.find_for_consent(query, BEN.key) for _ in range(DISCOVERIES_PER_HOUR + 1)]
+    answers = [await search.find_for_consent(query, BEN.key) for _ in range(DISCOVERIES_PER_HOUR)]
+    with pytest.raises(PatientSearchError, match="searches an hour"):
+        await search.find_for_consent(query, BEN.key)
+    search._discoveries.clear()  # North does not rely on south's count.
+    answers.append(await search.find_for_consent(query, BEN.key))
     hospitals.chain.time_ms += 3_600_000
     answers.append(await search.find_for_consent(query, BEN.key))
 
     assert [(found, "north" in silent) for found, silent in answers[-3:]] == [([], False), ([], True), ([], False)]
 
 
-@pytest.mark.parametrize("end", ["expiry", "exclusion"])
+def block_in_another_chart(hospitals: Hospitals, name: str, *, in_emergencies: bool) -> None:
+    hospitals.chain.register(other := Actor(name))
+    hospitals.nodes["north"].clearance.other_files.add_source(OTTO.key, other.key)
+    rule = Exclude(provision("deny", practitioners=(BEN.key,)), in_emergencies, None)
+    assert hospitals.chain.do("consent.exclude", rule, [other]).code == "ok"
+
+
+async def test_a_block_in_another_chart_hides_a_patient_and_their_telephone_numbers(hospitals: Hospitals) -> None:
+    search, query = hospitals.nodes["south"].patient_search, PatientQuery("", "Otto Weiß", "9.2.1951")
+    name, phone = {"given": ["Otto"], "family": "Weiß"}, {"system": "phone", "value": "555-0100"}
+    async with hospitals.desk() as desk:
+        await desk.file("http://north.example/mrn|4712", OTTO, name=[name], birthDate="1951-02-09", telecom=[phone])
+    hospitals.chain.grant(OTTO, provision("permit", practitioners=(BEN.key,), actions=("read",), purposes=("TREAT",)))
+
+    async def counts() -> tuple[int, int]:
+        return len((await search.find_for_consent(query, BEN.key))[0]), len(await search.contacts(OTTO.key, BEN.key))
+
+    assert await counts() == (1, 1)
+    block_in_another_chart(hospitals, "other", in_emergencies=False)
+    assert await counts() == (0, 0)
+
+
+@pytest.mark.parametrize("end", ["expiry", "exclusion", "exclusion in another chart"])
 async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_it_permits_reads(
     tmp_path: Path, end: str
 ) -> None:
@@ -350,6 +376,10 @@ async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_
 
         if end == "expiry":
             chain.time_ms += 5 * 3_600_000
+        elif end == "exclusion in another chart":
+            block_in_another_chart(hospitals, "first", in_emergencies=False)
+            assert await hospitals.nodes["south"].patient_search.contacts(OTTO.key, BEN.key)
+            block_in_another_chart(hospitals, "second", in_emergencies=True)
         else:
             chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), True, None), [OTTO])
 

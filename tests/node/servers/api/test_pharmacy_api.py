@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import httpx
 import pytest
@@ -11,6 +12,8 @@ import trio
 
 from caretrace.answers.product import Product
 from caretrace.keys.did import encode_did
+from node.formats.fhir.patient_matching import demographics_of
+from node.hospital.access_log.store import AccessLogError
 from node.hospital.supply_chain.serials import placeholder_serials
 from testnet.openid_provider import OpenIdProvider
 from tests.support.api_server import services_of
@@ -108,6 +111,27 @@ def test_only_own_pharmacists_give_out_and_undo_and_a_recall_names_their_patient
         assert await pharmacy.act("give", "0003", unchecked=True) == "product.not_usable"
         (recall,) = (await pharmacy.notices())["recalls"]
         assert (recall["shelf"], recall["patients"], recall["wards"]) == (["0003"], [*FOR_PIA.values()], ["Counter"])
+
+    at_the_counter(tmp_path, work)
+
+
+def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_access_log(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        services, mrns = pharmacy.services, ["urn:west|4711"]
+        patient = {"name": [{"family": "Holm"}], "telecom": [{"system": "phone", "value": "555-0100"}]}
+        await services.patient_numbers.remember(PIA.key, mrns, None)
+        services.patient_search.names.learn(PIA.key, mrns, demographics_of([patient]))
+        await pharmacy.act("give", "0001", **FOR_PIA)
+        await pharmacy.recall()
+
+        with patch.object(services.own_log, "ingest", side_effect=AccessLogError("the disk is full")):
+            assert "555-0100" not in str((await pharmacy.notices())["recalls"])
+        for _ in range(2):
+            pharmacy.traders.chain.time_ms += 1000
+            assert "555-0100" in str(await pharmacy.notices())
+
+        (line,) = services.own_log.page(encode_did(PIA.key)).waiting
+        assert line.what == "telephone numbers for a recall"
 
     at_the_counter(tmp_path, work)
 
