@@ -544,10 +544,10 @@ def test_only_a_consent_that_agrees_to_names_gives_them_and_its_copy_in_fhir_doe
     network.ask("key", "new", "pia", "--no-passphrase")
     own.do("patient register", "pia")
 
-    def ask(words):
-        return network.ask(*words.split(), "--node", "south")
+    def ask(words, *paths):
+        return network.ask(*words.split(), *paths, "--node", "south")
 
-    record = ask(f"record import {NAMED_RECORD} --patient pia")["records"][-1]["record"]
+    record = ask("record import --patient pia", str(NAMED_RECORD))["records"][-1]["record"]
 
     def has_name(reader=study):
         own.do(f"record get {record} --study {reader} --out {tmp_path}/read")

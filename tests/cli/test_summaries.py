@@ -64,7 +64,7 @@ def test_a_revocation_still_names_the_consents_that_stay(shared: Operated) -> No
 
 
 def test_an_import_counts_by_category_and_a_read_names_its_file_first(shared: Operated) -> None:
-    importing = f"record import {ROOT}/cli/patients/type2_diabetes-7-0000.json --patient pia --node north"
+    importing = f"record import '{ROOT}/cli/patients/type2_diabetes-7-0000.json' --patient pia --node north"
     first, again = on_screen(shared, importing), on_screen(shared, importing)
     listed = on_screen(shared, "record list --patient pia --node north")
     record, out = listed.splitlines()[3].split()[0], shared.folder / "read.json"

@@ -30,7 +30,7 @@ def test_every_command_does_in_its_order_what_the_guide_says(reader, part):
     if part == "Plot":
         # The guide's own pip then finds the locked versions, and fetches nothing.
         reader.type_in("python3 -m venv analysis")
-        reader.type_in(f"analysis/bin/pip install --quiet --require-hashes -r {ROOT}/requirements/analysis.txt")
+        reader.type_in(f"analysis/bin/pip install --quiet --require-hashes -r '{ROOT}/requirements/analysis.txt'")
     read(reader, PARTS[part])
 
     if part == "Plot":

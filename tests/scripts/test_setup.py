@@ -24,7 +24,7 @@ touch libp2p.py cli/main.py node/runtime/process.py node/runtime/gateway.py pip/
 echo "import sys; print('pip', *sys.argv[1:], file=open('$HOME/installed', 'a'))" >pip/__pip-runner__.py
 [ -z "$UV_FAILS" ]
 """
-TOOLS = ("cat", "cut", "dirname", "mkdir", "readlink", "rm", "sed", "touch", "xargs")
+TOOLS = ("cat", "cmp", "cp", "cut", "dirname", "mkdir", "readlink", "rm", "sed", "touch", "xargs")
 
 pytestmark = [
     pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python 3.13 needs a compiler for plyvel"),
@@ -122,6 +122,33 @@ def test_missing_test_programs_are_named_with_one_command_and_fail_only_in_ci(
     (command,) = [line.split() for line in done.stderr.splitlines() if "sudo apt-get install" in line]
     assert done.returncode == exit_code
     assert {"nodejs", "chromium-driver", "firefox-esr", "tinyproxy-bin", "gcc"} <= set(command)
+
+
+@pytest.mark.parametrize(
+    ("version", "npm", "problem"),
+    [
+        ("18.19.1", "touch node_modules/.package-lock.json", None),
+        ("12.22.9", "touch node_modules/.package-lock.json", "need Node.js 20.9"),
+        ("20.20.2", "exit 1", "needs a package registry"),
+        ("20.20.2", "exit 0", "needs a package registry"),
+    ],
+)
+def test_an_old_nodejs_or_a_failing_npm_only_leaves_out_the_tests_of_javascript(
+    clone: Path, version: str, npm: str, problem: str | None
+) -> None:
+    modules = clone / "scripts" / "javascript" / "node_modules"
+    modules.mkdir(parents=True)
+    modules.with_name("package-lock.json").write_text("new")
+    (modules / "installed-lock.json").write_text("old")
+    for name, script in {"node": f"echo v{version}", "npm": npm}.items():
+        (clone.parent / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (clone.parent / "bin" / name).chmod(0o755)
+
+    done = run_setup(clone, "--tests")
+
+    assert done.returncode == 0, done.stderr
+    assert (problem or "ready") in done.stderr
+    assert (modules / "installed-lock.json").exists() == (problem is None)
 
 
 def test_an_interpreter_that_does_not_run_is_refused_by_its_name(clone: Path) -> None:

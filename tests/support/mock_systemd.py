@@ -25,7 +25,7 @@ def install_systemd(root: Path) -> Path:
         "systemctl": f"""case $1 in
             cat) for file in {root}/$2.service {root}/etc/systemd/system/$2.service.d/*.conf
                 do [ ! -e $file ] || /bin/cat $file; done;;
-            restart|stop) PYTHONPATH={ROOT} exec {sys.executable} -m {__name__} {root} $2 $1;;
+            restart|stop) PYTHONPATH="{ROOT}" exec "{sys.executable}" -m {__name__} {root} $2 $1;;
             esac""",
     }
     for name, script in scripts.items():

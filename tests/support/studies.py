@@ -170,8 +170,8 @@ def appoint_board(network: RunningNetwork) -> None:
 
 def approved_on(network: RunningNetwork, more: str = "") -> str:
     """Register and approve a study of laboratory results."""
-    terms = f"--permission HMB --category laboratory --until 30d --protocol {NAMED_RECORD} {more}"
-    study = network.ask(*f"study register {terms} --as ren --node south".split())["study"]
+    terms, protocol = f"--permission HMB --category laboratory --until 30d {more}", f"--protocol={NAMED_RECORD}"
+    study = network.ask(*f"study register {terms} --as ren --node south".split(), protocol)["study"]
     names = "--with-names" if "--with-names" in more else ""
-    network.ask(*f"study approve {study} --protocol {NAMED_RECORD} {names} --as board --node south".split())
+    network.ask(*f"study approve {study} {names} --as board --node south".split(), protocol)
     return study

@@ -178,7 +178,7 @@ async function sealChoice(me, network, { hospitalKey, open }, content, isPermitt
   padded.set(join(content, Uint8Array.of(END)));
   const sealed = join(nonce, (await cipherOf(secret, nonce)).encrypt(padded));
   const secrets = await Promise.all([me.sealingPublic, hospitalKey].map((reader) => seal(reader, secret, aboutSecret(commitment))));
-  const locks = await Promise.all(open.toSorted((a, b) => (hex(a) < hex(b) ? -1 : 1)).map(async (id) => {
+  const locks = await Promise.all([...open].sort((a, b) => (hex(a) < hex(b) ? -1 : 1)).map(async (id) => {
     const key = await hmac(secret, join(utf8('CARETRACE/study-key/1'), id, parseDid(me.did)));
     return [id, isPermitted(id) ? await sha256(join(utf8('CARETRACE/study-lock/1'), key)) : random(32)];
   }));

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { drawn } from './document.mjs';
+import { mockTimeouts } from './older_nodejs.mjs';
 
 const web = new URL('../../../node/web/', import.meta.url);
 const load = (name) => import(new URL(name, web));
@@ -36,7 +37,7 @@ test('a complete file says when its hospital last asked for allergies, and for t
 });
 
 test('a reader of an outdated copy is offered the correction that arrives, although no count has changed', async (context) => {
-  context.mock.timers.enable({ apis: ['setTimeout'] });
+  mockTimeouts(context);
   const kinds = [{ category: 'allergy', count: 1 }];
   const page = drawn(arrivingRecords(here, PIA, { kinds, newest: 'r-old', incomplete: [gap('outdated')] }, ({ newest }) => [newest]));
   document.body.append(page);
@@ -73,7 +74,7 @@ test('a file that a patient takes along says what it lacks', () => {
 });
 
 test('Keep private does not say that nothing was found while the hospital copies, and then shows what has arrived', async (context) => {
-  context.mock.timers.enable({ apis: ['setTimeout'] });
+  mockTimeouts(context);
   const { show } = await load('pages/private.js');
   let preview = { records: [], not_covered: [], incomplete: [gap('copying')] };
   const others = { ...EMPTY, member: 'north', present_member: 'north', consents: [], protocol: { version: 4 } };

@@ -17,7 +17,7 @@ const found = (question) => search(question, SECTIONS, LANGUAGE).results.map((re
 
 test('a guide comes before a specification, and a heading before a mention', () => {
   assert.equal(found('backup')[0], 'guide');
-  assert.deepEqual(found('backup').toSorted(), ['aside', 'guide', 'spec']);
+  assert.deepEqual(found('backup').sort(), ['aside', 'guide', 'spec']);
 });
 
 test('a whole question, another spelling or a synonym finds the same', () => {

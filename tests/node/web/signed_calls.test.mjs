@@ -1,10 +1,9 @@
 // What becomes of a call that was signed: it counts once, and the page says what the ledger says.
 import assert from 'node:assert/strict';
-import { webcrypto } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
+import './older_nodejs.mjs';
 
-globalThis.crypto ??= webcrypto; // Node.js 18 keeps it apart.
 globalThis.location = { origin: 'https://north.example' };
 const kept = new Map();
 globalThis.localStorage = {

@@ -1,11 +1,10 @@
 // "Activity" from protocol version 3 on, with proofs from real ledgers (`trail_samples.py`) and a hospital that lies.
 import assert from 'node:assert/strict';
-import { webcrypto } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
+import './older_nodejs.mjs';
 import { drawn } from './document.mjs';
 
-globalThis.crypto ??= webcrypto;
 globalThis.location = { origin: 'http://localhost' };
 const { VECTORS, SAMPLES } = process.env;
 const samples = JSON.parse(readFileSync(`${SAMPLES}/trails.json`, 'utf8'));

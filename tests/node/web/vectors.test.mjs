@@ -1,11 +1,9 @@
 // The JavaScript of the pages against the golden vectors, and against samples that the Python code has just made.
 // `test_javascript_of_the_pages.py` runs this file and says where both lie.
 import assert from 'node:assert/strict';
-import { webcrypto } from 'node:crypto';
 import { readFileSync, writeFileSync } from 'node:fs';
 import test from 'node:test';
-
-globalThis.crypto ??= webcrypto; // Node.js 18 keeps it apart.
+import './older_nodejs.mjs';
 
 const { VECTORS, SAMPLES } = process.env;
 const web = new URL('../../../node/web/', import.meta.url);
