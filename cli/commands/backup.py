@@ -380,6 +380,6 @@ def _detail(name: str, value: object) -> str:
     if name == "next" or value in (None, []):
         return ""
     if name.endswith("_bytes") and isinstance(value, int):
-        return f"{format_size(value)} {name.removesuffix('_bytes')}"
+        return f"{format_size(value)} {name.removesuffix('_bytes').replace('sealed', 'encrypted')}"
     label = "records" if name == "ciphertexts" else name.replace("_", " ")
     return f"{label}: {', '.join(value) if isinstance(value, list) else value}"

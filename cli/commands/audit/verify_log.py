@@ -23,7 +23,7 @@ def verify_log(session: Session) -> CommandResult:
     Exit code 6 if an entry was changed, added or removed after its checkpoint. The node keeps accepting entries
     meanwhile.
     """
-    report = run_node_job(session.node, VERIFY_LOG.path(), "checked", "seals")
+    report = run_node_job(session.node, VERIFY_LOG.path(), "checked", "checkpoints")
     if "stopped" in report:
         raise CareTraceError(
             "log.failed", convert_response(report, StoppedJob).stopped, hint="see docs/operating/repair.md"

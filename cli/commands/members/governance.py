@@ -260,7 +260,7 @@ def change_role(
     allow_fewer: bool,
     force: bool,
 ) -> CommandResult:
-    """Propose that a member votes on blocks (validator), or only follows (observer).
+    """Propose that a member votes on blocks (validator), or is non-voting (observer).
 
     To suspend a validator, propose the observer role. The command refuses a change after which too few validators
     would be reachable.

@@ -212,7 +212,7 @@ def decide_request(
 def request_for_study(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Ask to read a record for a study: the patient has to take part, or to have granted it to the study.
 
-    A valid ticket shows that a patient with a sealed rule takes part. The ledger remembers it if the read is permitted.
+    A valid ticket shows participation by an encrypted rule. The ledger remembers it if the read is permitted.
     """
     arguments: RequestForStudy = call.arguments
     did, person = signing_person(call, state)

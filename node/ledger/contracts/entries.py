@@ -258,7 +258,7 @@ class PractitionerMove(StateEntry, frozen=True):
 
 
 class PatientMoves(StateEntry, frozen=True):
-    """A patient's earlier hospitals, the latest first, and the members that list the patient's sealed research rule."""
+    """A patient's earlier hospitals, the latest first, and the members that list their encrypted research rule."""
 
     before: tuple[str, ...]
     listing: tuple[str, ...]

@@ -142,7 +142,7 @@ class ResultsEntry(StateEntry, frozen=True, kw_only=True):
 
 
 class SealedRuleEntry(StateEntry, frozen=True, kw_only=True):
-    """When a patient set and ended their sealed rule, and the number of their sealed withdrawals.
+    """When a patient set and ended their encrypted rule, and the number of their encrypted withdrawals.
 
     ``revision`` rises with each of these changes, which makes all earlier tickets and admissions invalid.
     """
@@ -155,14 +155,14 @@ class SealedRuleEntry(StateEntry, frozen=True, kw_only=True):
 
 
 class SealedChoiceEntry(StateEntry, frozen=True):
-    """A sealed rule or withdrawal."""
+    """An encrypted rule or withdrawal."""
 
     choice: SealedChoice
     time_ms: int
 
 
 class SealedRuleCount(StateEntry, frozen=True):
-    """How many patients of a member ever had a sealed rule, and the height at which the last one was set."""
+    """How many patients of a member ever had an encrypted rule, and the height at which the last one was set."""
 
     count: int
     height: int
@@ -177,7 +177,7 @@ class AcceptedTicket(StateEntry, frozen=True, kw_only=True):
 
 
 class ParticipantCount(StateEntry, frozen=True, kw_only=True):
-    """How many patients of a member had joined a version of a study by sealed rules at ``height``."""
+    """How many patients of a member had joined a version of a study by encrypted rules at ``height``."""
 
     member: str
     version: int
@@ -239,23 +239,23 @@ RESEARCH_RULE_PAGES = Table(
     default=(),
 )
 SEALED_RULES = Table(
-    Key("sealed-rule").by_id("patient"), SealedRuleEntry, "That a patient has, or had, a sealed research rule"
+    Key("sealed-rule").by_id("patient"), SealedRuleEntry, "That a patient has, or had, an encrypted research rule"
 )
 CHOICES = Table(
     Key("sealed-choice").by_id("patient").by_number("number"),
     SealedChoiceEntry,
-    "A patient's sealed research rule (number 0), or one of their sealed withdrawals",
+    "A patient's encrypted research rule (number 0), or one of their encrypted withdrawals",
 )
 SEALED_RULE_COUNTS = Table(
     Key("sealed-rules").by_name("member"),
     SealedRuleCount,
-    "How many patients of a member have, or had, a sealed research rule",
+    "How many patients of a member have, or had, an encrypted research rule",
     default=SealedRuleCount(0, 0),
 )
 SEALED_RULE_PAGES = Table(
     Key("sealed-page").by_number("page").by_name("member"),
     tuple[bytes, ...],
-    "One page of the DIDs of a member's patients who have, or had, a sealed research rule",
+    "One page of the DIDs of a member's patients who have, or had, an encrypted research rule",
     default=(),
 )
 ADMISSIONS = Table(
@@ -266,7 +266,7 @@ ADMISSIONS = Table(
 COUNTS = Table(
     Key("study-counts").by_id("study"),
     tuple[ParticipantCount, ...],
-    "Each member's newest count of a study's participants with sealed rules",
+    "Each member's newest count of a study's participants with encrypted rules",
     default=(),
 )
 PLANS = Table(Key("study-plan").by_id("study").by_number("version"), Plan, "What custodians give a version of a study")
@@ -462,7 +462,7 @@ def withdraw_from_study(call: ExecutionContext, state: StateReader) -> StateChan
 
 @rule(CountParticipants)
 def store_participant_count(call: ExecutionContext, state: StateReader) -> StateChanges:
-    """Store a member's count of its patients who have joined a study by sealed rules. No permission depends on it."""
+    """Store a member's count of its patients who joined a study by encrypted rules. No permission depends on it."""
     arguments: CountParticipants = call.arguments
     member = acting_member(call, state, position=0, count=1).name
     study = require_study(arguments.study, state)
@@ -545,7 +545,7 @@ def set_research_rule(call: ExecutionContext, state: StateReader) -> StateChange
     if is_recovery_confirmed(state, patient, call.time_ms):
         raise ContractError("recovery.under_way")
     _check_rule(rule, call, state)
-    # The ledger would enrol the patient in a study that a sealed withdrawal names.
+    # The ledger would enrol the patient in a study that an encrypted withdrawal names.
     if (sealed := SEALED_RULES.get(state, patient)) and sealed.withdrawals:
         raise ContractError("research.sealed", "rule")
     draft = StateOverlay(state)
@@ -587,7 +587,7 @@ def set_sealed_rule(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 def index_sealed_rule(state: StateReader, patient: bytes, member: str, height: int) -> Writes:
-    """Return the writes that add a patient to a member's list of those with a sealed rule."""
+    """Return the writes that add a patient to a member's list of those with an encrypted rule."""
     count = SEALED_RULE_COUNTS.get(state, member).count
     page = (count // PORTION, member)
     writes = SEALED_RULE_PAGES.put((*SEALED_RULE_PAGES.get(state, *page), patient), *page)
@@ -782,14 +782,14 @@ def _leave(
     draft.apply(PARTICIPANTS.put(ended, study_id, patient))
 
 
-# --- Tickets for sealed rules -----------------------------------------------------------------------------------------
+# --- Tickets for encrypted rules --------------------------------------------------------------------------------------
 # The researcher shows a ticket at the first read. The ledger then admits the patient to the study, until the patient's
 # choices or the study's version change. Before that, the ledger does not know that the patient takes part
 # (docs/adr/0060).
 
 
 def sealed_rule_for(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> SealedRuleEntry | None:
-    """Return a patient's sealed rule, unless the ledger can see that it does not permit the study."""
+    """Return a patient's encrypted rule, unless the ledger can see that it does not permit the study."""
     entry = SEALED_RULES.get(state, patient)
     if entry is None or entry.ended_ms is not None or predates(entry.height, study):
         return None
@@ -806,7 +806,7 @@ def is_admitted(state: StateReader, study_id: bytes, study: StudyEntry, patient:
 
 
 def needs_ticket(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
-    """Tell whether a patient may take part by a sealed rule, and only a ticket can show it."""
+    """Tell whether a patient may take part by an encrypted rule, and only a ticket can show it."""
     return sealed_rule_for(state, study_id, study, patient) is not None and not is_admitted(
         state, study_id, study, patient
     )
@@ -841,9 +841,9 @@ def is_valid_ticket(
 def state_with_accepted_ticket(
     state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, time_ms: int
 ) -> StateOverlay:
-    """Return the state as it is after a valid ticket for a patient with a sealed rule."""
+    """Return the state as it is after a valid ticket for a patient with an encrypted rule."""
     entry = SEALED_RULES.get(state, patient)
-    assert entry is not None, "only sealed rules have tickets"
+    assert entry is not None, "only encrypted rules have tickets"
     draft = StateOverlay(state)
     draft.apply(
         ADMISSIONS.put(
@@ -854,7 +854,7 @@ def state_with_accepted_ticket(
 
 
 def sealed_choices_of(state: StateReader, patient: bytes, entry: SealedRuleEntry) -> Iterator[SealedChoiceEntry]:
-    """Yield a patient's sealed rule, and then their sealed withdrawals, oldest first."""
+    """Yield a patient's encrypted rule, and then their encrypted withdrawals, oldest first."""
     for number in range(1 + entry.withdrawals):
         choice = CHOICES.get(state, patient, number)
         assert choice is not None, "the entry counts only choices that exist"
@@ -862,19 +862,19 @@ def sealed_choices_of(state: StateReader, patient: bytes, entry: SealedRuleEntry
 
 
 def hospital_of(state: StateReader, patient: bytes) -> str:
-    """Return the member that matches a registered patient's sealed rule."""
+    """Return the member that matches a registered patient's encrypted rule."""
     person = PEOPLE.get(state, patient)
     assert person is not None, "the patient is registered"
     return current_member_name(person.member, state)
 
 
 def sealed_rules_by_member(state: StateReader) -> dict[str, int]:
-    """Return how many patients have, or had, a sealed rule, for each current member that has some."""
+    """Return how many patients have, or had, an encrypted rule, for each current member that has some."""
     return {name: count for name in MEMBER_NAMES.get(state) if (count := _sealed_rule_count(state, name))}
 
 
 def _sealed_rule_count(state: StateReader, member: str) -> int:
-    """Return how many patients of a member, and of its predecessors, have or had a sealed rule."""
+    """Return how many patients of a member, and of its predecessors, have or had an encrypted rule."""
     return sum(SEALED_RULE_COUNTS.get(state, name).count for name in member_and_predecessors(member, state))
 
 

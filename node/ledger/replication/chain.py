@@ -37,7 +37,7 @@ class ProgramTooOldError(Exception):
     def __init__(self, version: int, release: str | None) -> None:
         """Name the version of the next block, and the release that supports it, if known."""
         if version <= NEWEST:
-            why = "It is a draft, which this node may only follow with draft_protocol = true in config.toml"
+            why = "It is a draft, which this node accepts only with draft_protocol = true in config.toml"
         else:
             needed = f"CareTrace {release}" if release else "a newer CareTrace"
             why = f"This release does not support it: install {needed}"

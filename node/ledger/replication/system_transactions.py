@@ -192,7 +192,7 @@ class ValidatorRoleAcceptor:
 
     def _is_ready(self) -> bool:
         member, heights = MEMBERS.get(self._chain.ledger.state, self._name), self._heights().values()
-        assert member is not None, "only members have a seat"
+        assert member is not None, "only members are offered the validator role"
         # Attack: one validator reports a height that does not exist, so that this node never becomes a validator.
         is_level = bool(heights) and self._chain.head.header.height >= median_low(heights)
         return is_level and self._can_vote(member.node_key)

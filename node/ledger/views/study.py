@@ -1,7 +1,7 @@
 """Shows studies, a patient's research rule and studies, and the entries of a trail about them.
 
 Numbers of participants are shown only from the network's minimum on. A member can still count them in its copy of the
-ledger, as docs/spec/contracts.md explains. ``node.hospital.research.encrypted_rules`` shows sealed rules.
+ledger, as docs/spec/contracts.md explains. ``node.hospital.research.encrypted_rules`` shows encrypted rules.
 """
 
 from caretrace.answers.study import (

@@ -88,7 +88,7 @@ class ExportStep(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     after: Pseudonym | None = None
 
 
-PackedResearchFile = Annotated[Response, ResponseSpec(MSGPACK, "The sealed rule, the withdrawals and the studies.")]
+PackedResearchFile = Annotated[Response, ResponseSpec(MSGPACK, "The encrypted rule, the withdrawals and the studies.")]
 
 
 class StudyRoutes:
@@ -168,7 +168,7 @@ class StudyRoutes:
 
     @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def research(self, request: Request, did: PathDid) -> PatientResearch:
-        """A patient's research rule, and their open studies. Only the patient's hospital decrypts a sealed rule."""
+        """A patient's research rule, and their open studies. Only the patient's hospital decrypts an encrypted rule."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
         file = load_research_profile(state, patient, self._time_s)
@@ -189,7 +189,7 @@ class StudyRoutes:
         did: PathDid,
         study: Annotated[str, Query(max_length=64, description="a study that is not open")] = "",
     ) -> PackedResearchFile:
-        """A patient's sealed rule and withdrawals with the open studies, as MessagePack, for a wallet to decrypt."""
+        """A patient's encrypted rule and withdrawals with the open studies, as MessagePack, for a wallet to decrypt."""
         patient = parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
         file = load_research_profile(self._ledger.state, patient, self._time_s, self._known(study) if study else None)
@@ -213,7 +213,7 @@ class StudyRoutes:
 
     @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
     async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
-        """Whether a patient with a sealed rule takes part: their hospital's response, encrypted for the researcher."""
+        """Whether a patient with an encrypted rule takes part: their hospital's response, for the researcher only."""
         state, patient = self._ledger.state, parse_did_param(did, "did")
         raw, entry = self._entry(study)
         sealed = None
@@ -227,7 +227,7 @@ class StudyRoutes:
 
     @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
     async def cohort(self, study: TypedId) -> SealedCohort:
-        """The participants with sealed rules, encrypted for the researcher. This requires `study.pull`."""
+        """The participants with encrypted rules, encrypted for the researcher. This requires `study.pull`."""
         lists = await self._lists(*self._entry(study))
         return SealedCohort(sealed=[each.hex() for each in lists.sealed], missing=lists.missing)
 
@@ -304,7 +304,7 @@ def _refused(status: int, code: str, detail: str) -> ProblemError:
 def check_with_sealed_rule(
     services: NodeServices, study_id: bytes, patient: bytes | None, check: Callable[[StateReader], ReadCheck]
 ) -> ReadCheck:
-    """Check a read for a study. If a sealed rule decides, add the result for the case that the patient takes part."""
+    """Check a read for a study. If an encrypted rule decides, add the result for a patient who takes part."""
     state = services.ledger.state
     study = STUDIES.get(state, study_id)
     if patient is None or study is None or not needs_ticket(state, study_id, study, patient):
