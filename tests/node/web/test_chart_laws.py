@@ -20,6 +20,7 @@ def test_each_law_applies_to_some_of_60_charts_and_holds_on_the_screen_and_on_pa
     assert [each["law"] for each in found if not each["decided"]] == []
 
 
+@pytest.mark.slow
 def test_the_search_finds_a_planted_fault_for_each_law(browser: Browser) -> None:
     assert [law for law in call(browser, "laws") if call(browser, "findFault", law) is None] == []
 

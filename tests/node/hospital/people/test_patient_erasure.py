@@ -232,6 +232,7 @@ async def test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_ba
     assert town.known(town.north) == set()
 
 
+@pytest.mark.slow
 async def test_a_member_can_neither_invent_nor_read_the_tombstones_of_another(town: Town) -> None:
     await town.fill()
     await town.south.forgetting.forget("names", PIA.key, [NUMBER])

@@ -26,6 +26,8 @@ from storage.accepted_log import PendingTransactionLog
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
+pytestmark = pytest.mark.slow
+
 BLOCK_EVERY_S = 0.4
 
 

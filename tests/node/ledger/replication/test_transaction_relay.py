@@ -169,6 +169,7 @@ async def test_a_node_passes_on_what_another_has_accepted_when_a_member_comes_ba
         await until(lambda: transaction.id in north.mempool)
 
 
+@pytest.mark.slow
 async def test_a_member_that_could_not_take_a_transaction_yet_is_told_again(genesis: Genesis, make: Make) -> None:
     south, north, transaction = make("south"), make("north", clock_ms=3_600_000), registration(genesis, 1)
     south.mempool.add(transaction)

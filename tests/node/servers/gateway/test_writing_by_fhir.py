@@ -402,6 +402,7 @@ async def test_what_the_ledger_refuses_of_a_transaction_leaves_nothing_of_it(sou
     assert person.newest_record is None
 
 
+@pytest.mark.slow
 async def test_what_is_sent_again_before_the_ledger_has_decided_is_added_once(
     north: Hospital, chain: LiveChain, monkeypatch: pytest.MonkeyPatch
 ) -> None:

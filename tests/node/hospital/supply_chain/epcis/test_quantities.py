@@ -16,6 +16,8 @@ from tests.support.partner_documents import object_event
 from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor
 
+pytestmark = pytest.mark.slow
+
 PIA = encode_did(Actor("pia").key)
 FOR_PIA = {"urn:caretrace:patient": PIA}
 EXPIRY = {"cbvmda:itemExpirationDate": "2029-06-30"}
