@@ -1,5 +1,6 @@
 import importlib
 import importlib.metadata
+import subprocess
 import zipfile
 from collections.abc import Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -8,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from cli.main import COMMANDS
-from tests.support.built_package import build_wheel
+from tests.node.formats.test_sensitive_topics import pdf
+from tests.support.built_package import build_wheel, install
 from tests.support.source_tree import PACKAGES, ROOT, files
 
 pytestmark = pytest.mark.slow
@@ -69,3 +71,13 @@ def test_the_container_is_built_from_every_file_of_the_packages_and_from_the_tar
     needed = {path.resolve() for package in PACKAGES for path in files(ROOT / package)}
 
     assert [path for path in needed if not any(map(path.is_relative_to, copied))] == []
+
+
+def test_an_installed_wheel_extracts_the_text_of_a_pdf(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
+    """A child process reads it, and is started by its module's name. With a wrong name, PDFs have no text."""
+    python = install(Path(wheel.filename), tmp_path / "environment") / "python"
+    script = "import sys, node.formats.text_extraction as t; print(t.extract_text(sys.stdin.buffer.read()).words)"
+
+    text = subprocess.check_output([python, "-I", "-c", script], input=pdf("Discharge letter"), cwd=tmp_path)
+
+    assert text.strip() == b"Discharge letter"
