@@ -70,7 +70,8 @@ class CliNodeLocator(Locator):
         Raises:
             ConfigError: the settings do not say where the socket is, and neither does a running node.
         """
-        running = find_running_settings(Home(home))
+        # The caller may name another way to the node, such as a proxy or the path outside its container.
+        running = None if os.environ.get("CARETRACE_SOCKET") else find_running_settings(Home(home))
         try:
             config = load_config(Home(home), os.environ)
             if running is None:

@@ -75,3 +75,10 @@ def test_a_restart_does_not_drop_the_nodes_environment_variables(home: Home, mon
 
     assert risk.what.endswith("would change: log_years")
     assert list(find_environment_risks(home)) == []
+
+
+@pytest.mark.usefixtures("watch")
+def test_the_callers_socket_variable_wins_over_the_running_nodes(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CARETRACE_SOCKET", "run/proxy.sock")
+
+    assert CliNodeLocator().socket_of(home.path) == home.run_folder / "proxy.sock"
