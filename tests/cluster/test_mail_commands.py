@@ -31,10 +31,10 @@ def test_a_patient_is_told_through_the_server_that_the_operator_sets_up(
     with Home(network.place("north").home).config_file.open("a") as file:
         file.write(f'[mail]\nserver = "localhost:{smtp.port}"\nsender = "ct@north.example"\nca = "{certificate}"\n')
     network.ask("mail", "test", "it@north.example", "--node", "north")
+    network.restart("north")  # The doctor checks the settings that are in force.
     assert ([to for to, _ in smtp.take()], "good" in mail_finding()) == (["it@north.example"], True)
     smtp.stop()
     assert "bad" in mail_finding()
-    network.restart("north")
     emergency = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", "found unconscious at home")
     network.ask(*emergency, "--as", "ben", "--node", "south")
     until(lambda: "mail to patients is delayed" in network.log("north"))
