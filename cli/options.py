@@ -115,7 +115,7 @@ protocol = click.option(
     type=click.IntRange(0, NEWEST),
     default=FOUNDING,
     show_default=True,
-    help="Protocol version of a new network. Choose 5 if nobody uses a release older than 0.7.0.",
+    help="Protocol version of a new network. Choose 6 if nobody uses a release older than 0.8.0.",
 )
 allow_fewer = click.option(
     "--allow-fewer-than-four", "allow_fewer", is_flag=True, help="Accept so few validators that none may be dishonest."

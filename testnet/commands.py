@@ -258,7 +258,7 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
     type=click.IntRange(0, NEWEST),
     default=RELEASED,
     show_default=True,
-    help=f"Protocol version of a new network. For clients of releases 0.5.0 and 0.6.0, choose {FOUNDING}.",
+    help=f"Protocol version of a new network. For clients of releases 0.5.0 to 0.7.0, choose {FOUNDING}.",
 )
 @click.option(
     "--gateway",

@@ -6,7 +6,7 @@ The state has the version in force. Members vote for the next one with ``members
 
 import re
 
-RELEASED = 5
+RELEASED = 6
 """The newest version whose rules are final."""
 FOUNDING = 3
 """The version with which new networks begin, unless their founders ask for another. Programs of 0.5.0 reject a genesis
