@@ -28,7 +28,7 @@ from caretrace.protocol.genesis import (
     render_file,
 )
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from caretrace.protocol.versions import FOUNDING, RELEASED
+from caretrace.protocol.versions import FOUNDING, LIMITS_OF_OLDER_PROGRAMS, RELEASED
 from cli.command import read_input
 from cli.home import (
     MemberCard,
@@ -231,6 +231,7 @@ def draft_summary(draft: GenesisDraft) -> str:
         lines.append(f"It begins with protocol version {body.version}.")
     elif RELEASED > FOUNDING:
         lines.append(f"Your key signs this, and votes for protocol version {RELEASED} once the nodes run.")
+        lines += [limits for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if version <= RELEASED]
     return "\n".join(lines)
 
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from datetime import datetime
 
 from caretrace.answers.members import Proposal
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.lookup import call_operation, fetch_current_status
 from caretrace.client.sending import make_body, send
@@ -20,7 +21,7 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.transaction import sign_body
-from caretrace.protocol.versions import FOUNDING, RELEASED
+from caretrace.protocol.versions import FOUNDING, RELEASED, how_to_support
 from cli.command import CommandResult
 from cli.founding.meeting import SignedGenesis
 from cli.founding.new_member import JoiningMember, await_readiness, session_for_home
@@ -84,6 +85,7 @@ def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> 
     accepted: dict[int, Proposal] = {}
     with _reporting_failure():
         for version in versions:
+            require_support_of_founders(fetch_current_status(session), version)
             if proposes:
                 _send(session, me, Propose(Upgrade(version, at_s * 1000).proposed_by(name), None))
             accepted[version] = _await_decision(session, me, version, votes=votes and not proposes)
@@ -93,6 +95,20 @@ def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> 
             _await_version(session, me, accepted[newest], newest, causes_block=proposes)
             in_force = newest
     return in_force
+
+
+def require_support_of_founders(status: Status, version: int) -> None:
+    """Keep the automatic vote from stopping the node of a founder with an older release.
+
+    Raises:
+        CareTraceError: a peer has said that it does not support the version.
+    """
+    older = [
+        peer.name for peer in status.peers if isinstance(peer.newest_protocol, int) and peer.newest_protocol < version
+    ]
+    if older:
+        detail = f"for version {version}, {' and '.join(older)} must first {how_to_support(version)}"
+        raise CareTraceError("founding.no_upgrade", detail)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import how_to_support, supported_version
 from cli.commands.members.upgrades import UpgradePlanner
+from cli.founding.first_vote import require_support_of_founders
 from tests.support.statuses import status_with
 
 SOON_S = int(time.time()) + 86_400  # Tests are collected long before they run.
@@ -120,3 +121,20 @@ def test_the_warning_before_an_upgrade_counts_the_older_programs() -> None:
 
     assert UpgradePlanner(status_with(**status)).warning(3) == ""
     assert "30 days: 7." in UpgradePlanner(status_with(**status, older_programs=7)).warning(3)
+
+
+def test_nodes_of_0_7_0_that_follow_the_draft_of_version_6_are_left_behind() -> None:
+    peers = [
+        {"name": name, "newest_protocol": 6, "release": it} for name, it in (("south", "0.7.0"), ("west", "0.8.0"))
+    ]
+    status = status_with(name="north", release="0.7.0", peers=peers, protocol={"version": 5, "newest": 6})
+
+    assert UpgradePlanner(status).left_behind(6) == ["north", "south"]
+
+
+def test_founders_do_not_vote_automatically_for_a_version_that_would_stop_one_of_them() -> None:
+    status = status_with(peers=[{"name": "south", "newest_protocol": 5}, {"name": "west"}])
+
+    require_support_of_founders(status, 5)
+    with pytest.raises(CareTraceError, match=r"6, south must first install CareTrace 0\.8\.0"):
+        require_support_of_founders(status, 6)

@@ -6,19 +6,13 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import fetch_current_status
 from caretrace.client.sending import ProtocolSupport
 from caretrace.client.session import Session
-from caretrace.protocol.access import DISCLOSURES_SINCE
 from caretrace.protocol.members import (
     AssignPrefix,
     Upgrade,
 )
-from caretrace.protocol.versions import how_to_support, supported_version
+from caretrace.protocol.versions import LIMITS_OF_OLDER_PROGRAMS, how_to_support, supported_version
 
 _MINUTE_MS = 60_000
-_LOST_FOR_OLDER_PROGRAMS = {
-    DISCLOSURES_SINCE: "From protocol version 6 on, reads with a login are disclosures. Programs of 0.6.0 "
-    "and 0.7.0 list them, but their proofs and exports only show a line of a newer kind, and their checks of an "
-    "erasure certificate omit these readers. Programs of 0.5.0 can no longer prove or export such a trail."
-}
 
 
 class UpgradePlanner(ProtocolSupport):
@@ -76,7 +70,7 @@ class UpgradePlanner(ProtocolSupport):
     def warning(self, version: int) -> str:
         """Say whom an upgrade would leave behind, and what older programs then cannot verify; empty if nothing."""
         left_behind = (self._members_warning(version), self._programs_warning(version))
-        return "\n".join(filter(None, (*left_behind, _LOST_FOR_OLDER_PROGRAMS.get(version))))
+        return "\n".join(filter(None, (*left_behind, LIMITS_OF_OLDER_PROGRAMS.get(version))))
 
     def _programs_warning(self, version: int) -> str:
         if not self.older_programs or version != self.protocol.version + 1:
