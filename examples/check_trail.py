@@ -24,6 +24,8 @@ def main(node: str, patient: str) -> None:
         if line.action == "read":
             result = "served" if line.served else "permitted" if line.outcome == "ok" else line.code
             print(line.time, line.actor, "of", line.member, "for", line.purpose, line.record, result)
+        elif line.action == "unknown":
+            print(line.time, "may be a read: only a newer CareTrace can explain", line.transaction)
     if not trail.is_complete:
         sys.exit("\n".join(["lines may be missing", *trail.gaps]))
     print(f"complete: {len(trail.lines)} lines until {trail.until:%Y-%m-%d %H:%M} UTC")

@@ -5,9 +5,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from caretrace.protocol.access import AccessServed
+from caretrace.protocol.access import AccessServed, RecordsDisclosed
 from caretrace.protocol.block import single_events
-from caretrace.protocol.codec import Bytes32, Code, DecodeError, Form, MemberName, Uint, Value
+from caretrace.protocol.codec import Bytes32, Code, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.declaring import Key, Table
 from caretrace.protocol.epochs import Epochs
 from caretrace.protocol.genesis import Genesis
@@ -24,6 +24,8 @@ from caretrace.protocol.receipt import (
 from caretrace.protocol.record import ErasureRequested, RecordDestroyed, RecordRetained
 
 CERTIFICATE_VERSION = 0
+VERSION_WITH_DISCLOSURES = 1
+"""Releases up to 0.7.0 would skip the reader of a disclosure. They refuse this version instead."""
 RECEIPTS_MAX = 1024
 CERTIFICATE_BYTES_MAX = 32 << 20
 
@@ -113,6 +115,20 @@ def is_erasure_certificate(data: bytes) -> bool:
     return data[1 : 1 + len(_BEGINS)] == _BEGINS
 
 
+def build_erasure_certificate(
+    record: bytes, holders: bytes, receipts: tuple[bytes, ...], genesis: Genesis, epochs: Epochs | None = None
+) -> bytes:
+    """Return a verified certificate, in the oldest version whose verifiers show all of its readers.
+
+    Raises:
+        ReceiptError: the receipts do not prove the erasure.
+    """
+    proven = verify_erasure(encode(ErasureCertificate(CERTIFICATE_VERSION, record, holders, receipts)), genesis, epochs)
+    is_disclosed = any(isinstance(receipt.outcome.events[0], RecordsDisclosed) for _, receipt in proven.readings)
+    version = VERSION_WITH_DISCLOSURES if is_disclosed else CERTIFICATE_VERSION
+    return encode(ErasureCertificate(version, record, holders, receipts))
+
+
 def verify_erasure(data: bytes, genesis: Genesis, epochs: Epochs | None = None) -> ErasureProven:
     """Verify a certificate: the holders, the patient's request, each member's signed answer, and each read.
 
@@ -121,7 +137,7 @@ def verify_erasure(data: bytes, genesis: Genesis, epochs: Epochs | None = None) 
     """
     try:
         certificate = _CERTIFICATE.decode(data)
-        if certificate.version != CERTIFICATE_VERSION:
+        if certificate.version not in (CERTIFICATE_VERSION, VERSION_WITH_DISCLOSURES):
             raise ReceiptError(f"certificate version {certificate.version} is not known here")
         state = verify_state_receipt(certificate.holders, genesis, epochs)
         if state.key != HOLDERS.key(certificate.record) or state.value is None:
@@ -130,6 +146,8 @@ def verify_erasure(data: bytes, genesis: Genesis, epochs: Epochs | None = None) 
     except DecodeError as error:
         raise ReceiptError(str(error)) from None
     proven = [verify_receipt(receipt, genesis, epochs) for receipt in certificate.receipts]
+    if unknown := [name for each in proven for name in each.unknown]:
+        raise ReceiptError(f"it may name readers that only a newer CareTrace can show: {unknown[0]!a}")
     _check_said(certificate.record, entry, proven)
     readings = tuple((event, each) for each in proven for event in _readings(certificate.record, each))
     return ErasureProven(certificate.record, entry, state, readings, _removals(entry, state, proven))

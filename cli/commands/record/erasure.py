@@ -29,16 +29,13 @@ from caretrace.operations.record import (
     FORGET_RECORD,
     OneRecord,
 )
-from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import RETENTION_BASES
 from caretrace.protocol.erasure_certificate import (
-    CERTIFICATE_VERSION,
     HOLDERS,
     RECEIPTS_MAX,
-    ErasureCertificate,
     ErasureProven,
     Holder,
-    verify_erasure,
+    build_erasure_certificate,
 )
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import Proven
@@ -235,9 +232,7 @@ def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes
         )
     receipts = tuple(session.node.get_bytes(RECEIPT_FILE.path(tx_id=each)) for each in wanted)
     state, _ = fetch_state_receipt(session, HOLDERS.key(record))
-    data = encode(ErasureCertificate(CERTIFICATE_VERSION, record, state, receipts))
-    verify_erasure(data, session.genesis, session.epochs)
-    return data
+    return build_erasure_certificate(record, state, receipts, session.genesis, session.epochs)
 
 
 def erasure_certificate_fields(proven: ErasureProven) -> dict[str, Any]:

@@ -231,10 +231,10 @@ def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[i
     """Yield the trail of a subject. Before version 3, refusals to a person's later keys are listed under those keys."""
     later = merge(*(ledger.trail(key, from_height=start) for key in load_signing_keys(ledger.state, subject)[:-1]))
     older = takewhile(lambda place: ledger.header(place[0]).version < HEADS_SINCE, later)
-    yield from merge(ledger.trail(subject, from_height=start), older, _disclosures_of(ledger, subject, start))
+    yield from merge(ledger.trail(subject, from_height=start), older, find_disclosures(ledger, subject, start))
 
 
-def _disclosures_of(ledger: LedgerReader, record: bytes, start: int) -> Iterator[tuple[int, int]]:
+def find_disclosures(ledger: LedgerReader, record: bytes, start: int) -> Iterator[tuple[int, int]]:
     """Yield the disclosures of a subject that is a record. The index lists them only by patient."""
     if entry := RECORDS.get(ledger.state, record):
         for place in ledger.trail(disclosures_subject(entry.patient), from_height=max(start, entry.height)):

@@ -4,14 +4,34 @@ from hashlib import sha256
 
 from fastapi import Request
 
-from caretrace.protocol.versions import PROTOCOL_HEADER, named_version
+from caretrace.protocol.access import DISCLOSURES_SINCE
+from caretrace.protocol.versions import FIRST_PROGRAMS, PROTOCOL_HEADER, named_version
 from node.hospital.member.older_clients import OlderClientCounter
+from node.hospital.member.threads import in_thread
+from node.ledger.views.trail import find_disclosures
+from node.servers.api.responses import ProblemError
+from storage.ledger import Ledger
 
 
 def record_client_version(programs: OlderClientCounter, request: Request, now_ms: int) -> None:
     """Count a write under the protocol version that its request names."""
     if not _is_other_software(request):
         programs.record_write(_caller(request), named_version(request.headers.get(PROTOCOL_HEADER, "")), now_ms)
+
+
+async def refuse_misleading_certificate(request: Request, ledger: Ledger, record: bytes) -> None:
+    """Keep an older ``caretrace`` from making an erasure certificate that it would read as "nobody had read it".
+
+    Raises:
+        ProblemError: the record was disclosed, and the client is a release of ours that knows no disclosures.
+    """
+    named = request.headers.get(PROTOCOL_HEADER, "").partition(";")[0]  # The draft knew disclosures.
+    if "user-agent" in request.headers or not 0 < named_version(named) < DISCLOSURES_SINCE:
+        return
+    if await in_thread(lambda: any(find_disclosures(ledger, record, 0)), reads_only=True):
+        detail = "this program would omit readers with a login when it checks this record's erasure certificate"
+        hint = f"install CareTrace {FIRST_PROGRAMS[DISCLOSURES_SINCE]} or later; without --out, it lists all readers"
+        raise ProblemError(409, "program.too_old", detail, hint=hint)
 
 
 def _is_other_software(request: Request) -> bool:

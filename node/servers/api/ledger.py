@@ -63,7 +63,7 @@ from node.servers.api.authorization import (
     viewer_may_see_id,
     viewer_of,
 )
-from node.servers.api.client_versions import record_client_version
+from node.servers.api.client_versions import record_client_version, refuse_misleading_certificate
 from node.servers.api.delegates import is_object_hidden, is_record_hidden, visible_outcome_parts, withheld_error
 from node.servers.api.life_events import life_event_refusal_code
 from node.servers.api.responses import (
@@ -453,6 +453,8 @@ class LedgerLookupRoutes:
         record = raw.removeprefix(HOLDERS.key.word)
         if record != raw and await is_record_hidden(request, self._services, record):
             raise withheld_error()
+        if record != raw and proof and self._ledger.state.get(raw):
+            await refuse_misleading_certificate(request, self._ledger, record)
         value, found, head = self._ledger.prove(raw)
         shown = answers.StateValue(
             key=key,

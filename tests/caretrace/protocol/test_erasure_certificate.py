@@ -1,14 +1,22 @@
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
+import msgpack
 import pytest
 
-from caretrace.protocol.access import ServeAccess
+from caretrace.protocol.access import DiscloseRecords, ServeAccess
 from caretrace.protocol.codec import encode
-from caretrace.protocol.erasure_certificate import HOLDERS, ErasureCertificate, is_erasure_certificate, verify_erasure
+from caretrace.protocol.erasure_certificate import (
+    HOLDERS,
+    ErasureCertificate,
+    build_erasure_certificate,
+    is_erasure_certificate,
+    verify_erasure,
+)
 from caretrace.protocol.receipt import ReceiptError, StateReceipt
 from caretrace.protocol.record import DestroyedRecord, RegisterRecord, RequestErasure
-from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.transaction import METHODS, derived_id
 from tests.support.governance_ledger import vote_out
 from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
@@ -20,15 +28,19 @@ PIA, BEN = Actor("pia"), Actor("ben")
 class Erased:
     """A record that ben read and pia had erased; what north's ledger has to show for it."""
 
-    def __init__(self, chain: LiveChain) -> None:
+    def __init__(self, chain: LiveChain, *, is_disclosed: bool = False) -> None:
         self.chain = chain
         chain.register(PIA)
         chain.enrol(BEN)
         said = RegisterRecord(PIA.key, "note", (), 2020, b"c" * 32, b"pointer")
         self.record = derived_id(chain.do("record.register", said, [service("north")]).id)
         chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
-        access = chain.request(BEN, self.record)
-        self.served = chain.do("access.served", ServeAccess(access), [service("north")]).id
+        if is_disclosed:
+            page = DiscloseRecords((self.record,), "north", "TREAT")
+            self.served = chain.do("access.disclose", page, [BEN, service("north")], "south").id
+        else:
+            access = chain.request(BEN, self.record)
+            self.served = chain.do("access.served", ServeAccess(access), [service("north")]).id
         self.asked = chain.do("record.request_erasure", RequestErasure(self.record), [PIA]).id
 
     def answer(self) -> bytes:
@@ -111,3 +123,24 @@ def test_it_is_told_from_receipts_by_its_first_bytes_and_none_may_be_changed(era
     assert not is_erasure_certificate(erased.state(erased.record))
     for at in range(0, len(certificate), 97):
         erased.refusal(certificate[:at] + bytes([certificate[at] ^ 1]) + certificate[at + 1 :])
+
+
+@pytest.mark.parametrize(("is_disclosed", "version"), [(False, 0), (True, 1)])
+def test_only_a_disclosure_gives_it_a_version_that_older_releases_refuse(
+    tmp_path: Path, is_disclosed: bool, version: int
+) -> None:
+    with closing(LiveChain(tmp_path, version=6)) as chain:
+        erased = Erased(chain, is_disclosed=is_disclosed)
+        receipts = tuple(map(chain.kept.receipt, (erased.asked, erased.served)))
+
+        certificate = build_erasure_certificate(erased.record, erased.state(erased.record), receipts, chain.genesis)
+
+    assert msgpack.unpackb(certificate)[1] == version
+    assert [event.requester for event, _ in verify_erasure(certificate, chain.genesis).readings] == [BEN.key]
+
+
+def test_it_is_refused_if_a_receipt_is_of_a_newer_kind(erased: Erased, monkeypatch: pytest.MonkeyPatch) -> None:
+    certificate = erased.certificate(erased.asked, erased.served)
+    monkeypatch.delitem(METHODS, "access.served")
+
+    assert "only a newer CareTrace" in erased.refusal(certificate)

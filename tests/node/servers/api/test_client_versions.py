@@ -1,5 +1,6 @@
 """Programs that cannot verify the receipts of the network's protocol version."""
 
+from contextlib import closing
 from pathlib import Path
 
 import msgpack
@@ -7,11 +8,13 @@ import pytest
 from starlette.requests import Request
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.versions import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RELEASED, named_version
 from node.hospital.member.older_clients import OlderClientCounter
 from node.servers.api.authorization import Caller
 from node.servers.api.client_versions import record_client_version
+from tests.caretrace.protocol.test_erasure_certificate import Erased
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
@@ -84,3 +87,19 @@ def test_a_draft_of_a_released_version_counts_as_the_version_before() -> None:
     values = (OWN_VERSION, " 4 ", f"{RELEASED}; Draft", "", "three", "-3", "9" * 5000)
 
     assert list(map(named_version, values)) == [NEWEST, 4, RELEASED - 1, 0, 0, 0, 0]
+
+
+@pytest.mark.parametrize(("is_disclosed", "status"), [(False, 200), (True, 409)])
+async def test_only_our_older_releases_get_no_erasure_certificate_and_only_of_a_disclosed_record(
+    tmp_path: Path, is_disclosed: bool, status: int
+) -> None:
+    with closing(LiveChain(tmp_path, version=6)) as chain:
+        path = f"/v1/state/{HOLDERS.key(Erased(chain, is_disclosed=is_disclosed).record).hex()}?proof=true"
+        services = services_of(MemberNode("north", tmp_path / "north", chain), chain)
+
+        async with operating(services, tmp_path / "node.sock") as client:
+            of_script = await client.get(path, headers={PROTOCOL_HEADER: "3"})
+            del client.headers["user-agent"]
+            ours = [await client.get(path, headers={PROTOCOL_HEADER: each}) for each in ("6", "6;draft", "5")]
+
+    assert [each.status_code for each in (of_script, *ours)] == [200, 200, 200, status]
