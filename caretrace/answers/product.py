@@ -232,6 +232,7 @@ class LotStatus(Struct, kw_only=True):
     level: int | None
     recaller: str | None
     recalled_at: Time | None
+    reasons: Omittable[list[str]] = UNSET
     holders: Omittable[list[RecallReport]] = UNSET
     here: Omittable[LotHere] = UNSET
     given_unusable: Omittable[list[UnusablePack]] = UNSET
@@ -380,6 +381,8 @@ class RecallNotice(Struct, kw_only=True):
     wards: list[str]
     product: Product | None = None
     tasks: list[RecallTask] = []
+
+    reasons: Omittable[list[str]] = UNSET
 
 
 class UnreportedPack(Struct, kw_only=True):

@@ -610,6 +610,7 @@ product.expose_serial|expose-serial|member
 product.pack|pack|person
 product.quarantine|quarantine|person
 product.recall|recall|member
+product.recall/2|recall|member
 product.receive|receive-shipment|person
 product.resolve|resolve|member
 product.scan|scan|person

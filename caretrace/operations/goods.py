@@ -5,7 +5,7 @@ from typing import Annotated
 import msgspec
 
 from caretrace.operations.operation import Endpoint
-from caretrace.protocol.product import SERIES_UNITS_MAX, Ending, Finding, Level, Reason
+from caretrace.protocol.product import SERIES_UNITS_MAX, Ending, Finding, Level, Reason, RecallReason
 
 PACKS_MAX = 50_000
 
@@ -187,6 +187,8 @@ class Recall(Form, frozen=True, kw_only=True):
     lot: _Text
     level: Level
     serials: Annotated[list[_Text], msgspec.Meta(max_length=PACKS_MAX)] = []
+
+    reason: RecallReason | None = None
 
 
 FORMS: dict[str, type[Form]] = {

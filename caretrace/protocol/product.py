@@ -43,6 +43,11 @@ Fault = Literal["recalled", "expired", "quarantined"]
 """Why a unit may not be dispensed."""
 Level = Literal[1, 2, 3]
 """The class of a recall, 1 the most serious."""
+RecallReason = Literal[
+    "contamination", "impurity", "sterility", "strength", "labelling", "packaging", "storage", "malfunction",
+    "falsified", "side-effects", "manufacturing",
+]  # fmt: skip
+"""Why goods are recalled. It is a code, so that each patient reads it in their own language."""
 Finding = Literal["cleared", "illegitimate"]
 """The decision about units in quarantine. ``illegitimate`` units stay there permanently."""
 
@@ -512,6 +517,13 @@ class Recall(Value, frozen=True):
     series: Bytes32 | None
     runs: Annotated[tuple[Run, ...], msgspec.Meta(max_length=RUNS_MAX)]
     level: Level
+
+
+@method("product.recall/2", signers=_OVERSEER, action="recall", urgent=True, by_member=True, since=6)
+class RecallWithReason(Recall, frozen=True):
+    """Recall a lot or some of its units, and state why."""
+
+    reason: RecallReason
 
 
 @method("product.correct_lot", signers="the maker's service key", action="correct-lot", by_member=True, since=3)

@@ -215,6 +215,12 @@ LOT_MAKERS = Table(
     str,
     "The maker of a lot that is connected with others, also after the lot was removed; from version 3 on",
 )
+RECALL_REASONS = Table(
+    Key("recall-reasons").by_id("lot"),
+    tuple[str, ...],
+    "The reasons that recalls of a lot or of its units have stated, sorted; from version 6 on",
+    default=(),
+)
 QUARANTINES = Table(Key("quarantine").by_id("quarantine"), QuarantineEntry, "A quarantine, also after it was resolved")
 
 

@@ -41,6 +41,9 @@ PRODUCT_CALLS: dict[str, st.SearchStrategy[Value]] = {
     "product.recall": st.builds(
         product.Recall, gtins, texts, st.none() | digests, few(runs), st.sampled_from([1, 2, 3])
     ),
+    "product.recall/2": st.builds(
+        product.RecallWithReason, gtins, texts, st.none() | digests, few(runs), st.just(1), one_of(product.RecallReason)
+    ),
     "product.quarantine": st.builds(product.Quarantine, st.none() | digests, digests, some, one_of(product.Reason)),
     "product.resolve": st.builds(product.Resolve, digests, one_of(product.Finding)),
     "product.scan": st.builds(product.Scan, st.none() | digests, digests, numbers),

@@ -65,6 +65,7 @@ def files() -> dict[str, bytes]:
                     *vector_products.FROM_VERSION_3,
                     *vector_studies.FROM_VERSION_4,
                     vector_reads.DISCLOSE,
+                    vector_products.RECALL_WITH_REASON,
                     vector_transactions.PROPOSE_JOINING,
                 ]
             )

@@ -155,3 +155,6 @@ ORDINARY: list[Said] = [
         ],
     ),
 ]
+RECALL_WITH_REASON = make(
+    "recall a lot with a reason", "north", [SERVICE["north"]], "product.recall/2", [GTIN, LOT, None, [], 1, "impurity"]
+)

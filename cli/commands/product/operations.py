@@ -16,7 +16,7 @@ from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations import product as operations
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.product import Ending, Finding, Reason
+from caretrace.protocol.product import Ending, Finding, Reason, RecallReason
 from cli.command import CliCommand, CommandResult, render_result
 from cli.commands.product.packs import (
     PackIdentifier,
@@ -425,13 +425,21 @@ def resolve(session: Session, quarantine_id: str, finding: str) -> CommandResult
 @click.option(
     "--class", "level", type=click.IntRange(1, 3), default=2, show_default=True, help="1 is the most serious."
 )
+@click.option(
+    "--reason",
+    type=click.Choice(get_args(RecallReason), case_sensitive=False),
+    metavar="REASON",
+    help=f"Pharmacies and patients see it: {', '.join(get_args(RecallReason))}. Requires protocol version 6.",
+)
 @writing_command
-def recall(session: Session, gtin: str, lot: str, numbers: list[str], level: int) -> CommandResult:
+def recall(session: Session, gtin: str, lot: str, numbers: list[str], level: int, reason: str | None) -> CommandResult:
     """Recall a lot, or only the packs that you name, as its manufacturer or a regulator.
 
     From then on nobody can dispense them. Members that have some report it: see product lot.
     """
-    return _run_operation(session, "recall", {"gtin": gtin, "lot": lot, "serials": numbers, "level": level})
+    return _run_operation(
+        session, "recall", {"gtin": gtin, "lot": lot, "serials": numbers, "level": level, "reason": reason}
+    )
 
 
 @click.command(

@@ -203,6 +203,8 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
     ]
     sentence = recall or f"{name} is {'recalled' if lot.recalled else 'not recalled as a whole'}."
     details = [f"made by {lot.maker}", f"expiry {lot.expiry[:10]}"]
+    if lot.reasons:
+        details.append(f"reason: {', '.join(lot.reasons)}")
     return Summary(
         sentence, details, "\n\n".join(filter(None, parts)), StatusMark.BAD if recall or lot.recalled else None
     )

@@ -78,7 +78,7 @@ class VerdictNoticeWorker(Worker[bytes]):
 
 
 class RecallNoticeWorker(SingleJobWorker):
-    """Tells each patient who got a recalled pack or device from this member. A more serious recall is a new notice."""
+    """Tells each patient who got a recalled pack or device from this member. A new class or reason is a new notice."""
 
     name = "recall_notices"
     # Implants that are known only by their lot are in no block.
@@ -109,9 +109,13 @@ class RecallNoticeWorker(SingleJobWorker):
             name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
                 details = MessageDetails(
-                    about=name[:512], reference=recall.lot, is_uncertain=did in recall.possibly, level=recall.level or 0
+                    about=name[:512],
+                    reference=recall.lot,
+                    is_uncertain=did in recall.possibly,
+                    level=recall.level or 0,
+                    reasons=tuple(recall.reasons or ()),
                 )
-                subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain)
+                subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain, *details.reasons)
                 await self._store.add(
                     parse_did(did), build_notice("recall", details, self._context.wall_ms(), *subject)
                 )

@@ -33,6 +33,7 @@ class MessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
         reference: the id of the access, or the recalled lot.
         is_uncertain: a recall names single devices, and the patient's may be one of them.
         level: the class of a recall, 1 the most serious; 0 if it is unknown.
+        reasons: the codes that a recall states as its reasons.
     """
 
     words: MessageText = ""
@@ -42,6 +43,8 @@ class MessageDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     is_uncertain: bool = False
     level: Annotated[int, msgspec.Meta(ge=0, le=3)] = 0
     answer: MessageText = ""
+
+    reasons: Annotated[tuple[Annotated[str, msgspec.Meta(max_length=32)], ...], msgspec.Meta(max_length=16)] = ()
 
 
 class StoredMessage(msgspec.Struct, frozen=True, kw_only=True):

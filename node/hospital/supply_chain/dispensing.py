@@ -10,6 +10,7 @@ from nacl.utils import random
 from typing_extensions import override
 
 from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.product import (
     Decommission,
     Dispense,
@@ -21,7 +22,10 @@ from caretrace.protocol.product import (
     Quarantine,
     Reason,
     Recall,
+    RecallReason,
+    RecallWithReason,
     Resolve,
+    Run,
     Scan,
     TakeBack,
     unit_id,
@@ -290,22 +294,31 @@ class DispensingService:
         """
         return Submission(await self._sending.submit_as_member("product.resolve", Resolve(quarantine, finding)))
 
-    async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Submission]:
+    async def recall(
+        self, gtin: str, lot: str, packs: Sequence[Pack], level: Level, reason: RecallReason | None = None
+    ) -> list[Submission]:
         """Recall a lot, or only some packs of it, as its maker or a regulator.
 
         Nobody can tell packs without serial numbers apart, so their recall concerns the whole lot.
 
         Raises:
-            TradeError: one of the packs was never commissioned.
+            TradeError: one of the packs was never commissioned, or the protocol version has no reasons.
         """
+        if reason and version_in_force(self._ledger.state) < 6:
+            detail = "nothing was recalled: a reason requires protocol version 6, so repeat the recall without it"
+            raise TradeError("product.later_version", detail, "reason")
+
+        async def submit(series: bytes | None, runs: tuple[Run, ...]) -> Submission:
+            recalled = (gtin, lot, series, runs, level)
+            payload = RecallWithReason(*recalled, reason) if reason else Recall(*recalled)
+            return Submission(await self._sending.submit_as_member(DECLARED[type(payload)].name, payload))
+
         if not packs or is_placeholder(packs[0].serial):
-            return [
-                Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, None, (), level)))
-            ]
+            return [await submit(None, ())]
         named = await trio.to_thread.run_sync(lambda: unit_ranges_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
         return [
-            Submission(await self._sending.submit_as_member("product.recall", Recall(gtin, lot, series, some, level)))
+            await submit(series, some)
             for series, runs in (new if any(new.values()) else named).items()
             for some in chunk_runs(runs)
         ]

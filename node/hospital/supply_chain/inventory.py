@@ -16,7 +16,7 @@ from node.hospital.supply_chain.recalls import RecallReportWorker
 from node.hospital.supply_chain.serials import SerialListStore, Unit
 from node.hospital.supply_chain.stock import ShipmentPrice, ShipmentTerms, StockLocator, StockStore
 from node.ledger.contracts.entries import is_member_or_successor
-from node.ledger.views.product import show_quarantine
+from node.ledger.views.product import show_quarantine, show_recall_reasons
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
 
@@ -201,6 +201,7 @@ class Inventory:
                         patients=here.patients,
                         possibly=here.possibly,
                         wards=here.wards,
+                        reasons=show_recall_reasons(state, name) or msgspec.UNSET,
                     )
                 )
         return sorted(found, key=lambda each: each.level or 0)  # The state has no class for single packs.

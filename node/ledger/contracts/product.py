@@ -33,6 +33,7 @@ from caretrace.protocol.product import (
     QuarantineResolved,
     Reason,
     Recall,
+    RecallWithReason,
     Receive,
     RegulatorAppointed,
     Resolve,
@@ -70,6 +71,7 @@ from caretrace.protocol.product_state import (
     LOT_SERIES,
     LOTS,
     QUARANTINES,
+    RECALL_REASONS,
     REGULATORS,
     SERIES,
     SOURCE_LOTS,
@@ -744,6 +746,15 @@ def recall(call: ExecutionContext, state: StateReader) -> StateChanges:
         raise ContractError("product.already_recalled", "runs")
     recalled = replace(series, recalled=joined(series.recalled, arguments.runs))
     return StateChanges(SERIES.put(recalled, arguments.series), (event,))
+
+
+@rule(RecallWithReason, lacks=missing_entry_finder(LOTS, lambda call: lot_id(call.gtin, call.lot)))
+def recall_with_reason(call: ExecutionContext, state: StateReader) -> StateChanges:
+    """Recall a lot or some of its units, and add the reason to those of the lot."""
+    arguments: RecallWithReason = call.arguments
+    changes, lot = recall(call, state), lot_id(arguments.gtin, arguments.lot)
+    reasons = tuple(sorted({*RECALL_REASONS.get(state, lot), arguments.reason}))
+    return StateChanges({**changes.writes, **RECALL_REASONS.put(reasons, lot)}, changes.events)
 
 
 @rule(Derive)

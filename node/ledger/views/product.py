@@ -5,6 +5,8 @@ None of these views says who holds goods, because the ledger does not know.
 
 from typing import NamedTuple
 
+from msgspec import UNSET
+
 from caretrace.answers.product import (
     LotStatus,
     PrefixHolder,
@@ -18,8 +20,10 @@ from caretrace.protocol.product_state import (
     COMPANY_PREFIXES,
     LOTS,
     QUARANTINES,
+    RECALL_REASONS,
     REGULATORS,
     SERIES,
+    SOURCE_LOTS,
     UNITS,
     judge,
     unit_count,
@@ -63,7 +67,20 @@ def show_lot(state: StateReader, lot: bytes) -> LotStatus | None:
         level=entry.level,
         recaller=entry.recaller,
         recalled_at=None if entry.recalled_ms is None else format_time_ms(entry.recalled_ms),
+        reasons=show_recall_reasons(state, lot) or UNSET,
     )
+
+
+def show_recall_reasons(state: StateReader, lot: bytes) -> list[str]:
+    """Return the stated reasons for the recalls of a lot, and of the wholly recalled lots that it was made from."""
+    reasons, pending, seen = set[str](), [lot], {lot}
+    for name in pending:
+        if name == lot or ((entry := LOTS.get(state, name)) is not None and entry.level is not None):
+            reasons.update(RECALL_REASONS.get(state, name))
+        sources = {*SOURCE_LOTS.get(state, name)} - seen
+        seen |= sources
+        pending.extend(sources)
+    return sorted(reasons)
 
 
 def show_quarantine(state: StateReader, quarantine: bytes, time_ms: int) -> QuarantinedPacks | None:

@@ -184,7 +184,7 @@ async def _recall(wish: goods.Recall, trade: SupplyChain) -> list[Submission]:
     gtin, lot = gs1.gtin(wish.gtin), gs1.lot(wish.lot)
     packs = [Pack(gtin, gs1.serial(serial), lot) for serial in wish.serials]
     return await _without_misprints(
-        trade, packs, lambda packs: trade.counter.recall(gtin, lot, packs, wish.level), "recalled"
+        trade, packs, lambda packs: trade.counter.recall(gtin, lot, packs, wish.level, wish.reason), "recalled"
     )
 
 

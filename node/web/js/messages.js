@@ -7,7 +7,7 @@ import { get, nowS, post } from './node.js';
  * @typedef {{ id: string, hospital: string, patient: string, kind: string, time: string, author: string | null,
  *   record: string | null, due: string | null, outcome: string | null, ended: string | null, is_erased: boolean,
  *   is_new: boolean, sealed: string }} Message
- * @typedef {{ words?: string, about?: string, time?: string, reference?: string, is_uncertain?: boolean, level?: number, answer?: string }} Details
+ * @typedef {{ words?: string, about?: string, time?: string, reference?: string, is_uncertain?: boolean, level?: number, reasons?: string[], answer?: string }} Details
  * @typedef {{ hospital: string, patient: string, kind: string, id?: string, record?: string | null, details?: Details }} Request
  */
 

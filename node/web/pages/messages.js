@@ -78,12 +78,13 @@ const contactOf = ({ names }, member) => (names.contact(member)
  * @param {Message} message
  * @param {Details} details
  */
-function noticeParts(here, { kind, hospital }, { about = '', reference, time: moment, words: said, is_uncertain: isUncertain, level }) {
+function noticeParts(here, { kind, hospital }, { about = '', reference, time: moment, words: said, is_uncertain: isUncertain, level, reasons = [] }) {
   const { names } = here;
   const name = names.hospital(hospital);
   if (kind === 'recall') {
     return html`<p class="subject"><strong>${about}</strong><br>${words('recall.lot', { lot: reference })}</p>
       <p>${words(isUncertain ? 'recall.possibly' : 'recall.got', { hospital: name })}</p>
+      ${reasons.map((reason) => html`<p class="reason">${words(`recallReason.${reason}`)}</p>`)}
       ${level ? html`<p>${words(`recall.level.${level}`)}</p>` : omitted}
       <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}${contactOf(here, hospital)}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
   }

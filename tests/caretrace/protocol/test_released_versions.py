@@ -22,7 +22,7 @@ CALLS_SINCE = {
     "study.return_results/2 study.withdraw/2 treatment.declare treatment.end",
     4: "study.admit study.register/2",
     5: "network.propose/3",
-    6: "access.disclose",
+    6: "access.disclose product.recall/2",
 }
 FIRST_CATEGORIES = (
     "laboratory imaging medication condition procedure immunization allergy vital-signs note document genetics device"

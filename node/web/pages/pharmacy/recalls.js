@@ -16,6 +16,7 @@ import { productName, someOf } from './goods.js';
  * @property {import('./goods.js').Product | null} product
  * @property {string} lot
  * @property {number | null} level
+ * @property {string[]} [reasons]
  * @property {string[]} shelf
  * @property {number} recalled_packs
  * @property {string[]} patients
@@ -87,6 +88,7 @@ function recallCard(here, feed, recall) {
         <div>
           <h2>${productName(recall)}</h2>
           <p class="soft"><span class="mark">${classOf(recall)}</span> ${words('goods.lot')} ${recall.lot}</p>
+          ${recall.reasons?.map((reason) => html`<p class="reason">${words(`recallReason.${reason}`)}</p>`)}
         </div>
         <label class="progress">${words('recalls.progress', { done: all - open, all })}<progress max=${all} value=${all - open}></progress></label>
       </div>

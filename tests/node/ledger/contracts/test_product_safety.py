@@ -14,7 +14,9 @@ from caretrace.protocol.product import (
     Part,
     Quarantine,
     Recall,
+    RecallWithReason,
     Resolve,
+    Run,
     SendBack,
     Uncommission,
     lot_id,
@@ -23,6 +25,7 @@ from caretrace.protocol.product import (
 from caretrace.protocol.product_state import LOTS
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts import product
+from node.ledger.views.product import show_recall_reasons
 from tests.support.product_ledger import GTIN, LOT, MAKER, PHARMACY, TERMS, WHOLESALER, Supply, containers, run, units
 from tests.support.small_ledger import service
 from tests.support.story import DAY_S
@@ -244,3 +247,27 @@ def test_a_successor_acts_for_a_maker_that_has_left(world):
     world.decide(Succeed("north", "south", True), "south", "west", "east")
     assert [world.derive(LOT, "bulk", member="south"), world.correct("B", member="south")] == ["ok"] * 2
     assert world.send_back(units(world.stock, world.series, 0), "south") == "ok"
+
+
+def test_only_an_authority_recalls_with_a_reason():
+    recall = RecallWithReason(GTIN, LOT, None, (), 2, "impurity")
+    world = Safety(version=6)
+
+    assert world.own("product.recall/2", recall, "south").code == "product.not_authority"
+    assert show_recall_reasons(world.ledger.state, lot_id(GTIN, LOT)) == []
+    assert world.own("product.recall/2", recall).code == "ok"
+    assert world.dispense(world.stock, world.series, 0).code == "product.recalled"
+
+
+def test_a_derived_lot_shows_the_reasons_of_its_source_once_all_of_that_is_recalled():
+    world = Safety(version=6)
+    world.make("B")
+    world.derive("B", LOT)
+
+    def reasons():
+        return [show_recall_reasons(world.ledger.state, lot_id(GTIN, lot)) for lot in (LOT, "B")]
+
+    world.own("product.recall/2", RecallWithReason(GTIN, LOT, world.series, (Run(0, 1),), 3, "storage"))
+    assert reasons() == [["storage"], []]
+    world.own("product.recall/2", RecallWithReason(GTIN, LOT, None, (), 1, "impurity"))
+    assert reasons() == [["impurity", "storage"]] * 2

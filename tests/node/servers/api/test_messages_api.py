@@ -4,7 +4,7 @@ import json
 import secrets
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import MessageDetails
 from node.hospital.people.mrn_index import ChangeCause
 from node.hospital.records.uploads import RecordMetadata
+from node.hospital.supply_chain.stock import TradeError
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import show_correction
 from tests.node.hospital.mail.test_mailer import HERS
@@ -404,3 +405,26 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
         world.close()
 
     assert (hers.kind, hers.details, others) == ("recall", MessageDetails(about=f"GTIN {GTIN}", reference=LOT), [])
+
+
+def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:
+    world = Traders(tmp_path, version=6)
+    north, counter = world.nodes["north"].messages, world.houses["north"].counter
+
+    async def story() -> list[tuple[str, ...]]:
+        await world.commission(["1"])
+        world.chain.register(PIA)
+        await world.settled(counter.dispense(packs(["1"])[0], PIA.key))
+        await counter.recall(GTIN, LOT, [], 2, "impurity")
+        await north.recall_notices.step()
+        return [each.details.reasons for each in await north.store.of(PIA.key)]
+
+    with closing(world):
+        assert world.run(story) == [("impurity",)]
+
+
+def test_before_version_6_a_recall_with_a_reason_says_that_nothing_was_recalled(tmp_path: Path) -> None:
+    world = Traders(tmp_path, version=5)
+
+    with closing(world), pytest.RaisesGroup(pytest.RaisesExc(TradeError, match="nothing was recalled")):
+        world.run(lambda: world.houses["north"].counter.recall(GTIN, LOT, [], 2, "impurity"))
