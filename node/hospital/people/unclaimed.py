@@ -7,7 +7,7 @@ sign nothing else (docs/spec/unclaimed.md).
 import hmac
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from hashlib import sha256
 from threading import Lock
@@ -198,6 +198,10 @@ class IdentityCheckStore:
         return [patient for patient, _ in self._rows.items()]
 
 
+def _first_mrn(identifiers: Sequence[str]) -> str:
+    return next(each for each in identifiers if not each.startswith("|"))
+
+
 def _seed_keys(data_keys: DataKeyStore) -> list[bytes]:
     """Return the key from which this hospital derives its registrations, and then those of its predecessors."""
     adopted = data_keys.get_value(_ADOPTED_SEEDS)
@@ -240,6 +244,7 @@ class PatientRegistrar:
         self.lost_mrns = LostMrnStore(data_keys)
         self.checks = IdentityCheckStore(data_keys)
         self.tombstones_replayed: trio.Event | None = None
+        self.record_registration: Callable[[bytes, str], Awaitable[None]] | None = None
         self._changing = trio.Lock()
 
     async def register(
@@ -284,6 +289,20 @@ class PatientRegistrar:
         if owner is None:
             log.info("registered %s without a key", encode_did(did))
         return RegisteredChart(did, is_new=owner is None)
+
+    async def register_for_search(self, numbers: Sequence[str], person: Demographics) -> bytes:
+        """Register a patient whom an emergency or a discovery has found. Raises the errors of ``register``.
+
+        After a restore, no message repeats this registration. So the other members keep its MRN.
+        """
+        did, is_new = await self.register(numbers, person, EMERGENCY_WAIT_S)
+        if is_new and self.record_registration:
+            await self.record_registration(did, _first_mrn(self._numbers.identifying(numbers)))
+        return did
+
+    def is_derived_from(self, chart: bytes, mrn: str, person: Demographics) -> bool:
+        """Tell whether a chart's DID proves that it was registered for this MRN and person. This blocks."""
+        return chart in map(public_key_of, self._derive_seeds(mrn, person))
 
     async def recover(self, number: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
         """Link an unused MRN to its unclaimed chart again, if a restore has lost the link. Return that chart."""
@@ -334,7 +353,7 @@ class PatientRegistrar:
             did = match.did
             if did is None and self.is_on and (known := await in_thread(self._names.by_mrn, match.number)):
                 try:
-                    did, _ = await self.register(known.numbers, known.person, EMERGENCY_WAIT_S)
+                    did = await self.register_for_search(known.numbers, known.person)
                 except RegistrationError as error:
                     log.warning("an emergency has found a patient who is not registered: %s", error)
                     errors.append(error)
@@ -504,14 +523,16 @@ class PatientRegistrar:
         A successor finds its predecessors' charts in the same way.
         Return None if that chart has another MRN, or was claimed: the home may have lost that the claim was wrong.
         """
-        number = next(each for each in numbers if not each.startswith("|"))
-        given = name_tokens(person.given)[:1]
-        about = msgspec.json.encode((number.rpartition("|")[0], normalise_mrn(number), person.birth_date, given))
-        seeds, state = [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)], self._context.state
+        seeds, state = self._derive_seeds(_first_mrn(numbers), person), self._context.state
         for seed in seeds:
             if is_unclaimed(state, did := public_key_of(seed)) and not self._numbers.mrns_of(did):
                 return seed
         return seeds[0] if PEOPLE.get(state, public_key_of(seeds[0])) is None else None
+
+    def _derive_seeds(self, mrn: str, person: Demographics) -> list[bytes]:
+        given = name_tokens(person.given)[:1]
+        about = msgspec.json.encode((mrn.rpartition("|")[0], normalise_mrn(mrn), person.birth_date, given))
+        return [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)]
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:
         context, custodian, did = self._context, self._context.custodian, public_key_of(seed)
