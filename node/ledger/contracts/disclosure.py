@@ -21,7 +21,7 @@ from node.ledger.contracts.access import (
     require_one_patient_and_holder,
 )
 from node.ledger.contracts.access_decisions import max_decisions_per_transaction, releasing_members
-from node.ledger.contracts.entries import ACCESSES, MEMBERS, Practitioner
+from node.ledger.contracts.entries import ACCESSES, MEMBERS, Person
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, StateOverlay, rule
@@ -39,7 +39,7 @@ _UNSTORED = bytes(32)
     reads=lambda call: len(call.records),
 )
 def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges:
-    """Let a holder release the keys of records to a practitioner. From now on, the records count as read.
+    """Let a holder release the keys of records to a reader. From now on, the records count as read.
 
     If one record is refused, the whole transaction is refused, and the patient's trail shows that record's refusal.
     """
@@ -47,7 +47,7 @@ def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges
     did, person = _require_signers(call, state)
     patient = require_one_patient_and_holder(arguments.records, state, call.height).patient
     most = max_decisions_per_transaction(state, patient, did, call.payer, call=call)
-    if len(arguments.records) > most:
+    if did != patient and len(arguments.records) > most:
         raise ContractError("access.too_many", "records", most=most)
     counts, places, case = StateOverlay(state), dict[tuple[bytes | None, int], list[int]](), None
     decisions = AccessDecisionCache[AccessPermitted](state, did, patient, call.time_s, is_holder=False)
@@ -75,11 +75,9 @@ def disclose_records(call: ExecutionContext, state: StateReader) -> StateChanges
     return StateChanges(counts.writes(), (event,))
 
 
-def _require_signers(call: ExecutionContext, state: StateReader) -> tuple[bytes, Practitioner]:
+def _require_signers(call: ExecutionContext, state: StateReader) -> tuple[bytes, Person]:
     """Return the reader, if the reader's member pays and the holder has signed too."""
     did, person = signing_person(call, state, count=2)
-    if not isinstance(person, Practitioner):
-        raise ContractError("identity.not_practitioner", "signers")
     holder = MEMBERS.get(state, call.arguments.custodian)
     if holder is None or holder.service_key != call.signers[1]:
         raise ContractError("access.not_custodian", "custodian")
@@ -90,7 +88,7 @@ def _require_signers(call: ExecutionContext, state: StateReader) -> tuple[bytes,
 
 
 def _decide_record(
-    call: ExecutionContext, counts: StateOverlay, did: bytes, person: Practitioner, record: bytes
+    call: ExecutionContext, counts: StateOverlay, did: bytes, person: Person, record: bytes
 ) -> AccessPermitted:
     """Decide as about a request and its serving, and add the use of a limited consent to ``counts``."""
     arguments: DiscloseRecords = call.arguments

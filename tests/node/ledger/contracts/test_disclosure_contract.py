@@ -12,6 +12,7 @@ from caretrace.protocol.codec import UINT_MAX, encode
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.emergency import WORDS_SEALED_BYTES, SealedWords
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import Transaction
 from node.ledger.contracts.entries import ACCESSES, USES
 from node.ledger.execution.includable import AdmissionError, check_method
@@ -22,7 +23,7 @@ from storage.ledger import TrailProofBuilder
 from tests.support.break_glass_ledger import Glass
 from tests.support.json_views import audit
 from tests.support.provisions import provision
-from tests.support.small_ledger import service
+from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
 
 WORDS = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
@@ -116,6 +117,24 @@ def test_a_holder_must_sign_and_the_readers_member_must_pay(story: Story, holder
 
     assert story.do("access.disclose", DiscloseRecords((story.record,), holder, "TREAT"), signers, payer).code == code
     assert reads_in_trail(story, story.pia.key) == []
+
+
+def test_a_patient_needs_no_consent_for_her_own_records(story: Story) -> None:
+    records, signers = (story.record, story.add_record("genetics")), [story.pia, service("north")]
+
+    story.do("access.disclose", DiscloseRecords(records, "north", "PATRQT"), signers, "north")
+
+    assert reads_in_trail(story, story.pia.key) == [(each, "ok", True) for each in records]
+
+
+def test_another_patient_needs_a_delegation(story: Story) -> None:
+    story.register(dora := Actor("dora"), "south")
+    read = (DiscloseRecords((story.record,), "north", "PATRQT"), [dora, service("north")], "south")
+    assert story.do("access.disclose", *read).code == "identity.not_practitioner"
+
+    story.do("identity.delegate", Delegate(dora.key, ("read",), story.time_s + 3600), [story.pia])
+
+    assert story.do("access.disclose", *read).code == "ok"
 
 
 def test_version_5_has_no_disclosures() -> None:
