@@ -180,6 +180,7 @@ class PatientFile(Struct, kw_only=True):
     pages: str | None = None
     """The address of the pages on which patients claim a chart."""
     desk_recovery: Omittable[bool] = UNSET
+    keys_to_confirm: Omittable[list[Did]] = UNSET
     no_new_files: str | None = None
     """The code with which this member refuses every new chart without a key, such as that of this patient's child."""
     private_from_age: int | None = None

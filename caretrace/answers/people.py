@@ -17,7 +17,10 @@ class Delegation(Struct, kw_only=True):
 
 
 class PendingRecovery(Struct, kw_only=True):
-    """A new key that waits to replace a patient's lost one. ``desk`` is the hospital, if its desk has named it."""
+    """A new key that waits to replace a patient's lost one.
+
+    ``desk`` is the hospital, if its desk has named the key, and ``confirming_desk`` likewise.
+    """
 
     new_key: Hex
     started_by: Did
@@ -25,12 +28,14 @@ class PendingRecovery(Struct, kw_only=True):
     finishes: Time | None
     ends: Time
     desk: Omittable[str] = UNSET
+    confirming_desk: Omittable[str] = UNSET
 
 
 class Recovery(Struct, kw_only=True):
     """Who may recover a patient's key. If all are at one ``shared_hospital``, they cannot help.
 
-    ``desk`` is the hospital whose registration desk may do it after an identity check.
+    ``desk`` is the hospital whose registration desk may do it after an identity check, together with one of the
+    ``parties``. If there are none, another hospital's desk confirms.
     """
 
     parties: list[Did]
@@ -176,7 +181,7 @@ class RecoveryProgress(Struct, kw_only=True):
     """How many ``people`` have confirmed a new key, and from when to when it can replace the lost one.
 
     ``ways`` says whom the patient has chosen. It is missing until the network supports recovery at a desk. A desk
-    counts as two people.
+    counts as one person.
     """
 
     possible: bool

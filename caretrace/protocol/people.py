@@ -124,7 +124,8 @@ DESK_RECOVERY_SINCE = 6
 class SetRecovery(Value, frozen=True):
     """Choose who may recover the patient's key: any two of ``parties`` together, of different members.
 
-    From ``DESK_RECOVERY_SINCE`` on, one party may be a member's organisation key. Its registration desk acts alone.
+    From ``DESK_RECOVERY_SINCE`` on, one party may be a member's organisation key, for its registration desk.
+    If that is the only party, the desk of any other member is the second.
     """
 
     parties: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=5)]
@@ -140,7 +141,7 @@ class StartRecovery(Value, frozen=True):
 
 @method("identity.confirm_recovery", signers="another of the people chosen by the patient", action="confirm-recovery")
 class ConfirmRecovery(Value, frozen=True):
-    """Confirm the new key that somebody else has named."""
+    """Confirm the new key that somebody else has named. For a desk, its member's service key signs."""
 
     patient: Bytes32
     signing_key: Bytes32

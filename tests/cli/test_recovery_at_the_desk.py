@@ -1,4 +1,4 @@
-"""A clerk starts a key recovery after an identity check, and the patient sees it."""
+"""Two hospitals' clerks recover a key after their identity checks, and the patient sees it."""
 
 from pathlib import Path
 
@@ -29,6 +29,20 @@ def test_the_desk_needs_an_agreement_and_a_check_and_leaves_a_provable_trace(tmp
         assert (shown["parties"], shown["desk"], shown["under_way"][0]["desk"]) == ([], "north", "north")
         assert (proved["complete"], entry["detail"]) == (True, "signed by the hospital north")
         assert [each["by"] for each in desk("patient checks 7")["checks"]] == ["Carla"]
+        assert desk.refusal("patient recover finish pia --as phone", 5) == "recovery.not_found"
+
+        confirming = f"patient recover desk {shown['patient']} --new-key phone {CHECKED} --yes"
+        assert desk.refusal(confirming, 1, "south") == "patient.unknown"
+        desk("patient name 12 --patient pia --given Pia --family Lind --born 3.2.1950", "south")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(recover, "record_identity_check", lambda *_: None)
+            assert desk.refusal(confirming, 4, "south") == "claim.not_checked"
+        desk(confirming, "south")
+
+        proved = desk("audit patient pia --prove")
+        (entry,) = (each for each in proved["entries"] if each["action"] == "confirm-recovery")
+        assert (proved["complete"], entry["detail"]) == (True, "signed by the hospital south")
+        assert desk("patient recover show pia")["under_way"][0]["confirming_desk"] == "south"
         assert desk.refusal("patient recover finish pia --as phone", 4) == "recovery.too_soon"
         desk("patient recover object --as pia")
         assert desk.refusal(starting, 4) == "recovery.desk_not_chosen"

@@ -9,7 +9,7 @@ from tests.cluster.test_recovering_in_a_browser import EIGHT_DAYS_S
 from tests.cluster.test_registering_in_a_browser import NOT_KNOWN_YET, PASSPHRASE
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
-from tests.support.desk_page import register_phone, scan_phone, search
+from tests.support.desk_page import add_person, register_phone, scan_phone, search
 from tests.support.jumping_clock import clocked_network, let_pass, needs_compiler
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
@@ -30,7 +30,17 @@ def find_olga(desk: Browser) -> None:
     desk.see("#lost-key")
 
 
-def test_an_id_check_and_seven_days_bring_her_account_back(
+def check_id(desk: Browser, phone: Browser, warning: str) -> None:
+    desk.write("#desk [name=code]", phone.run("return document.querySelector('#code-for-helpers').dataset.code"))
+    desk.press("#desk button.main")
+    desk.see("#check", warning)
+    desk.press("#check [value=photo-id]")
+    desk.write("#check [name=by]", "Carla")
+    check(desk)
+    desk.press("#confirm")
+
+
+def test_id_checks_at_two_hospitals_and_seven_days_bring_her_account_back(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     with (
@@ -66,12 +76,14 @@ def test_an_id_check_and_seven_days_bring_her_account_back(
             find_olga(desk)
             desk.press("#lost-key")
             desk.see("#visitor", "check their ID")
-            desk.write("#desk [name=code]", new.run("return document.querySelector('#code-for-helpers').dataset.code"))
-            desk.press("#desk button.main")
-            desk.press("#check [value=photo-id]")
-            desk.write("#check [name=by]", "Carla")
-            check(desk)
-            desk.press("#confirm")
+            check_id(desk, new, "has agreed to this earlier")
+            desk.see("#visitor h3", "A second confirmation is needed")
+        new.see("#first-step", "one of two confirmations")
+        with staff_pages(network, "south") as desk:
+            desk.resize(*DESKTOP)
+            desk.press("nav a", "Registration")
+            add_person(desk, "Olga Lind", "3.2.1950", "16")
+            check_id(desk, new, "does not know whose account")
             desk.see("#visitor h3", "The seven days have begun")
         new.see("#second-step", "Until")
         old.run("location.hash = '#home'")

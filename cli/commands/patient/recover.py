@@ -56,7 +56,7 @@ _party = click.option(
 
 @click.group(cls=CommandGroup)
 def recover() -> None:
-    """Replace a patient's lost key with two people, or at a desk. The patient can object for seven days."""
+    """Replace a patient's lost key with the help of two people or desks. The patient can object for seven days."""
 
 
 @recover.command("set", example="caretrace patient recover set --party dora --party emil --as pia --node north")
@@ -65,10 +65,10 @@ def recover() -> None:
     "parties",
     multiple=True,
     metavar="WHO",
-    help="One of two to five people, from at least two members.",
+    help="One of two to five people, from at least two members. Beside --desk, one is enough.",
 )
 @click.option(
-    "--desk", metavar="MEMBER", type=normalise_case, help="A hospital whose desk may do it after an ID check."
+    "--desk", metavar="MEMBER", type=normalise_case, help="A hospital whose desk may help, after an ID check."
 )
 @click.option("--nobody", is_flag=True, help="Withdraw your earlier choice.")
 @click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
@@ -76,9 +76,10 @@ def recover() -> None:
 def choose_helpers(
     session: Session, parties: tuple[str, ...], desk: str | None, nobody: bool, who: str | None
 ) -> CommandResult:
-    """Choose who can replace your key if you lose it: two people from different members, or a hospital's desk.
+    """Choose who can replace your key if you lose it: two people from different members, or a desk and one person.
 
-    This replaces your earlier choice. --desk and --nobody need protocol version 6, which is a draft.
+    That person must not work at the desk's hospital. If you name a desk and no people, a second hospital's desk must
+    confirm. This replaces your earlier choice. --desk and --nobody need protocol version 6.
     """
     if nobody is bool(parties or desk):
         raise usage_error("give --party, --desk or both, or else --nobody")
@@ -89,9 +90,12 @@ def choose_helpers(
         raise usage_error(f"beside --desk, name at most {_PARTIES_MAX - 1} people")
     desks = [from_hex(fetch_member(session, desk).organisation_key)] if desk else []
     arguments = SetRecovery((*(parse_did(find_did(session, party)) for party in parties), *desks))
-    return submit_payload(
+    chosen = submit_payload(
         session, session.only_key(who), "identity.set_recovery", arguments, _patient_of(RecoveryChosen)
     )
+    if desk and not parties:
+        return replace(chosen, note="a second hospital will have to check your ID too. Or add a person with --party")
+    return chosen
 
 
 @recover.command("show", example="caretrace patient recover show pia --node north")
@@ -110,7 +114,7 @@ def show_recovery(session: Session, patient: str) -> CommandResult:
         [
             wallet.shown(encode_did(from_hex(each.new_key))),
             each.desk or wallet.shown(each.started_by),
-            each.desk or (each.confirmed_by and wallet.shown(each.confirmed_by)),
+            each.confirming_desk or (each.confirmed_by and wallet.shown(each.confirmed_by)),
             *(each.finishes, each.ends),
         ]
         for each in under_way
@@ -168,6 +172,8 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
     if others:
         who = " and ".join(map(session.wallet.shown, sorted(others)))
         return f"{who} named this key before you. The seven days begin once you confirm it: {confirm} {key.name}"
+    if found and found.desk:
+        return f"now the desk of {found.desk} confirms this key, or a person from another hospital: {confirm} NAME"
     return f"now a second person, from another hospital, confirms this key: {confirm} NAME"
 
 
@@ -192,12 +198,17 @@ def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> 
 @_new_key
 @identity_check_options(required=True)
 @writing_command
-def start_at_desk(
+def attest_at_desk(
     session: Session, patient: str, new_key: str, seen: IdentityEvidence, checked_by: str, yes: bool
 ) -> CommandResult:
-    """Start a recovery as the hospital that the patient has chosen for it, after checking their identity in person."""
+    """Start or confirm a recovery as a hospital, after checking the patient's identity in person.
+
+    The hospital that the patient has chosen cannot do it alone. One of the patient's chosen people confirms the new
+    key. If there are none, another hospital does, with this command.
+    """
     chart, key = find_chart(session, patient), find_did(session, new_key)
-    if not chart.desk_recovery:
+    is_second = key in (chart.keys_to_confirm or ())
+    if not (chart.desk_recovery or is_second):
         code = "recovery.desk_not_chosen"
         raise CareTraceError(
             code, f"this patient has not chosen the desk of {session.status.member}", hint=hint_for(code)
@@ -206,11 +217,18 @@ def start_at_desk(
         told = {"name": chart.name, "born": chart.birth_date, "MRN": chart.number, "new key": key}
         confirm_cosigning(told, "Is this the person in front of you, and the key on their device?")
     record_identity_check(session, chart, parse_did(key), seen, checked_by, "")
-    arguments = StartRecovery(parse_did(chart.patient), parse_did(key))
+    named = parse_did(chart.patient), parse_did(key)
+    if is_second:
+        confirmed = submit_payload(
+            session, None, "identity.confirm_recovery", ConfirmRecovery(*named), _confirmed, sponsored=True
+        )
+        finish = f"caretrace patient recover finish {chart.patient} --as NEW-KEY"
+        return replace(confirmed, note=f"after seven days: {finish}")
     started = submit_payload(
-        session, None, "identity.start_recovery", arguments, _patient_of(RecoveryStarted), sponsored=True
+        session, None, "identity.start_recovery", StartRecovery(*named), _patient_of(RecoveryStarted), sponsored=True
     )
-    return replace(started, note=f"after seven days: caretrace patient recover finish {chart.patient} --as NEW-KEY")
+    second = "one of the patient's chosen people confirms this key, or another hospital's desk if there are none"
+    return replace(started, note=f"the seven days begin when {second}")
 
 
 @recover.command("object", example="caretrace patient recover object --as pia --node north")

@@ -19,7 +19,14 @@ from nacl.utils import random
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityEvidence, RegisterPatient, StartRecovery
+from caretrace.protocol.people import (
+    AppointGuardian,
+    ConfirmRecovery,
+    FinishRecovery,
+    IdentityEvidence,
+    RegisterPatient,
+    StartRecovery,
+)
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from caretrace.protocol.treatment import BY_TREATMENT
@@ -397,11 +404,14 @@ class PatientRegistrar:
             key = signers[0]
         elif isinstance(arguments, AppointGuardian) and len(signers) == 1:
             key = arguments.delegate
-        elif isinstance(arguments, StartRecovery):
+        elif isinstance(arguments, StartRecovery | ConfirmRecovery):
             key = arguments.signing_key
         else:
             return False
-        if not (isinstance(arguments, StartRecovery) or is_unclaimed(self._context.state, arguments.patient)):
+        if not (
+            isinstance(arguments, StartRecovery | ConfirmRecovery)
+            or is_unclaimed(self._context.state, arguments.patient)
+        ):
             return False
         checks, since_ms = await in_thread(self.checks.of, arguments.patient), self._context.wall_ms() - CHECK_LASTS_MS
         return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)

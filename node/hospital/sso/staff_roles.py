@@ -48,6 +48,7 @@ SIGNED_FOR: Mapping[str, tuple[str, ...]] = {
     "desk": (
         "identity.register_patient",
         "identity.start_recovery",
+        "identity.confirm_recovery",
         "identity.finish_recovery",
         "identity.choose_member",
         "identity.appoint_guardian",

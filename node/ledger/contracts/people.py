@@ -64,8 +64,8 @@ from node.ledger.contracts.entries import (
     PractitionerMove,
     StateEntry,
     are_same_member,
-    current_member_name,
     is_member_or_successor,
+    load_member,
     member_and_predecessors,
 )
 from node.ledger.contracts.rule import ContractError, ExecutionContext, StateChanges, missing_entry_finder, rule
@@ -276,7 +276,8 @@ def _check_keys(signing_key: bytes, sealing_key: bytes, state: StateReader) -> N
 # no single member can take over a patient. After both have named the new key, a waiting time begins. During this time,
 # the old key can object, and no consent can be granted.
 #
-# A patient may also choose one hospital's registration desk. It names and confirms the new key in one step.
+# A patient may also choose one hospital's registration desk as one of the two. The other is one of the chosen people,
+# or, if there are none, the desk of any other member.
 
 
 RECOVERY_PARTIES_MIN = 2
@@ -288,20 +289,21 @@ def set_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     """Choose the people who can together replace the signing patient's key. This replaces an earlier choice."""
     arguments: SetRecovery = call.arguments
     did, _ = signing_patient(call, state)
-    people = arguments.parties
-    if call.version >= DESK_RECOVERY_SINCE:
-        people = tuple(each for each in people if member_of_desk(state, each) is None)
-        if len(arguments.parties) - len(people) > 1:
+    if call.version < DESK_RECOVERY_SINCE:
+        _check_parties(arguments.parties, None, did, state)
+    else:
+        desks = [each for each in arguments.parties if member_of_desk(state, each)]
+        if len(desks) > 1:
             raise ContractError("recovery.several_desks", "parties")
-    if people or call.version < DESK_RECOVERY_SINCE:
-        _check_parties(people, did, state)
+        if people := tuple(each for each in arguments.parties if each not in desks):
+            _check_parties(people, desks[0] if desks else None, did, state)
     if pending_recoveries(RECOVERIES.get(state, did), call.time_ms):
         raise ContractError("recovery.under_way")
     return StateChanges(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
 
 
-def _check_parties(parties: tuple[bytes, ...], patient: bytes, state: StateReader) -> None:
-    if len(set(parties)) != len(parties) or len(parties) < RECOVERY_PARTIES_MIN or patient in parties:
+def _check_parties(parties: tuple[bytes, ...], desk: bytes | None, patient: bytes, state: StateReader) -> None:
+    if len(set(parties)) != len(parties) or len(parties) + bool(desk) < RECOVERY_PARTIES_MIN or patient in parties:
         raise ContractError("recovery.parties", "parties", least=RECOVERY_PARTIES_MIN)
     people = [PEOPLE.get(state, party) for party in parties]
     for place, person in enumerate(people):
@@ -310,11 +312,15 @@ def _check_parties(parties: tuple[bytes, ...], patient: bytes, state: StateReade
         # Else the servers of two hospitals could take a patient over.
         if KEPT_KEYS.get(state, parties[place]):
             raise ContractError("recovery.kept_key", f"parties[{place}]")
-    if (
-        len({current_member_name(person.member, state) for person in people if person is not None})
-        < RECOVERY_PARTIES_MIN
-    ):
+    if not any(_are_independent(desk or parties[0], each, state) for each in parties):
         raise ContractError("recovery.one_member", "parties")
+
+
+def _are_independent(one: bytes, other: bytes, state: StateReader) -> bool:
+    """Tell whether two parties belong to different members, or are a desk and somebody who is not on its staff."""
+    has_desk = any(member_of_desk(state, each) for each in (one, other))
+    has_patient = any(isinstance(PEOPLE.get(state, each), Patient) for each in (one, other))
+    return (has_desk and has_patient) or not are_same_member(_member_of(one, state), _member_of(other, state), state)
 
 
 @rule(StartRecovery)
@@ -327,9 +333,11 @@ def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     arguments: StartRecovery = call.arguments
     desk = _signing_desk(call, state)
     party = desk or signing_person(call, state)[0]
-    entry = _recovery_by(arguments.patient, party, state)
+    entry = RECOVERIES.get(state, arguments.patient)
+    if entry is None or party not in entry.parties:
+        raise _not_chosen_error(party, state)
     cases = pending_recoveries(entry, call.time_ms)
-    # A desk may replace its own recovery, because the patient may lose the new key too. The waiting time begins again.
+    # A desk may replace its own recovery, because the patient may lose the new key too. It needs a new confirmation.
     if (confirmed := confirmed_recovery(cases)) is not None and confirmed.first != desk:
         raise ContractError("recovery.under_way", "patient")
     if (
@@ -340,8 +348,6 @@ def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     case = RecoveryCase(
         signing_key=arguments.signing_key, first=party, started_ms=call.time_ms, second=None, confirmed_ms=None
     )
-    if desk:
-        case, cases = replace(case, second=desk, confirmed_ms=call.time_ms), ()
     event = RecoveryStarted(arguments.patient, party, arguments.signing_key)
     others = (other for other in cases if other.first != party)
     writes = _with_recoveries(arguments.patient, entry, *others, case)
@@ -350,30 +356,48 @@ def start_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
 
 
 def _signing_desk(call: ExecutionContext, state: StateReader) -> bytes | None:
-    """Return the patient's party for the member that has signed; None if a person has signed."""
+    """Return the party that stands for the member that has signed; None if a person has signed."""
     if call.version < DESK_RECOVERY_SINCE or MEMBER_KEYS.get(state, call.signers[0]) is None:
         return None
     acting_member(call, state, position=0, count=1)
-    if (desk := find_key_recovery_desk(state, call.arguments.patient, call.payer)) is None:
-        raise ContractError("recovery.desk_not_chosen", "patient")
-    return desk
+    return _desk_party(state, call.arguments.patient, call.payer)
+
+
+def _desk_party(state: StateReader, patient: bytes, member: str) -> bytes:
+    return find_key_recovery_desk(state, patient, member) or load_member(state, member).organisation_key
+
+
+def _may_confirm(entry: RecoveryEntry, party: bytes, state: StateReader) -> bool:
+    """Tell whether a party is chosen, or is a desk while the patient has chosen only a desk."""
+    return party in entry.parties or (
+        len(entry.parties) == 1 and all(member_of_desk(state, each) for each in (party, *entry.parties))
+    )
+
+
+def list_keys_to_confirm(state: StateReader, patient: bytes, member: str, time_ms: int) -> list[bytes]:
+    """List the new keys of a patient that a member's desk may confirm now."""
+    entry = RECOVERIES.get(state, patient)
+    if entry is None or not _may_confirm(entry, desk := _desk_party(state, patient, member), state):
+        return []
+    cases = pending_recoveries(entry, time_ms)
+    return [case.signing_key for case in cases if case.second is None and _are_independent(case.first, desk, state)]
 
 
 @rule(ConfirmRecovery)
 def confirm_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
-    """Confirm a recovery as the second person, from another member. The waiting time begins."""
+    """Confirm a recovery as a second party, who is independent of the first. The waiting time begins."""
     arguments: ConfirmRecovery = call.arguments
-    party, person = signing_person(call, state)
-    entry = _recovery_by(arguments.patient, party, state)
+    party = _signing_desk(call, state) or signing_person(call, state)[0]
+    entry = RECOVERIES.get(state, arguments.patient)
+    if entry is None or not _may_confirm(entry, party, state):
+        raise _not_chosen_error(party, state)
     cases = pending_recoveries(entry, call.time_ms)
     same = [case for case in cases if case.signing_key == arguments.signing_key]
     if not same or confirmed_recovery(cases) is not None:
         raise ContractError("recovery.not_found", "signing_key")
-    case = next(
-        (case for case in same if not are_same_member(_member_of(case.first, state), person.member, state)), None
-    )
+    case = next((case for case in same if _are_independent(case.first, party, state)), None)
     if case is None:
-        raise ContractError("recovery.one_member", "signers", member=person.member)
+        raise ContractError("recovery.one_member", "signers", member=_member_of(party, state))
     confirmed = replace(case, second=party, confirmed_ms=call.time_ms)
     event = RecoveryConfirmed(arguments.patient, party, call.time_ms + RECOVERY_WAIT_MS)
     return StateChanges(_with_recoveries(arguments.patient, entry, confirmed), (event,))
@@ -419,17 +443,16 @@ def finish_recovery(call: ExecutionContext, state: StateReader) -> StateChanges:
     return StateChanges(writes, (RecoveryEnded(arguments.patient), KeyRotated(arguments.patient, patient.member)))
 
 
-def _recovery_by(patient: bytes, party: bytes, state: StateReader) -> RecoveryEntry:
-    entry = RECOVERIES.get(state, patient)
-    if entry is None or party not in entry.parties:
-        raise ContractError("recovery.not_chosen", "signers")
-    return entry
+def _not_chosen_error(party: bytes, state: StateReader) -> ContractError:
+    if member_of_desk(state, party):
+        return ContractError("recovery.desk_not_chosen", "patient")
+    return ContractError("recovery.not_chosen", "signers")
 
 
 def _member_of(party: bytes, state: StateReader) -> str:
-    person = PEOPLE.get(state, party)
-    assert person is not None, "the person who started it is registered"
-    return person.member
+    owner = PEOPLE.get(state, party) or MEMBER_KEYS.get(state, party)
+    assert owner is not None, "a party is a registered person or a member's desk"
+    return owner.member
 
 
 def _with_recoveries(patient: bytes, entry: RecoveryEntry, *cases: RecoveryCase) -> Writes:

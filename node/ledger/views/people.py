@@ -139,11 +139,12 @@ def _recovery(state: StateReader, patient: bytes, time_s: int) -> Recovery | Non
         current_member_name(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))
     }
     desks = filter(None, (member_of_desk(state, party) for party in entry.parties))
+    desk = next((each for each in desks if not is_removed(each, state)), None)
     return Recovery(
         parties=[format_id("party", party) for party in entry.parties if not member_of_desk(state, party)],
-        shared_hospital=hospitals.pop() if len(hospitals) == 1 else None,
+        shared_hospital=hospitals.pop() if len(hospitals) == 1 and not desk else None,
         under_way=[_recovery_case(state, case) for case in pending_recoveries(entry, time_s * 1000)],
-        desk=next((each for each in desks if not is_removed(each, state)), UNSET),
+        desk=desk or UNSET,
     )
 
 
@@ -156,6 +157,7 @@ def _recovery_case(state: StateReader, case: RecoveryCase) -> PendingRecovery:
         finishes=None if finishes_ms is None else format_time_ms(finishes_ms),
         ends=format_time_ms(case.started_ms + RECOVERY_LIFETIME_MS),
         desk=member_of_desk(state, case.first) or UNSET,
+        confirming_desk=(member_of_desk(state, case.second) if case.second else None) or UNSET,
     )
 
 

@@ -35,6 +35,7 @@ from caretrace.protocol.people import (
     PatientMoved,
     PatientRegistered,
     PractitionerFollowed,
+    RecoveryConfirmed,
     RecoveryStarted,
 )
 from caretrace.protocol.record import (
@@ -315,7 +316,7 @@ def _show_entry(
     if isinstance(event, ErasureRequested) and (signer := _tried(ledger, line.height, index).actor) != line.actor:
         line.detail = f"signed by the guardian {signer}"
     elif (
-        isinstance(event, ConsentRevoked | ExclusionEnded | RecoveryStarted)
+        isinstance(event, ConsentRevoked | ExclusionEnded | RecoveryStarted | RecoveryConfirmed)
         and PEOPLE.get(ledger.state, parse_did(line.actor)) is None
     ):
         line.detail = f"signed by the hospital {line.member}"

@@ -23,7 +23,7 @@ from caretrace.protocol.consent import EndExclusion, Revoke
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.ids import IdKind, kind_of_id
-from caretrace.protocol.people import StartRecovery
+from caretrace.protocol.people import ConfirmRecovery, StartRecovery
 from caretrace.protocol.receipt import RECEIPT, verify_receipt
 from caretrace.protocol.record import HoldRecord, RequestErasure
 from caretrace.protocol.refusals import explain
@@ -282,7 +282,8 @@ class TransactionRoutes:
         now_s = self._services.wall_ms() // 1000
         # People usually sign these. A member signs alone to end a guardian's rule, or to recover a key at its desk.
         signs_alone = (
-            isinstance(transaction.arguments, Revoke | EndExclusion | StartRecovery) and len(body.signers) == 1
+            isinstance(transaction.arguments, Revoke | EndExclusion | StartRecovery | ConfirmRecovery)
+            and len(body.signers) == 1
         )
         for is_wrong, code, field, detail in (
             (body.chain_id != custodian.chain_id, "tx.other_network", "chain_id", "signed for another network"),

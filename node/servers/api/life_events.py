@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import AppointGuardian, EndGuardianship, StartRecovery
+from caretrace.protocol.people import AppointGuardian, ConfirmRecovery, EndGuardianship, StartRecovery
 from caretrace.protocol.transaction import Transaction
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.unclaimed import IdentityCheckStore
@@ -32,7 +32,7 @@ def life_event_refusal_code(
         if known and _outlasts_childhood(known.person.birth_date, now_s, payload.until_s):
             seen = [each.evidence for each in checks.of(payload.patient) if each.key == payload.delegate]
             return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
-    elif isinstance(payload, StartRecovery):
+    elif isinstance(payload, StartRecovery | ConfirmRecovery):
         # The waiting period protects only a patient who can object.
         known = names.by_did(payload.patient)
         return "recovery.patient_died" if known and known.person.has_died else ""

@@ -29,6 +29,7 @@ CHANGING_ROUTES = {
 }
 CHANGING_METHODS = {
     "identity.finish_recovery": "claim-or-recovery",
+    "identity.confirm_recovery": "claim-or-recovery",
     "identity.start_recovery": "claim-or-recovery",
     "identity.appoint_guardian": "appoint-guardian",
     "identity.end_guardianship": "end-guardianship",

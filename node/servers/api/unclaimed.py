@@ -26,7 +26,7 @@ from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import IdentityCheck, RegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
-from node.ledger.contracts.people import CLAIMS, sponsor_and_custodians
+from node.ledger.contracts.people import CLAIMS, list_keys_to_confirm, sponsor_and_custodians
 from node.ledger.contracts.signers import find_key_recovery_desk, is_unclaimed
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.patient_index import change_author_and_reason, require_patient_did
@@ -82,12 +82,14 @@ class UnclaimedChartRoutes:
         """Whether a chart is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
 
         An unclaimed chart has its patient's name, birth date and MRN, to compare with the person who claims it.
-        So has one with ``desk_recovery``, whose patient lets this hospital's desk replace a lost key.
+        So has one with ``desk_recovery``, whose patient lets this hospital's desk replace a lost key, and one with
+        ``keys_to_confirm``: new keys that somebody else has named, and that this desk may confirm.
         """
         did, state = require_patient_did(self._services, patient), self._services.ledger.state
         unclaimed, own = is_unclaimed(state, did), {*member_and_predecessors(self._services.custodian.member, state)}
         may_recover = find_key_recovery_desk(state, did, self._services.custodian.member) is not None
-        known = await in_thread(self._names.by_did, did) if unclaimed or may_recover else None
+        awaited = self._list_keys_to_confirm(did)
+        known = await in_thread(self._names.by_did, did) if unclaimed or may_recover or awaited else None
         checks = [
             IdentityCheckNote(
                 key=encode_did(each.key),
@@ -111,6 +113,7 @@ class UnclaimedChartRoutes:
             checks=checks,
             pages=self._services.mailer.pages or None,
             desk_recovery=may_recover or UNSET,
+            keys_to_confirm=[encode_did(each) for each in awaited] or UNSET,
             no_new_files=obstacle.code if obstacle else None,
         )
 
@@ -125,12 +128,18 @@ class UnclaimedChartRoutes:
         """Log who has verified that a ``key`` is that of an unclaimed ``patient``, or of their guardian, and how.
 
         For one hour, the member then signs the claim or the appointment with this key. The same holds for the new key
-        of a patient who has agreed to recovery at this hospital's desk.
+        of a patient whose recovery this hospital's desk may start or confirm.
         """
         stated = await read_body(request, CheckedIdentity)
         did, key = require_patient_did(self._services, stated.patient), parse_did_param(stated.key, "key")
         state = self._services.ledger.state
-        if not (is_unclaimed(state, did) or find_key_recovery_desk(state, did, self._services.custodian.member)):
+        if key in self._list_keys_to_confirm(did):
+            known = await in_thread(self._names.by_did, did)
+            if not (known and known.person.name):
+                detail = "this hospital has no name for this account, to compare with the ID"
+                hint = "ask for proof that the account is theirs, then store their name: caretrace patient name"
+                raise ProblemError(404, "patient.unknown", detail, field="patient", hint=hint)
+        elif not (is_unclaimed(state, did) or find_key_recovery_desk(state, did, self._services.custodian.member)):
             hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
             raise ProblemError(409, "claim.has_key", "this patient already has a key", field="patient", hint=hint)
         check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))
@@ -179,6 +188,10 @@ class UnclaimedChartRoutes:
                 for each in found
             ]
         )
+
+    def _list_keys_to_confirm(self, patient: bytes) -> list[bytes]:
+        services = self._services
+        return list_keys_to_confirm(services.ledger.state, patient, services.custodian.member, services.wall_ms())
 
     async def _whole(self, typed: str) -> str:
         if not sanitise_text(typed).rpartition("|")[2]:

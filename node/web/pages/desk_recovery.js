@@ -1,4 +1,4 @@
-// A patient's agreement that their hospital's registration desk may replace a lost key after an identity check.
+// A patient's agreement that their hospital's registration desk may help to replace a lost key, after an identity check.
 import { parseDid, unhex } from '../js/bytes.js';
 import { commit } from '../js/ledger.js';
 import { get } from '../js/node.js';
@@ -29,13 +29,18 @@ export async function saveRecoveryChoice({ me, network }, people, desk) {
 export function deskRecoveryCard(here, { parties, desk }, ownHospital) {
   const toggle = doing(async () => {
     say(words('app.signing'));
-    await saveRecoveryChoice(here, parties, desk ? undefined : ownHospital);
+    await saveRecoveryChoice(here, parties, desk ? undefined : ownHospital).catch((error) => {
+      // People who could help only together with the desk must not stand in the way of a withdrawal.
+      if (desk && ['recovery.parties', 'recovery.one_member'].includes(error.code)) return saveRecoveryChoice(here, []);
+      throw error;
+    });
     await here.show();
     say(words('deskRecovery.saved'));
   });
   return h('section', { class: 'card stack', id: 'desk-recovery' }, h('h2', {}, words('deskRecovery.title')),
     h('p', {}, words(desk ? 'deskRecovery.on' : 'deskRecovery.ask', { hospital: here.names.hospital(desk ?? ownHospital) })),
     h('p', { class: 'soft' }, words('deskRecovery.terms')),
+    desk && !parties.length && h('p', {}, words('deskRecovery.addPerson')),
     parties.length === PARTIES_MAX ? h('p', {}, words('deskRecovery.full'))
       : h('div', { class: 'row' }, h('button', { onclick: toggle }, words(desk ? 'deskRecovery.withdraw' : 'deskRecovery.allow'))));
 }

@@ -25,11 +25,11 @@ export async function newKeySteps(here, forDesk) {
     return { ...found, isOver: found.finishes !== null && Date.parse(found.finishes) / 1000 <= nowS() };
   };
   const { possible, people, finishes, ends, isOver, ways = [] } = await look();
-  const isAtDesk = ways.includes('desk') && people !== 1;
+  const isAtDesk = ways.includes('desk');
   const steps = !possible ? nobodyChosen(here) : [
     h('section', { class: 'card stack', id: 'first-step' }, heading(1, isAtDesk ? 'deskRecovery.step' : 'newKey.confirm', people === 2),
-      people < 2 && [h('p', {}, words(people ? 'newKey.oneMore' : isAtDesk ? 'deskRecovery.show' : 'newKey.show')),
-        isAtDesk && ways.includes('people') && h('p', {}, words('deskRecovery.orPeople')), await forHelpers(me)]),
+      people < 2 && [h('p', {}, words(isAtDesk ? (people ? 'deskRecovery.oneMore' : 'deskRecovery.show') : people ? 'newKey.oneMore' : 'newKey.show')),
+        isAtDesk && h('p', {}, words(ways.includes('people') ? 'deskRecovery.withPerson' : 'deskRecovery.withHospital')), await forHelpers(me)]),
     h('section', { class: 'card stack', id: 'second-step' }, heading(2, 'newKey.wait', isOver),
       !isOver && h('p', {}, finishes ? words('newKey.until', { time: time(finishes) }) : words('newKey.why'))),
     h('section', { class: 'card stack', id: 'third-step' }, heading(3, 'newKey.desk', false, { hospital: names.hospital(hospitals.member) }),

@@ -20,10 +20,9 @@ export async function show(here) {
     h('h1', {}, words('page.recovery')), lead(words(ownDesk ? 'deskRecovery.lead' : 'recovery.lead')),
     h('div', { class: 'stack' },
       underWay.map((each) => pending(here, each)),
-      // The ledger refuses people who cannot help any more, and would then refuse a withdrawal too.
-      ownDesk && !underWay.length && deskRecoveryCard(here, { parties: shared ? [] : parties, desk }, ownDesk),
+      ownDesk && !underWay.length && deskRecoveryCard(here, { parties, desk }, ownDesk),
       shared && h('p', { class: 'card alarm', id: 'one-hospital' }, words('recovery.oneHospital', { hospital: names.hospital(shared) })),
-      named.length ? h('section', { class: 'card tight', id: 'parties' }, h('p', {}, words('recovery.chosen', { who: listed(named) })),
+      named.length ? h('section', { class: 'card tight', id: 'parties' }, h('p', {}, words(desk ? 'deskRecovery.chosen' : 'recovery.chosen', { who: listed(named) })),
         h('ul', { class: 'lines' }, parties.filter((did) => names.isUnnamed(did)).map((did) => h('li', {}, names.person(did).name, naming(here, did)))))
         : !desk && nothing(words('recovery.none')),
       summary(words(named.length ? 'recovery.others' : 'recovery.choose'), choosing(here, desk))),
@@ -57,7 +56,7 @@ function choosing(here, desk) {
   const fields = h('div', { class: 'stack' });
   const add = () => fields.append(codeField(`party${fields.childElementCount}`, words('recovery.person', { count: fields.childElementCount + 1 })));
   add();
-  add();
+  if (!desk) add();
   const more = h('button', { type: 'button', class: 'plain', onclick: () => {
     add();
     more.hidden = fields.childElementCount === PARTIES_MAX - (desk ? 1 : 0);
@@ -69,6 +68,6 @@ function choosing(here, desk) {
     await here.show();
     say(words('recovery.set'));
   });
-  return h('form', { class: 'stack', id: 'choose-parties', onsubmit: sign }, h('p', { class: 'soft' }, words('recovery.hint')),
+  return h('form', { class: 'stack', id: 'choose-parties', onsubmit: sign }, h('p', { class: 'soft' }, words(desk ? 'deskRecovery.hint' : 'recovery.hint')),
     fields, more, h('button', { class: 'main wide' }, words('recovery.sign')));
 }

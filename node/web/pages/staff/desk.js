@@ -130,9 +130,10 @@ class Desk {
       say(words('desk.saved'));
     }));
     const addChild = () => this.#go(visitor, 'family.add', familySteps(here, visitor));
+    const mayRecover = Boolean(file?.desk_recovery ?? file?.keys_to_confirm);
     const lost = doing(async () => this.#go(visitor, 'desk.lost',
-      [lostSteps(Boolean(file?.desk_recovery)), await codeImage(String(person.patient), words('desk.theirCode')),
-        file?.desk_recovery ? html`<form class="stack" id="desk" @submit=${read}>${codeField('code', words('desk.code'))}
+      [lostSteps(mayRecover), await codeImage(String(person.patient), words('desk.theirCode')),
+        mayRecover ? html`<form class="stack" id="desk" @submit=${read}>${codeField('code', words('desk.code'))}
           <div class="row"><button class="main">${words('app.next')}</button></div></form>` : null]));
     this.memory.elements.scanned.value = '';
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>

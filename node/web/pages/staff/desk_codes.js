@@ -50,14 +50,16 @@ async function accountIn(here, scanned) {
  * @param {string} scanned
  * @returns {Promise<Code>}
  */
-async function recoveryIn({ me, network }, scanned) {
+async function recoveryIn(here, scanned) {
+  const { me, network } = here;
   const [patient, newKey] = readHelpersCode(scanned);
+  const isSecond = (await fileOf(here, encodeDid(patient))).keys_to_confirm?.includes(encodeDid(newKey));
   const { member, service_key: key } = await get(me, '/v1/status');
   const body = bodyOf(network, {
     nonce: random(16), untilS: nowS() + RECOVERY_LIFETIME_S, payer: member, signers: [unhex(key)],
-    method: 'identity.start_recovery', args: { patient, signing_key: newKey },
+    method: isSecond ? 'identity.confirm_recovery' : 'identity.start_recovery', args: { patient, signing_key: newKey },
   });
-  return { did: encodeDid(patient), key: encodeDid(newKey), task: 'startRecovery', body };
+  return { did: encodeDid(patient), key: encodeDid(newKey), task: isSecond ? 'confirmRecovery' : 'startRecovery', body };
 }
 
 /**
@@ -85,22 +87,25 @@ async function callIn(here, scanned) {
 export function checkCard(here, { person, file }, code, done) {
   const { me, network } = here;
   const [isClaim, same] = [code.task === 'claim', samePerson()];
-  const isRecovery = code.task === 'startRecovery';
+  const isRecovery = code.task === 'startRecovery' || code.task === 'confirmRecovery';
+  const isStranger = isRecovery && !person.patient;
+  const link = () => same.confirming((isSame) => post(me, '/v1/patient-names', { number: person.number, patient: code.did, same_person: isSame }));
   const unlinked = h('p', { class: 'card alarm', id: 'unlinked', hidden: true }, words('desk.unlinked'));
   let isSigned = !code.body;
   const confirm = doing(async (/** @type {HTMLFormElement} */ form) => {
     if (!isSigned) {
+      // The node confirms a new key only for an account whose name it has.
+      if (isStranger) await link();
       if (isClaim || isRecovery) await noteCheck(here, code.did, code.key, form);
       say(words('app.signing'));
       await signLast(me, network, code.body, code.signatures ?? []);
       isSigned = true;
     }
-    if (!person.patient || code.task === 'link') {
-      await same.confirming((isSame) => post(me, '/v1/patient-names', { number: person.number, patient: code.did, same_person: isSame }))
-        .catch((error) => {
-          unlinked.hidden = !code.body;
-          throw error;
-        });
+    if ((!person.patient && !isStranger) || code.task === 'link') {
+      await link().catch((error) => {
+        unlinked.hidden = !code.body;
+        throw error;
+      });
     }
     await done({ ...person, patient: person.patient ?? code.did });
   });
@@ -113,7 +118,7 @@ export function checkCard(here, { person, file }, code, done) {
       <li>${wordsWith('desk.compare', { end: endOfCode(code.did) })}</li>
     </ol>
     ${isClaim && file?.objected ? html`<p class="card">${words('unclaimed.stillObjected')}</p>` : omitted}
-    ${isRecovery ? checkFields(here, ['photo-id'], 'deskRecovery.guard') : omitted}
+    ${isRecovery ? checkFields(here, ['photo-id'], isStranger ? 'deskRecovery.stranger' : 'deskRecovery.guard') : omitted}
     ${isClaim ? checkFields(here, ['photo-id']) : omitted} ${unlinked} ${same.box}
     <div class="row"><button class="main" id="confirm">${words(isClaim ? 'unclaimed.give' : 'desk.confirm')}</button></div>
   </form>`;

@@ -4,8 +4,8 @@ import { Trouble } from '../../js/errors.js';
 /**
  * @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, address?: string | null }} Person
  * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, private_from_age?: number, pages: string | null,
- *   no_new_files?: string | null, desk_recovery?: boolean }} PatientFile
- * @typedef {'register' | 'move' | 'claim' | 'startRecovery' | 'recover' | 'link'} Task
+ *   no_new_files?: string | null, desk_recovery?: boolean, keys_to_confirm?: string[] }} PatientFile
+ * @typedef {'register' | 'move' | 'claim' | 'startRecovery' | 'confirmRecovery' | 'recover' | 'link'} Task
  */
 
 const ADULT_YEARS = 18;

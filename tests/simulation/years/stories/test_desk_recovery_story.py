@@ -17,8 +17,11 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 async def recover_at_desk(s: Scene) -> None:
     """{s.person} loses the key, and gets a new one at the desk of {s.at}"""
     lost, new = s.key, await s.town.new_key(s.person.nickname)
-    await s.choose(f"patient recover set --desk {s.at}")
+    friend = await s.town.new_key("friend")
+    await s.desk(f"patient register --as {friend}")
+    await s.choose(f"patient recover set --desk {s.at} --party {friend}")
     await s.desk(f"patient recover desk {lost.did} --new-key {new} {CHECKED}")
+    await s.desk(f"patient recover confirm {lost.did} --new-key {new} --as {friend}")
     await s.town.network.skip(7.1)
     await s.desk(f"patient recover finish {lost.did} --as {new}")
     s.person.take_key(s.at, replace(lost, signer=new))
