@@ -37,6 +37,13 @@ STALE_POLL_S = 0.025
 STUDY_POLL_S = 0.1
 AGE_CHECK_EVERY_MS = 60_000
 AGE_CHECKS_KEPT = 1024
+_TYPES_BY_FEED = {
+    "ORU": ("Observation", "DiagnosticReport"),
+    "MDM": (DOCUMENT,),
+    "VXU": ("Immunization",),
+    "RDE": ("MedicationRequest",),
+}
+"""The types for which a stored HL7 v2 feed replaces the search. Messages mention other types only in passing."""
 
 log = logging.getLogger("caretrace.source")
 
@@ -245,6 +252,8 @@ class SyncGapReporter:
     def _left_out(self, wanted: Collection[str]) -> list[str]:
         """Return the readable types that are not fully searched. A document may belong to any category."""
         searched = {*self._pulls.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
+        feeds = self._settings.mllp_store if self._settings.mllp != "off" else ()
+        searched.update(kind for feed in feeds for kind in _TYPES_BY_FEED.get(feed.upper(), ()))
         usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
 

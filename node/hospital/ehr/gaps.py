@@ -38,7 +38,7 @@ from node.ledger.contracts.entries import (
     former_hospitals,
     is_member_or_successor,
 )
-from node.ledger.contracts.signers import active_member_names
+from node.ledger.contracts.signers import DELEGATES, active_member_names, reads_as_patient
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.rendering import format_time_ms
 
@@ -237,15 +237,21 @@ class GapExchange:
         # Without the asker's blocks, this node may not know of the emergency yet.
         with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
             is_current = await context.catch_up(request.height)
-        person, is_concerned = PEOPLE.get(context.state, patient), context.member in self._hospitals_of(patient)
+        is_concerned = context.member in self._hospitals_of(patient)
         # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
         # ledger.
-        is_believed = person is not None and is_member_or_successor(peer, person.member, context.state)
+        is_believed = self._sponsors_patient_or_delegate(peer, patient)
         question = request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
         coverage = await self._own_coverage(patient, question) if is_current or not is_concerned else _UNREACHABLE
         if coverage == ChartSyncCoverage() and is_concerned and question != request.question:
             coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
         return GapResponse(context.ledger.head.height, coverage)
+
+    def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:
+        state, now_s = self._context.state, self._context.now_s()
+        delegates = (each for each in DELEGATES.get(state, patient) if reads_as_patient(state, patient, each, now_s))
+        readers = (PEOPLE.get(state, each) for each in (patient, *delegates))
+        return any(each and is_member_or_successor(member, each.member, state) for each in readers)
 
 
 def _completeness(found: dict[str, ChartSyncCoverage]) -> ChartCompleteness:

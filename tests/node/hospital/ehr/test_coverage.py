@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.people import ChooseMember
+from caretrace.protocol.people import ChooseMember, Delegate
 from node.hospital.ehr import gaps, refresh
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.member.custodian import PeerUnreachableError
@@ -164,6 +164,15 @@ async def test_a_type_that_the_hospital_does_not_search_is_a_gap(town):
     assert (await town.texts(ALLERGY), await town.search(MEDICINE)) == (["Penicillin"], ([], ["source.not_copied"]))
 
 
+async def test_results_that_arrive_by_mllp_are_no_gap(town):
+    town.start(searches=(ALLERGY,), mllp="127.0.0.1:2575", mllp_store=("ORU",))
+    await copy(town, PENICILLIN)
+
+    ((_, missing),) = await lacks(town.south)
+
+    assert {*missing} & {*RESULTS, "DocumentReference"} == {"DocumentReference"}
+
+
 async def test_own_parameters_are_a_gap_if_they_may_leave_something_out(town):
     town.start(searches=(f"{ALLERGY}?_sort=-date", f"{MEDICINE}?intent=order"))
     await copy(town, PENICILLIN, entry(MEDICINE, "m1", "Warfarin", intent="plan"))
@@ -278,6 +287,16 @@ async def test_neither_the_operator_nor_a_hospital_that_is_not_hers_can_claim_th
     assert (listed.json()["records"], await lacks(town.south, OWN)) == ([], [("not_copied", [])])
     await town.settle()
     assert searched(town) == []
+
+
+@pytest.mark.parametrize(("scope", "cause"), [("read", "copying"), ("consent", "not_copied")])
+async def test_a_delegate_who_may_read_has_the_chart_copied_from_their_own_hospital(town, scope, cause):
+    await town.link(MAX, "4712")
+    assert town.chain.do("identity.choose_member", ChooseMember(None), [MAX, service("south")], "south").code == "ok"
+    delegation = Delegate(MAX.key, (scope,), town.north.context.now_s() + 3600)
+    assert town.chain.do("identity.delegate", delegation, [PIA]).code == "ok"
+
+    assert [each for each, _ in await lacks(town.south, OWN)] == [cause]
 
 
 async def test_a_study_has_its_categories_copied_and_learns_whose_file_is_incomplete(town):
