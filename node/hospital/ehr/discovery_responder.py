@@ -31,7 +31,7 @@ from node.hospital.people.identity_rules import grade_match, normalise_identifie
 from node.hospital.people.linked_charts import ChartLink, LinkGrade
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.search_log import SearchLogEntry
-from node.hospital.people.unclaimed import EMERGENCY_WAIT_S, RegistrationError
+from node.hospital.people.unclaimed import RegistrationError
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.treatment import treats_patients
 
@@ -129,7 +129,7 @@ class DiscoveryResponder:
                 if known.did:
                     charts.append(known.did)
                 elif await in_thread(registrar.protections.policy_for, known.numbers) == "open":
-                    charts.append((await registrar.register(known.numbers, known.person, EMERGENCY_WAIT_S)).did)
+                    charts.append(await registrar.register_for_search(known.numbers, known.person))
             except RegistrationError as error:
                 log.debug("a patient whom another hospital has admitted gets no chart here: %s", error.code)
                 is_complete &= not error.is_passing

@@ -76,6 +76,7 @@ class EhrConnector:
         former = InheritedSyncIndexes(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
         targets = ChartLocks(context, system, numbers, intake, progress, former)
         restrictions = MrnRestrictionCopier(registrar, forgetting)
+        registrar.record_registration = forgetting.record_registration
         entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
         relations = ChartRelationStore(data_keys)
         treatments = VisitTreatmentDeclarer(context, relations, settings.treatment_days, settings.follow_up_days)

@@ -164,6 +164,10 @@ class MpiStore:
         real = event.real
         if entry.chart is None or event.person.version == entry.person.version:
             return event
+        if entry.person == NOBODY and (restored := self.numbers.restored_mrns(entry.chart)):
+            # The restore has lost the baseline, and perhaps a hold.
+            fits = any(self.registrar.is_derived_from(entry.chart, mrn, event.person) for mrn in restored)
+            return replace(event, may_hold=True, on_file="known" if fits else "contradicted")
         is_new_date = real.birth_date not in ("", entry.person.birth_date)
         born = self.names.by_birth_date(real.birth_date) if is_new_date else []
         others = (compare_traits(each.person, real) for each in born if each.did != entry.chart)

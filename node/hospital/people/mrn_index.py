@@ -73,7 +73,7 @@ class MrnMove(msgspec.Struct, frozen=True):
 
 
 class MrnMoveInTombstone(NamedTuple):
-    """A move of an MRN, as its tombstone has it."""
+    """A move of an MRN, as its tombstone has it. A registration has the new chart as ``source`` and ``target``."""
 
     time_ms: int
     number: str
@@ -94,7 +94,7 @@ class _MrnInfo(msgspec.Struct, frozen=True):
 
     ``came_with`` are the other MRNs in the file that first had this one. ``is_shared``: it came for two patients.
     ``replaces`` is the MRN that the EHR had for this patient before. The chart got this one only because the EHR has
-    ``merged_into`` another.
+    ``merged_into`` another. ``is_restored``: only a tombstone has told whose it is.
     """
 
     came_with: tuple[str, ...] = ()
@@ -103,6 +103,7 @@ class _MrnInfo(msgspec.Struct, frozen=True):
     is_shared: bool = False
     replaces: str = ""
     merged_into: str = ""
+    is_restored: bool = False
 
 
 class _Delivery(msgspec.Struct, frozen=True):
@@ -243,13 +244,26 @@ class MrnIndex:
             )
             newest_ms = {each.number: each.time_ms for each in sorted(stored)}
             for move in sorted(given - stored):
-                if move.time_ms >= newest_ms.get(move.number, 0) and self.owner(move.number) == move.source:
+                if move.source == move.target:
+                    self._repeat_registration(move)
+                elif move.time_ms >= newest_ms.get(move.number, 0) and self.owner(move.number) == move.source:
                     self._link(
                         move.target, [move.number], ChangeCause(move.time_ms, move.by, "repeated after a restoration")
                     )
                 else:
                     self._note_move(move)
         return sorted(stored - given)
+
+    def _repeat_registration(self, move: MrnMoveInTombstone) -> None:
+        if not (self.owner(move.number) or self._is_linked(move.target)):
+            with self._moved.store.transaction():
+                self._link(move.target, [move.number], None)
+                self._keep(_ABOUT + _number(move.number), _MrnInfo(is_restored=True))
+
+    def restored_mrns(self, patient: bytes) -> list[str]:
+        """Return the MRNs that a chart has got back from a tombstone, and with which no name has come since."""
+        about = {each: self._about(each) for each in self.mrns_of(patient)}
+        return [mrn for mrn, each in about.items() if each.is_restored and each.traits == _NO_TRAITS]
 
     def _note_move(self, move: MrnMoveInTombstone) -> None:
         row = msgspec.msgpack.encode(move)

@@ -334,7 +334,14 @@ class PatientErasureService(Worker[str]):
 
     async def record_possible_match(self, chart: bytes, other: bytes) -> None:
         """Have the other members keep that a chart is under another one's exclusions. This reads no other tombstone."""
-        made = await in_thread(self._store, [Tombstone("namesake", 0, chart, (encode_did(other),))])
+        await self._store_and_announce(Tombstone("namesake", 0, chart, (encode_did(other),)))
+
+    async def record_registration(self, chart: bytes, mrn: str) -> None:
+        """Have the other members keep a new chart's MRN. It is written as a move, which release 0.7.0 can read."""
+        await self._store_and_announce(Tombstone("move", self._context.wall_ms(), chart, (mrn,), "", encode_did(chart)))
+
+    async def _store_and_announce(self, tombstone: Tombstone) -> None:
+        made = await in_thread(self._store, [tombstone])
         self._unannounced += made
         self.enqueue(_ANNOUNCE)
 
