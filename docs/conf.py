@@ -18,7 +18,7 @@ CONTENTS = {
         "docs/upgrading",
         "Merge two hospitals <docs/guide/merger>",
     ],
-    "Guides for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/filing", "docs/library"],
+    "Guides for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/library"],
     "Guides for users": [
         "Patients <docs/guide/patient>",
         "Clinicians <docs/guide/clinician>",
@@ -29,7 +29,7 @@ CONTENTS = {
         "Pharmacists <docs/guide/pharmacy>",
         "Track medicines and devices <docs/guide/products>",
     ],
-    "Reference": ["docs/reference/README", "docs/cli", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
+    "Reference": ["docs/reference/README", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
     "Design": [
         "docs/architecture",
         "docs/security",
@@ -48,14 +48,13 @@ BELOW = {
     "docs/operating": re.findall(r"\((operating/(?!go-live)[\w-]+)\.md", OPERATING),
     "docs/reference/README": ["*"],
     "docs/security": ["security/*"],
-    "docs/upgrading": ["older-releases"],
     "docs/spec/README": ["*"],
     "docs/spec/contracts": ["contracts/*"],
 }
 """The pages that the sidebar shows below a page."""
 
 KINDS = (
-    ("docs/(reference/(settings|metrics)|cli|http|law|security.*|older-releases|glossary)", "Reference", 0.75),
+    ("docs/(reference/(settings|metrics|command-line)|http|law|security.*|glossary)", "Reference", 0.75),
     ("docs/(reference/.*|templates/.*)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
     ("docs/(adr/.*|contributing)", "Design", 0.45),

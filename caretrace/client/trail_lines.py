@@ -2,7 +2,7 @@
 
 The caller has verified the outcomes. ``caretrace audit patient --prove`` and ``verify_export.py`` share this module. An
 export contains a copy, so it uses nothing of CareTrace's. It repeats the rules of ``node/ledger/views/trail.py``
-without the state (docs/spec/trail.md, Lines).
+without the state (docs/spec/trail.md, Entries).
 """
 
 import json

@@ -25,7 +25,7 @@ ON_NETWORKS = {
     "--protocol 4": [
         *(FOLDER / f"{name}.md" for name in ("auditor", "README", "privacy-officer", "products")),
         ROOT / "docs" / "operating" / "access-log.md",
-        ROOT / "docs" / "filing.md",
+        ROOT / "docs" / "operating" / "ingest.md",
     ],
     "--gateway": [FOLDER / "integrator.md"],
     # The operator's comes last: it gives a hospital new keys, and so begins an epoch that the others do not speak of.

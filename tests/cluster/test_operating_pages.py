@@ -18,7 +18,7 @@ from tests.support.source_tree import ROOT
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 FOLDER = ROOT / "docs" / "operating"
-PAGES = ("install.md", "found-and-join.md", "back-up.md", "monitor.md", "upgrade.md", "restore.md", "keys.md")
+PAGES = ("install.md", "found-and-join.md", "back-up.md", "monitor.md", "../upgrading.md", "restore.md", "keys.md")
 FOUNDERS = ("north", "east", "south", "west")
 HOSPITALS = (*FOUNDERS, "harbour")
 # A comment says who types a command; without one it is north.
@@ -106,6 +106,15 @@ def test_every_page_is_typed_or_needs_another_system() -> None:
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
     # A fault, a bucket, or a member to remove.
     needing |= {"repair.md", "reopen.md", "storage.md", "members.md"}
-    typed = {*PAGES, "officers.md", "go-live.md", "access-log.md", "source.md", "mail.md", "maintenance.md"}
+    typed = {
+        *PAGES,
+        "officers.md",
+        "go-live.md",
+        "access-log.md",
+        "source.md",
+        "ingest.md",
+        "mail.md",
+        "maintenance.md",
+    }
 
-    assert {path.name for path in FOLDER.iterdir()} == typed | needing
+    assert {path.name for path in FOLDER.iterdir()} == (typed | needing) - {"../upgrading.md"}

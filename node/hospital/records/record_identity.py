@@ -1,7 +1,7 @@
 """Decides whether a delivered resource repeats a stored record, corrects one, is new, or is unclear.
 
 Pure: no files, no network, no clock. Only ``decide_record_identity`` makes this decision. The table in
-docs/spec/filing.md lists the rules.
+docs/spec/ingest.md lists the rules.
 """
 
 from collections import Counter, defaultdict
