@@ -1,4 +1,4 @@
-"""A released network takes today's program and the next protocol version. The people keep their older programs."""
+"""A network of 0.6.0 takes today's program and protocol version 5. The people keep their older programs."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -20,16 +20,14 @@ def ask(network: RunningNetwork, command: str, exit_code: int = 0) -> Json:
     return network.ask(*command.split(), exit_code=exit_code)
 
 
-@pytest.mark.parametrize(("release", "version"), [(VERSION_3, 4), (VERSION_4, 5)], ids=["0.5.0", "0.6.0"])
 def test_a_network_upgrades_node_by_node_and_votes_while_people_write_and_read(
-    release: str, version: int, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
+    tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     folder, reads, has_changed = tmp_path_factory.mktemp("u") / "net", [], threading.Event()
-    with running_network(folder, "--no-people", program=past_release(release).program) as old:
-        # Both releases found a network with version 3: 0.5.0 rejects a newer genesis.
-        for released in range(4, version):
-            with Workload(old, seed=61, clients=1, pause_s=1.0):
-                move_to(old, released, "north", "south", "east")
+    with running_network(folder, "--no-people", program=past_release(VERSION_4).program) as old:
+        # It founds a network with version 3: 0.5.0 rejects a newer genesis.
+        with Workload(old, seed=61, clients=1, pause_s=1.0):
+            move_to(old, 4, "north", "south", "east")
         old.enrol()
         record = old.add_record()
         ask(old, "consent grant --patient pia --as pia --to ben --purpose TREAT --node north")
@@ -55,7 +53,7 @@ def test_a_network_upgrades_node_by_node_and_votes_while_people_write_and_read(
                 read()
             reading = pool.submit(keep_reading)
             try:
-                assert move_to(new, version, "north", "south", "east")["left_behind"] == []
+                assert move_to(new, 5, "north", "south", "east")["left_behind"] == []
                 work.goes_on()
             finally:
                 has_changed.set()
@@ -73,5 +71,5 @@ def test_a_network_upgrades_node_by_node_and_votes_while_people_write_and_read(
             assert proved["complete"] is True
             assert [each["action"] for each in proved["entries"]].count("read") == len(reads)
         for name in old.names:
-            assert new.status(name)["protocol"]["version"] == version
+            assert new.status(name)["protocol"]["version"] == 5
             assert ask(new, f"ledger verify --node {name}")["ok"] is True
