@@ -89,6 +89,7 @@ from testnet.tour.process import TOUR_PORTS, await_tour, start_tour, stop_tour, 
 # --- Starting, watching and removing a network ------------------------------------------------------------------------
 
 
+_UNCLAIMED_CHARTS_SINCE = 4
 _NAMES = ("north", "south", "east", "west")
 
 
@@ -108,8 +109,11 @@ def create_or_start_network(
     allow_fewer: bool = False,
     protocol: int = RELEASED,
     has_gateways: bool = False,
+    has_tour: bool = False,
 ) -> Cluster:
     """Create a network in a folder, or use the existing one, and start all nodes that do not run.
+
+    With ``has_tour``, the desk of a new network's first hospital can print activation letters.
 
     Raises:
         ClusterError: a node does not get ready; then the nodes started here are stopped again. Or a relay is required
@@ -130,6 +134,9 @@ def create_or_start_network(
             protocol=protocol,
             has_gateways=has_gateways,
         )
+        if has_tour and protocol >= _UNCLAIMED_CHARTS_SINCE:
+            settings = Home(cluster.places[0].home).config_file
+            settings.write_text(f"register_without_key = true\n{settings.read_text('utf-8')}", encoding="utf-8")
     started: list[subprocess.Popen[bytes]] = []
     with _stopped_on_failure(started):
         with deferring_signals():
@@ -312,6 +319,7 @@ def up(
         allow_fewer=allow_fewer,
         protocol=protocol,
         has_gateways=has_gateways,
+        has_tour=not no_people,
     )
     if is_new and not no_people:
         prepare_test_people(cluster)

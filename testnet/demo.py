@@ -70,7 +70,9 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     kept, tour = False, ""
     try:
         runner.chapter("A network of hospitals")
-        cluster = create_or_start_network(runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED)
+        cluster = create_or_start_network(
+            runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED, has_tour=keep
+        )
         try:
             runner.tick(f"{count} hospitals run one node each: {', '.join(place.name for place in cluster.places)}.")
             if len(bundles) > _PATIENTS_MAX:

@@ -12,6 +12,7 @@ from datetime import date, timedelta
 from msgspec import Struct
 
 from caretrace.answers.members import ProposalPage
+from caretrace.answers.status import Status
 from caretrace.client.http import Json, response_field
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.gs1 import check_digit
@@ -116,7 +117,8 @@ def recall(cast: TourActors, week: SampleWeek) -> None:
         shipped = cast.run(maker, "product", "ship", "--to", pharmacy.name, *_packs(everything))
         cast.run(pharmacy, "product", "receive", shipped["shipment"])
     cast.run(pharmacy, "product", "dispense", *_packs(serials[lots["recalled"]][-1:]), "--patient", PATIENT.key)
-    cast.run(maker, "product", "recall", "--gtin", _GTIN, "--lot", lots["recalled"])
+    reason = ["--reason=impurity"] if cast.node(maker).get("/v1/status", Status).protocol_version >= 6 else []
+    cast.run(maker, "product", "recall", "--gtin", _GTIN, "--lot", lots["recalled"], *reason)
     week.packs = {kind: f"(01){_GTIN}(17){expiry:%y%m%d}(10){lot}(21){serials[lot][0]}" for kind, lot in lots.items()}
 
 
