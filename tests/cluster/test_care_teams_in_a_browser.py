@@ -45,9 +45,9 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
         phone.press("a", "My care team")
         phone.see("[data-team]", "may read your records with all letters and notes")
         check(phone)
-        phone.press("[data-team] button", "Take out")
+        phone.press("[data-team] button", "Remove")
         phone.press("[data-team] .grave")
-        phone.see("#said", "Taken out")
+        phone.see("#said", "Removed")
         phone.see(".none", "You have no care team yet")
         check(phone, NOT_CLOSE)
     assert decision() == "deny"

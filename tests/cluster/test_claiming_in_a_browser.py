@@ -51,7 +51,7 @@ def claim(desk: Browser, phone: Browser, name: str) -> None:
     desk.press("#check .choice", "identity card")
     desk.write("#check [name=by]", "Carla Roth")
     desk.press("#confirm")
-    desk.see("#visitor h3", "The patient has their file")
+    desk.see("#visitor h3", "The patient has their chart")
 
 
 def make_key(phone: Browser) -> None:
@@ -72,7 +72,7 @@ def test_a_patient_without_a_phone_gets_a_letter_and_claims_their_file_later(
         phone.press("#new-here")
         make_key(phone)
         scan_phone(desk, phone)
-        desk.see("#said.wrong", "This person has a file already")
+        desk.see("#said.wrong", "This person has a chart already")
         phone.press("#start-again")
         phone.press("#start-again-sure")
 
@@ -80,7 +80,7 @@ def test_a_patient_without_a_phone_gets_a_letter_and_claims_their_file_later(
         phone.press("#claim-file")
         phone.write("#register [name=old]", ask(town, "patient show pia")["did"])
         make_key(phone)
-        phone.see("#register [role=alert]", "has claimed its file already")
+        phone.see("#register [role=alert]", "has claimed its record already")
         phone.write("#register [name=old]", link)
         phone.press("#register button")
         claim(desk, phone, "Una Meyer")
@@ -122,7 +122,7 @@ def test_the_desk_adds_a_child_to_a_parents_account_and_the_child_takes_it_over_
         phone.see("#family summary", "Pia Meyer")
 
         search(desk, "Kim Meyer", "1.3.2020")
-        desk.press(".person", "File without a key")
+        desk.press(".person", "Unclaimed chart")
         phone.add_authenticator()
         phone.open(open_letter(desk))  # The address differs from that of the parent's page, like another phone.
         phone.write("#with-passkey [name=name]", "Kim")
@@ -138,9 +138,9 @@ def test_the_desk_adds_a_child_to_a_parents_account_and_the_child_takes_it_over_
         phone.press("#close-file summary")
         phone.press("#close")
         phone.press("#close-sure")
-        phone.see("#said", "The file is closed. Erasures asked for: 1")
+        phone.see("#said", "The health record is closed. Erasures asked for: 1")
         phone.press("#close-file summary")
-        phone.see("#close-file", "This file is closed")
+        phone.see("#close-file", "This health record is closed")
 
 
 def add_a_child(desk: Browser) -> None:
@@ -171,7 +171,7 @@ def test_the_desk_corrects_a_number_and_notes_an_objection(town: RunningNetwork)
         desk.write("#objection [name=number]", "4715")
         desk.write("#objection [name=by]", "Carla Roth")
         desk.press("#objection button")
-        desk.see("#said", "A file exists, and is now closed")
+        desk.see("#said", "A chart exists, and is now closed")
         check(desk)
 
     assert ask(town, "patient checks 4715")["objected"]

@@ -127,5 +127,5 @@ def see_the_activity(phone: Browser) -> None:
     until(lambda: "Brink" not in phone.see(".days", "Nora Berg"))
     phone.write("#by-name", "osei")
     phone.press("[data-came=read] summary")
-    phone.press("[data-came=read] .to-block")
-    phone.see("main[data-page=block] h1")
+    phone.press("[data-came=read] a", "Details")
+    phone.see("#genuine")

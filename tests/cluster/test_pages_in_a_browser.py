@@ -164,7 +164,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.see("[data-consent]", "South Hospital darf Ihre Akte nicht über CareTrace lesen")
         phone.press(".take-back")
         phone.press(".sure")
-        phone.see("#said", "Ihre anderen Freigaben gelten wieder")
+        phone.see("#said", "Ihre Freigaben gelten wieder")
         check(phone)
 
         phone.press("nav a", "Konto")
@@ -399,7 +399,7 @@ def find_the_patient(ward: Browser, *expected: str) -> None:
 def take_it_back(phone: Browser) -> None:
     phone.press("nav a", "Activity")
     phone.press(".stop")
-    phone.see("h1", "Dr Ben Osei may read. Stop this?")
+    phone.see("h1", "Dr Ben Osei: stop sharing?")
     phone.connect(is_connected=False)
     phone.press(".sure")
     phone.see("#said", "What you did is kept")

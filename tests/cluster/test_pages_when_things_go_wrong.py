@@ -213,7 +213,7 @@ def test_somebody_elses_key_file_is_not_printed_as_ones_own(own_network: Running
         phone.open(page + "#backup")
         phone.write("[name=file]", str(own_network.folder / "wallet" / "ben.key"))
         phone.press("#backup button")
-        phone.see("#said.wrong", "This sign-in file belongs to somebody else")
+        phone.see("#said.wrong", "This backup key belongs to somebody else")
 
 
 def test_a_browser_without_the_curve_is_told_to_be_updated(page: str) -> None:

@@ -215,7 +215,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
         phone.open(f"{north}#register")
         phone.write("#with-passkey [name=name]", "Olga")
         phone.press("#with-passkey button")
-        phone.see("#said.wrong", "Zugangsdatei")
+        phone.see("#said.wrong", "Sicherungsdatei")
         phone.see("#register [name=passphrase]")
         assert passkeys(phone, old) == 0
         phone.command("WebAuthn.removeVirtualAuthenticator", authenticatorId=old)

@@ -114,7 +114,7 @@ def test_the_officer_answers_a_complaint_signs_a_review_and_lists_a_breach(
     pc.resize(*PHONE)
     check(pc)
 
-    pc.press("main a", "Who read what")
+    pc.press("main a", "Access events")
     pc.write("#find [name=text]", "roth")
     pc.press("#find button")
     pc.write("#complaint [name=number]", "B-17")

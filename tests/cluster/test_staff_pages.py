@@ -85,7 +85,7 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.write("[name=by]", "Ruth Meier")
         officer.press("#sign")
         officer.see("article", "Ruth Meier, as stated at the node")
-        officer.press("main a", "Who read what")
+        officer.press("main a", "Access events")
         officer.write("[name=text]", patient)
         officer.press("#find button")
         officer.see("#list td", "Read in an emergency")
@@ -130,7 +130,7 @@ def watch_the_network(operator: Browser, proposal: str, height: int) -> None:
     check(operator)
     operator.run(FORGE)
     for step, title in (
-        ("location.hash = location.hash.replace('transaction', 'receipt')", "Receipt"),
+        ("location.hash = location.hash.replace('transaction', 'receipt')", "Details"),
         ("history.go(-2)", "Block"),
     ):
         operator.run(step)

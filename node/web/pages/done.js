@@ -1,6 +1,6 @@
 // What a clinician did: the same lines that patients see.
 import { getAccesses } from '../js/node.js';
-import { number, time, words, wordsWith } from '../words/words.js';
+import { time, words, wordsWith } from '../words/words.js';
 import { counted, together } from './names.js';
 import { h, lead, nothing } from './view.js';
 
@@ -17,7 +17,7 @@ export async function show({ me, names }) {
       what: counted(same),
       patient: h('a', { href: `#patient/${encodeURIComponent(same[0].patient)}` }, names.patient(same[0].patient)),
     })), h('span', { class: 'soft' }, time(same[0].time), ' · ',
-      h('a', { href: `#block/${same[0].height}/${same[0].transaction}` }, words('done.block', { height: number(same[0].height) })))));
+      h('a', { href: `#block/${same[0].height}/${same[0].transaction}` }, words('seen.proof')))));
   return [
     h('h1', {}, words('page.done')), lead(words(isWhole ? 'done.lead' : 'done.newer')),
     items.length ? h('ul', { class: 'card lines' }, items) : nothing(words('done.none')),

@@ -8,7 +8,7 @@ import { codeField } from './codes.js';
 import { hasRead, namedKinds } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
-import { USUAL, consentNotice } from './scope.js';
+import { USUAL, WITHOUT_LETTERS, consentNotice } from './scope.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 const DAY_S = 86_400;
@@ -18,6 +18,7 @@ export const SPANS = [['letIn.week', 7], ['letIn.month', 30], ['letIn.quarter', 
 const LABORATORY = 'laboratory';
 export const whatChoices = (chosen, offered = '', all = words('letIn.all')) => [
   choice('what', USUAL.join(' '), words('letIn.usual'), words('letIn.usualHint'), chosen === USUAL),
+  choice('what', WITHOUT_LETTERS.join(' '), words('letIn.noLetters'), words('letIn.noLettersHint')),
   offered !== LABORATORY && choice('what', LABORATORY, words('letIn.only', { what: namedKinds([LABORATORY]) })),
   choice('what', '', all, words('letIn.allHint')),
 ];

@@ -2,8 +2,9 @@
 import { words } from '../words/words.js';
 import { namedKinds } from './names.js';
 
-/** The sections of the International Patient Summary. Alerts are documents, and its social history is among the notes. */
-export const USUAL = ['condition', 'medication', 'allergy', 'laboratory', 'vital-signs', 'procedure', 'immunization', 'device', 'note', 'document'];
+export const WITHOUT_LETTERS = ['condition', 'medication', 'allergy', 'laboratory', 'vital-signs', 'procedure', 'immunization', 'device'];
+/** The fewest categories that cover the International Patient Summary. Alerts are documents, and pregnancy and social history are notes. */
+export const USUAL = [...WITHOUT_LETTERS, 'note', 'document'];
 
 /** @type {(purpose: string) => string} What a patient must know before signing, whatever the categories. */
 export const consentNotice = (purpose) => [words('letIn.sensitive'), ...purpose === 'TREAT' ? [words('letIn.contacts')] : []].join(' ');

@@ -45,7 +45,7 @@ export default {
   'home.news.answer': '{hospital} has answered a request.',
   'home.news.recall': 'Recall: a medicine or device from {hospital} is affected. See what to do.',
   'home.news.unjustified': '{hospital} has found that an access was not justified.',
-  'home.news.other-file': 'A hospital has a file that may be yours.',
+  'home.news.other-file': 'A hospital has a health record that may be yours.',
   'home.news.other': '{hospital} has sent a message.',
   'home.newsAbout': 'About {who}: {text}',
   'home.newsMissing': 'Messages may be missing. No answer came from: {hospitals}.',

@@ -1,7 +1,7 @@
 // German, for the pages of operators and privacy officers.
 export default {
   'page.judge': 'Notfallzugriffe prüfen',
-  'page.log': 'Wer hat was gelesen?',
+  'page.log': 'Zugriffsprotokoll',
   'nav.judge': 'Notfälle',
   'nav.network': 'Netz',
   'page.blocks': 'Alle Blöcke',
@@ -68,14 +68,14 @@ export default {
   'table.who': 'Wer',
   'table.what': 'Was',
   'table.print': 'Drucken',
-  'trouble.objection.not_found': 'Für diese Nummer ist kein Widerspruch vermerkt.',
-  'trouble.patient.another': 'Diese Nummer gehört zu einer anderen Person. Prüfen Sie sie.',
-  'trouble.patient.unconfirmed': 'Das Krankenhaus kennt diese Person oder Nummer mit einem anderen Namen oder Geburtsdatum. Prüfen Sie die Nummer. Wenn es dieselbe Person ist, bestätigen Sie das.',
-  'trouble.patient.number_in_use': 'Mit der Nummer, die Sie entfernen wollen, kamen schon Dateien. Bitten Sie den Betreiber des Knotens, sie zu verschieben.',
+  'trouble.objection.not_found': 'Für diese Patientennummer ist kein Widerspruch vermerkt.',
+  'trouble.patient.another': 'Diese Patientennummer gehört zu einer anderen Person. Prüfen Sie sie.',
+  'trouble.patient.unconfirmed': 'Das Krankenhaus kennt diese Person oder Patientennummer mit einem anderen Namen oder Geburtsdatum. Prüfen Sie die Patientennummer. Wenn es dieselbe Person ist, bestätigen Sie das.',
+  'trouble.patient.number_in_use': 'Mit der Patientennummer, die Sie entfernen wollen, kamen schon Einträge. Bitten Sie den Betreiber des Knotens, sie zu verschieben.',
 
   'nav.inbox': 'Eingang',
   'page.inbox': 'Eingang',
-  'trouble.selection.empty': 'Wählen Sie mindestens eine Einsicht. Es wurde nichts signiert.',
+  'trouble.selection.empty': 'Wählen Sie mindestens einen Zugriff. Es wurde nichts signiert.',
 
   'nav.log': 'Protokoll',
   'page.breach': 'Datenschutzverletzung',
@@ -83,7 +83,7 @@ export default {
   'page.deliveries': 'Protokollquellen',
   'signedFor.identity.register_patient': 'Für {who}: die Registrierung einer Person.',
   'signedFor.identity.appoint_guardian': 'Für {who}: den Zugang eines Elternteils zur Akte eines Kindes.',
-  'signedFor.identity.finish_recovery': 'Für {who}: den neuen Schlüssel einer Person.',
+  'signedFor.identity.finish_recovery': 'Für {who}: den neuen Zugang einer Person.',
   'signedFor.access.review': 'Für {who}: die Entscheidung über einen Notfall.',
   'trouble.account.none': 'Wählen Sie mindestens ein Konto.',
   'trouble.period.reversed': 'Der letzte Tag liegt vor dem ersten. Korrigieren Sie die Tage.',
@@ -98,8 +98,8 @@ export default {
   'trouble.code.expired': 'Dieser Code ist zu alt. Die Seite muss auf dem Telefon neu geöffnet werden.',
   'trouble.code.other_hospital': 'Dieser Code ist für ein anderes Krankenhaus oder wurde verändert. Auf dem Telefon muss die Seite Ihres Krankenhauses neu geöffnet werden.',
   'trouble.identity.already_registered': 'Diese Person ist schon registriert.',
-  'trouble.recovery.not_found': 'Niemand hat diesen neuen Schlüssel bestätigt. Zuerst müssen es zwei Personen tun, die dafür gewählt wurden.',
-  'trouble.recovery.too_soon': 'Die sieben Tage sind noch nicht vorbei. Bis dahin kann der alte Schlüssel dies stoppen.',
+  'trouble.recovery.not_found': 'Niemand hat diesen neuen Zugang bestätigt. Zuerst müssen es zwei Personen tun, die dafür gewählt wurden.',
+  'trouble.recovery.too_soon': 'Die sieben Tage sind noch nicht vorbei. Bis dahin kann der alte Zugang dies stoppen.',
   'page.request': 'Anfrage',
   'judge.isJudged': 'Dieser Notfall wartet nicht mehr auf Ihre Entscheidung.',
 };

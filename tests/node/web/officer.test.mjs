@@ -73,7 +73,7 @@ async function logOf(looks, { headers, ...more } = {}) {
 test('a patient is headed by the hospital\'s number alone, and reads count their records', async () => {
   const page = await logOf(Array.from({ length: 128 }, (_, at) => ({ ...READ, record: `r-${at}` })));
 
-  assert.equal(page.querySelector('#found h2').textContent, 'Pia Weiss, no. 2196060');
+  assert.equal(page.querySelector('#found h2').textContent, 'Pia Weiss, MRN 2196060');
   assert.match(page.querySelector('#list tbody').textContent, /CareTrace: 128 laboratory results · Treatment\s+77/);
   assert.equal(page.querySelector('#list tbody a').getAttribute('href'), '#block/77');
 });

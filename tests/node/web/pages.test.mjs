@@ -103,7 +103,7 @@ test('a person who is left out or excluded is not said to be let in, unless anot
     [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei', role: 'physician', member: 'north' },
   }, { argument }).then((drawing) => drawing.textContent);
   assert.match(await shown('allowed', [without]), /may read all your records.Except: Dr Ben OseiUntil you end itStop/);
-  assert.match(await shown('allowed', [without, other]), /Dr Ben Osei may still read, because of another permission/);
+  assert.match(await shown('allowed', [without, other]), /Dr Ben Osei may still read, because of another consent/);
   assert.match(await shown('allowed', [other], BEN), /Or stop only this person/);
   assert.match(await shown('allowed', [other, exclusion]), /Your exclusions are stronger/);
   for (const consents of [[without], [other, exclusion]]) {
@@ -201,7 +201,7 @@ test('the first page has a recall first and for 30 days, an answer until it is s
 
 test('the first page tells of a file that may be hers', async () => {
   const messages = [{ kind: 'other-file', hospital: 'north', patient: PIA, time: '2026-05-01T10:00:00Z', is_new: true }];
-  assert.match((await home({ '/v1/messages/list': { messages, unanswered: [] } })).all('[data-news=other-file]')[0].wording, /file/);
+  assert.match((await home({ '/v1/messages/list': { messages, unanswered: [] } })).all('[data-news=other-file]')[0].wording, /health record/);
 });
 
 test('a hospital that has listed records is not counted as a person', async () => {
@@ -307,7 +307,7 @@ test('what was read by one call is one line with its block and its receipt, howe
   const lines = Array.from({ length: 64 }, (_, i) => ({ ...LINE, record: `r-${i}`, transaction: 'ab', height: 7 }));
   const [each] = (await page('seen', { ...own, '/v1/status': status, ...listing(...lines) })).all('article details');
   await each.happens('toggle');
-  assert.deepEqual(each.all('li a').map((link) => link.getAttribute('href')), ['#block/7', '#receipt/ab']);
+  assert.deepEqual(each.all('li a').map((link) => link.getAttribute('href')), ['#receipt/ab']);
 });
 
 test('a patient finds people by their hospital and their name', async () => {
@@ -504,7 +504,7 @@ test('an emergency names the linked files, and a role that cannot open one is no
   for (let turn = 0; turn < 100 && !links(opened).length; turn += 1) await new Promise(setImmediate);
 
   assert.deepEqual(links(opened), ['#patient/did:key:a', '#glass/did:key:b']);
-  assert.match(opened.textContent, /another file at North Hospital.*No answer from West/);
+  assert.match(opened.textContent, /another chart at North Hospital.*No answer from West/);
   assert.deepEqual([links(await file([])), links(await file([], { mayNotOpenEmergency: true }))], [[`#glass/${PIA}`], []]);
 });
 

@@ -106,7 +106,7 @@ test('a patient is told that another hospital takes over, and that their exclusi
   const told = { member: 'north', successor: 'east', time: '2027-02-01T12:00:00Z' };
   const said = async (succession) => (await seen(week, { name: 'home', answers: { [`/v1/people/${week.patient}`]: { delegates: [], successions: [succession] } } }))
     .all('.succession')[0].wording;
-  assert.match(await said({ ...told, status: 'proposed', excluded: true }), /vote until .* East Hospital takes over from North Hospital.*You have shut out East/);
+  assert.match(await said({ ...told, status: 'proposed', excluded: true }), /vote until .* East Hospital takes over from North Hospital.*You have excluded East/);
   assert.match(await said({ ...told, status: 'done', excluded: false }), /^East Hospital took over from North Hospital .* Nobody new may read them\.$/);
 });
 
@@ -123,7 +123,7 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
   ]) assert.match(said, sentence);
   const [others] = byId(page, 'others').all('details');
   await others.happens('toggle');
-  assert.match(others.wording, /the hospitals refused \(consent.not_found\)You.*Gave a permission.*Registered as a patient/);
+  assert.match(others.wording, /the hospitals refused \(consent.not_found\)You.*Gave a consent.*Registered as a patient/);
 });
 
 test('a patient whose records nobody has read is told only that', async () => {

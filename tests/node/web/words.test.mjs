@@ -45,11 +45,18 @@ test('every sentence that a page names is there, and every one that is there has
 
 test('patients read of seals, blocks and keys only in proofs', async () => {
   const ofStaff = ['desk_', 'network_', 'officer_', 'pharmacy_', 'staff_'];
-  const ofProofs = /^(\w+\.block|logs\.(differs|match|waiting|closed|open|limits)|verify\.(line|sealed)|did\.log\.seal)$/;
-  for (const [code, jargon] of [['en', /(?<![.\w])(seal|block|key)(s|ed)?\b/i], ['de', /siegel|\bbl[oö]cke?\b|schlüssel(?!t)/i]]) {
+  const ofProofs = /^(page\.block|logs\.(differs|match|waiting|closed|open|limits)|verify\.(line|sealed)|did\.log\.seal)$/;
+  for (const [code, jargon] of [['en', /(?<![.\w]|backup )(seal|block|key)(s|ed)?\b/i], ['de', /siegel|\bbl[oö]cke?\b|schlüssel(?!t)/i]]) {
     const said = (await partsOf(code)).filter((_, at) => !ofStaff.includes(kinds[at])).flatMap(Object.entries);
     assert.deepEqual(said.filter(([key, found]) => !ofProofs.test(key) && jargon.test(sentences(found).join(' '))), []);
   }
+});
+
+test('staff read of charts and MRNs, and nobody reads a retired word', async () => {
+  const retired = /sign-in file|without a key|take it back|square code|Zugangsdatei|ohne Schlüssel|Quittung|Einsichten|quadratisch/i;
+  for (const code of ['en', ...others]) assert.deepEqual(Object.values(await wordsOf(code)).flatMap(sentences).filter((each) => retired.test(each)), []);
+  const desk = (await partsOf('en'))[kinds.indexOf('desk_')];
+  assert.deepEqual(Object.values(desk).flatMap(sentences).filter((each) => /(?<!\{)\b(file|number)s?\b/i.test(each)), []);
 });
 
 test('each purpose for which these pages read has words in a list of disclosures', () => {

@@ -162,6 +162,5 @@ function blockRow(here, same) {
   const { record, emergency, ground, transaction } = line;
   const isOneCall = here.offers('receipt') && same.every((each) => each.transaction === transaction);
   return html`${timeAnd(line.time, [record && counted(same), emergency && words('seen.inEmergency'), ground && words(`ground.${ground}`)])}
-    <span class="row">${blockLink(here, line)}
-      ${isOneCall ? html`<a class="to-receipt" href="#receipt/${transaction}">${words('seen.proof')}</a>` : omitted}</span>`;
+    ${isOneCall ? html`<a class="to-receipt" href="#receipt/${transaction}">${words('seen.proof')}</a>` : blockLink(here, line)}`;
 }

@@ -14,7 +14,7 @@ export const RECENT_MS = 30 * 86_400_000;
  * @param {Line} line
  */
 export const blockLink = ({ offers }, { height }) =>
-  (height && offers('block') ? html`<a class="to-block" href="#block/${height}">${words('seen.block', { height })}</a>` : omitted);
+  (height && offers('block') ? html`<a class="to-block" href="#block/${height}">${words('seen.proof')}</a>` : omitted);
 
 /**
  * Whether an emergency is less than 30 days old, or still waits for its review.
