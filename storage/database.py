@@ -223,6 +223,22 @@ class DatabaseReader:
         begin, end = area + start, bytes([area[0] + 1]) if stop is None else area + stop
         return self._entries(begin, end, AREAS[area], reverse=reverse)
 
+    def read_range(self, area: bytes, start: bytes, stop: bytes | None) -> list[tuple[bytes, bytes]]:
+        """Return what ``scan`` yields, faster. Damage may hide entries, so compare them with a trusted hash.
+
+        Raises:
+            DatabaseCorruptError: stored data fails its checksum.
+        """
+        begin, end = area + start, bytes([area[0] + 1]) if stop is None else area + stop
+        try:
+            with (
+                self._reads,
+                self._source.iterator(start=begin, stop=end, verify_checksums=True, fill_cache=False) as entries,
+            ):
+                return list(entries)
+        except plyvel.Error as error:
+            raise translate_leveldb_error(error, AREAS[area]) from None
+
     def _entries(self, begin: bytes, end: bytes | None, area: str, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the entries of a range, and go on to the next entry behind it, if there is one.
 

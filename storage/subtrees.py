@@ -11,13 +11,24 @@ from itertools import islice
 from pathlib import Path
 
 from caretrace.merkle.list_tree import EMPTY_ROOT, HASH_BYTES, digest
-from caretrace.merkle.state_tree import FANOUT, NODE_BYTES, Bucket, StateTree, Subtree, bucket_root, path_bounds, split
+from caretrace.merkle.state_tree import (
+    BUCKET_ENTRIES_MAX,
+    FANOUT,
+    NODE_BYTES,
+    Bucket,
+    StateTree,
+    Subtree,
+    bucket_root,
+    path_bounds,
+    split,
+)
 from storage.database import AREAS, STATE, Database, DatabaseCorruptError, DatabaseReader
 from storage.tree_files import InnerNodeFile
 
 CACHE_BYTES_MAX = 1 << 30
 # What Python needs for a bucket of 13 entries. At no size of the state is the average subtree larger.
 _SLOT_BYTES = 1024
+_BUCKET_BYTES_MAX = BUCKET_ENTRIES_MAX * 2 * HASH_BYTES
 _HASHES_PER_COMPARISON = 64
 _SAMPLES, _ENTRIES_PER_SAMPLE = 4, 64
 
@@ -57,10 +68,18 @@ class Subtrees:
             return cached[HASH_BYTES:]
         if (staged := self._staged.get(path)) and staged[0] == expected:
             return staged[1]
-        if self._nodes and (node := self._nodes.read(path, expected)):
-            self._cache_all({path: (expected, node)})
-            return node
-        subtrees = compute_subtrees(path, self.bucket(path), splits=splits)
+        content = self._nodes.read(path, expected) if self._nodes else None
+        if content is None:
+            content = self.bucket(path)
+            if splits and len(content) > _BUCKET_BYTES_MAX:
+                return self._rebuild_node(path, expected, content)
+            check_subtree_hash(bucket_root(content), expected)
+        if len(content) <= self._content_bytes_max:
+            self._cache[path % self._slot_count] = expected + content
+        return content
+
+    def _rebuild_node(self, path: int, expected: bytes, entries: Bucket) -> bytes:
+        subtrees = compute_subtrees(path, entries, splits=True)
         check_subtree_hash(subtrees[path][0], expected)
         self.keep(subtrees)
         return subtrees[path][1]
@@ -116,18 +135,18 @@ class Subtrees:
         return round(256 * count / spanned)
 
     def bucket(self, path: int) -> Bucket:
-        """Return all stored entries of a subtree as one bucket."""
-        return b"".join(bucket for _, bucket in self._between(*path_bounds(path, path)))
+        """Return all stored entries of a subtree as one bucket. The caller checks its hash."""
+        key_hashes, leaves = [], []
+        for stored, value in self._database.read_range(STATE, *path_bounds(path, path)):
+            key_hashes.append(key_hash := stored[1:])
+            leaves.append(digest(b"\x00" + key_hash + digest(value)))
+        return b"".join(key_hashes + leaves)
 
     def buckets(self, first: int, after: int) -> Iterator[tuple[int, Bucket]]:
         """Yield those of some buckets at the depth of genesis that have entries, in order and not split."""
-        count = FANOUT**self._depth
-        return self._between(*path_bounds(count + first, count + after - 1))
-
-    def _between(self, start: bytes, stop: bytes | None) -> Iterator[tuple[int, Bucket]]:
-        shift = 24 - 4 * self._depth
+        count, shift = FANOUT**self._depth, 24 - 4 * self._depth
         current, key_hashes, leaves = 0, list[bytes](), list[bytes]()
-        for stored, value in self._database.scan(STATE, start, stop):
+        for stored, value in self._database.scan(STATE, *path_bounds(count + first, count + after - 1)):
             # The same as bucket_index, entry_leaf and make_bucket, without the cost of calls. LevelDB has sorted them.
             key_hash = stored[1:]
             index = int.from_bytes(key_hash[:3], "big") >> shift

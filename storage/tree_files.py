@@ -59,7 +59,7 @@ class InnerNodeFile:
 
     def read(self, path: int, expected: bytes) -> bytes | None:
         """Return the content of a node if it is stored with this hash."""
-        if self._descriptor < 0:
+        if self._descriptor < 0 or 0 < self._end_path <= path:
             return None
         try:
             node = NODE_PREFIX + os.pread(self._descriptor, _CHILDREN_BYTES, self._offset(path))

@@ -103,8 +103,9 @@ def digit_count(path: int) -> int:
 
 def path_bounds(first: int, last: int) -> tuple[bytes, bytes | None]:
     """Return the lowest key hash of one subtree, and the lowest after another one of the same level, if any."""
-    digits = digit_count(first)
-    start, stop = ((path - FANOUT**digits) << 4 * (2 * HASH_BYTES - digits) for path in (first, last + 1))
+    bits = first.bit_length() - 1
+    level, shift = 1 << bits, 8 * HASH_BYTES - bits
+    start, stop = (first - level) << shift, (last + 1 - level) << shift
     return start.to_bytes(HASH_BYTES, "big"), None if stop >> 8 * HASH_BYTES else stop.to_bytes(HASH_BYTES, "big")
 
 

@@ -14,6 +14,11 @@ class CountingDatabase(Database):
             self.read_count += 1
             yield entry
 
+    def read_range(self, *bounds):
+        entries = super().read_range(*bounds)
+        self.read_count += len(entries)
+        return entries
+
 
 def write(database: Database, state: State, changes: dict, version: int = 3) -> None:
     prepared, batch = state.prepare(changes, version), database.batch(sync=False)
